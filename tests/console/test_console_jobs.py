@@ -87,7 +87,7 @@ def test_pages_agree_with_peek_and_stats(client, signed_in):
     [
         ("redrive-jobs", "has 4 dead jobs", "4 jobs redriven.", [12, 4, 2, 0]),
         ("purge-dead-jobs", "has 4 dead jobs", "4 jobs deleted.", [8, 4, 2, 0]),
-        ("purge-jobs", "has 12 ready and delayed jobs", "12 jobs deleted.", [0, 0, 2, 4]),
+        ("purge-jobs", "has 12 waiting jobs", "12 jobs deleted.", [0, 0, 2, 4]),
     ],
 )
 def test_change_of_all_jobs_includes_due_and_abandoned_ones(client, signed_in, page, announced, notice, left):
@@ -99,6 +99,30 @@ def test_change_of_all_jobs_includes_due_and_abandoned_ones(client, signed_in, p
     assert notice in signed_in.post(address(page, page), data={"typed": page}, follow_redirects=True).text
     assert counts(queue) == left
     assert client.table(TABLE).count(prefix=QueueKeys(page).body()) == sum(left)
+
+
+def test_groups_agree_with_the_sdk_and_keep_their_order(client, signed_in):
+    queue = client.queue("groups", table=TABLE)
+    dead_id, _, last_id = queue.put_many([b""] * 3, group="failed")
+    queue.put_many([b""] * 2, group="busy")
+    with queue.consume() as consumer:
+        taken = consumer.take(2)
+        consumer.bury([job for job in taken if job.id == dead_id])
+        queue.put_many([b""] * 510, group="long")
+        queue.put_many([b""] * 2, group="later", delay_ms=HOUR_MS)
+        queue.put(b"", delay_ms=HOUR_MS)
+        queue.put(b"", group="<b>single")
+        assert (counts(queue), queue.stats().blocked) == ([3, 2, 1, 1], 512)
+        for state in (*STATES, "blocked"):
+            assert listed_ids(signed_in, "groups", state) == [job.id for job in queue.peek(600, state=state)], state
+        assert "&lt;b&gt;single" in signed_in.get(address("queues", "groups")).text
+        signed_in.post(address("redrive-jobs", "groups"))
+        in_order = [job.id for job in [*queue.peek(), *queue.peek(600, state="blocked")] if job.group == "failed"]
+        assert in_order.index(dead_id) < in_order.index(last_id)
+        assert [job.group for job in queue.peek()].count("failed") == 1
+        purged = signed_in.post(address("purge-jobs", "groups"), data={"typed": "groups"}, follow_redirects=True)
+        assert "518 jobs deleted." in purged.text
+        assert client.table(TABLE).count(prefix=QueueKeys("groups").place()) == 1  # of the running job
 
 
 def test_each_dead_job_can_be_redriven_and_no_other(client, signed_in):
@@ -134,7 +158,7 @@ def test_search_that_stops_early_says_so(client, signed_in):
         queue.put_many([b""] * size, delay_ms=HOUR_MS)
     assert "ready jobs may be missing" in signed_in.get(address("queues", "long")).text
     assert "may be missing" not in signed_in.get(address("queues", "long", state="delayed")).text
-    assert "has at least 10,000 ready and delayed jobs" in signed_in.get(address("purge-jobs", "long")).text
+    assert "has at least 10,000 waiting jobs" in signed_in.get(address("purge-jobs", "long")).text
 
 
 def test_viewer_sees_and_changes_only_what_the_token_permits(cluster, client):

@@ -6,18 +6,21 @@ point, and running again continues the work. A change is finished only once ever
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from flotta.models import JobState
-from flotta_cluster.errors import PreconditionFailed, ServiceError
+from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.queue_txns import cancel_txn, redrive_txn
 from flotta_proto.flotta.txn_pb2 import Txn
 
-from flotta_admin.cluster.queues.markers import KeyRange, MarkedJob, OpenQueue, with_prefix
+from flotta_admin.cluster.queues.markers import MarkedJob, MarkerPage, OpenQueue, with_prefix
 
 LARGE_JOBS_PER_COMMIT: Final = 7  # a transaction may read 64 MiB, including the bodies that it deletes
+REDRIVE_ATTEMPTS: Final = 5  # a take may move the marker, or give its group to another job
 
+_Pages = AsyncIterator[MarkerPage]
 _TxnBuilder = Callable[[list[MarkedJob]], Awaitable[Txn]]
 
 
@@ -40,24 +43,21 @@ class BulkChange:
         self._changed = 0
 
     async def redrive(self) -> BulkResult:
-        return await self._run(self._dead_ranges(), ("dead",), self._redrive_txn)
+        return await self._run(_dead_pages(self._queue), ("dead",), partial(_redrive_txn, self._queue))
 
     async def purge_dead(self) -> BulkResult:
-        return await self._run(self._dead_ranges(), ("dead",), self._cancel_txn)
+        return await self._run(_dead_pages(self._queue), ("dead",), self._cancel_txn)
 
     async def purge_queued(self) -> BulkResult:
         keys = self._queue.keys
-        ranges = [with_prefix(prefix) for prefix in (keys.held(), keys.waiting(), keys.ready())]
-        return await self._run(ranges, ("ready", "delayed"), self._cancel_txn)
+        ranges = [self._queue.blocked_pages()]
+        ranges += [self._queue.pages(with_prefix(prefix)) for prefix in (keys.held(), keys.waiting(), keys.ready())]
+        return await self._run(ranges, ("ready", "delayed", "blocked"), self._cancel_txn)
 
-    def _dead_ranges(self) -> list[KeyRange]:
-        keys = self._queue.keys
-        return [with_prefix(keys.held()), with_prefix(keys.dead())]
-
-    async def _run(self, ranges: list[KeyRange], states: tuple[JobState, ...], build: _TxnBuilder) -> BulkResult:
+    async def _run(self, ranges: list[_Pages], states: tuple[JobState, ...], build: _TxnBuilder) -> BulkResult:
         try:
-            for markers in ranges:
-                async for page in self._queue.pages(markers):
+            for pages in ranges:
+                async for page in pages:
                     await self._change([job for job in page.jobs if job.state in states], build)
                     if page.has_more:
                         self._check_time()
@@ -91,21 +91,35 @@ class BulkChange:
         if self._is_late():
             raise _OutOfTime
 
-    async def _redrive_txn(self, jobs: list[MarkedJob]) -> Txn:
-        return redrive_txn(self._queue.keys, [job.row for job in jobs])
-
     async def _cancel_txn(self, jobs: list[MarkedJob]) -> Txn:
         keys = self._queue.keys
         dedup_rows = await self._queue.read(keys.dedup(job.marker.dedup) for job in jobs if job.marker.dedup)
-        return cancel_txn(keys, [job.row for job in jobs], dedup_rows.values())
+        return cancel_txn(keys, [job.row for job in jobs], dedup_rows.values(), await self._queue.group_rows(jobs))
 
 
 async def redrive_job(queue: OpenQueue, job_id: str) -> bool:
     """Whether the job was dead, and is now ready."""
-    keys = queue.keys
-    for markers in (with_prefix(keys.held()), with_prefix(keys.dead(job_id))):
-        async for page in queue.pages(markers):
-            rows = [job.row for job in page.jobs if job.id == job_id and job.state == "dead"]
-            if rows and await queue.commit(redrive_txn(keys, rows)):
-                return True
-    return False
+    for _ in range(REDRIVE_ATTEMPTS):
+        job = await _find_dead_job(queue, job_id)
+        if job is None:
+            return False
+        if await queue.commit(await _redrive_txn(queue, [job])):
+            return True
+    raise Unavailable(f"Job {job_id} kept changing, so it was not redriven. Try again.")
+
+
+async def _find_dead_job(queue: OpenQueue, job_id: str) -> MarkedJob | None:
+    for prefix in (queue.keys.held(), queue.keys.dead(job_id)):
+        async for page in queue.pages(with_prefix(prefix)):
+            for job in page.jobs:
+                if job.id == job_id and job.state == "dead":
+                    return job
+    return None
+
+
+def _dead_pages(queue: OpenQueue) -> list[_Pages]:
+    return [queue.pages(with_prefix(prefix)) for prefix in (queue.keys.held(), queue.keys.dead())]
+
+
+async def _redrive_txn(queue: OpenQueue, jobs: list[MarkedJob]) -> Txn:
+    return redrive_txn(queue.keys, [job.row for job in jobs], await queue.group_rows(jobs))

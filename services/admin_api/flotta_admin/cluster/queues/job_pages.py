@@ -1,17 +1,18 @@
 """One page of a queue's jobs in one state, in the order of the SDK's `peek`.
 
-The jobs of a state lie in several ranges of markers, which are merged by *position*: the id or, for delayed jobs, the
-marker's key. A page continues after a position, so it stays valid while jobs come and go.
+The jobs of a state lie in several ranges of markers, which are merged by *position*: the id or, for delayed and blocked
+jobs, the marker's key. A page continues after a position, so it stays valid while jobs come and go.
 """
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from flotta.models import JobState
 from flotta_cluster.ranges import after_prefix
 
-from flotta_admin.cluster.queues.markers import PAGE_ROWS, KeyRange, MarkedJob, OpenQueue, with_prefix
+from flotta_admin.cluster.queues.markers import PAGE_ROWS, KeyRange, MarkedJob, MarkerPage, OpenQueue, with_prefix
 
 SEARCHED_MAX: Final = 10_000  # markers of one range, because an open page searches every two seconds
 
@@ -23,7 +24,7 @@ class JobPage(NamedTuple):
 
 
 class _Source(NamedTuple):
-    markers: KeyRange
+    pages: AsyncIterator[MarkerPage]
     is_sorted: bool  # by position, so that its first matches are enough
 
 
@@ -33,7 +34,7 @@ async def read_job_page(queue: OpenQueue, state: JobState, after: bytes, limit: 
     for source in _sources(queue, state, after):
         matches = 0
         searched = 0
-        async for page in queue.pages(source.markers):
+        async for page in source.pages:
             jobs = [job for job in page.jobs if job.state == state and _position(queue, job) > after]
             by_id.update((job.id, job) for job in jobs)
             matches += len(jobs)
@@ -49,29 +50,38 @@ async def read_job_page(queue: OpenQueue, state: JobState, after: bytes, limit: 
 
 
 def _position(queue: OpenQueue, job: MarkedJob) -> bytes:
-    if job.state == "delayed":
-        return job.row.key.removeprefix(queue.keys.waiting())
-    return job.id.encode()
+    keys = queue.keys
+    if job.state == "blocked":
+        return job.row.key.removeprefix(keys.blocked())
+    if job.state != "delayed":
+        return job.id.encode()
+    if job.row.key.startswith(keys.blocked()):
+        return b"-" + job.id.encode()  # heads sort before the digits of all due times
+    return job.row.key.removeprefix(keys.waiting())
 
 
 def _sources(queue: OpenQueue, state: JobState, after: bytes) -> list[_Source]:
     keys = queue.keys
-    held = _Source(with_prefix(keys.held()), is_sorted=False)
     first_timed = keys.waiting(due_ms=1)
     first_later = keys.waiting(due_ms=queue.now_ms + 1)
+
+    def in_order(start: bytes, end: bytes) -> _Source:
+        return _Source(queue.pages(KeyRange(start, end)), is_sorted=True)
+
+    def by_id(prefix: bytes) -> _Source:
+        return in_order(prefix + after, after_prefix(prefix))
+
+    if state == "blocked":
+        return [_Source(queue.blocked_pages(after), is_sorted=True)]
+    held = _Source(queue.pages(with_prefix(keys.held())), is_sorted=False)
     if state == "running":
         return [held]
     if state == "dead":
-        return [held, _sorted_from(keys.dead(), after)]
+        return [held, by_id(keys.dead())]
+    heads = _Source(queue.blocked_pages(for_heads=True), is_sorted=False)
     if state == "delayed":
         start = keys.waiting() + after
-        untimed = KeyRange(start, first_timed)
-        later = KeyRange(max(start, first_later), after_prefix(keys.waiting()))
-        return [_Source(untimed, is_sorted=True), _Source(later, is_sorted=True)]
+        return [heads, in_order(start, first_timed), in_order(max(start, first_later), after_prefix(keys.waiting()))]
     untimed_prefix = keys.waiting("0").removesuffix(b"0")
-    due = _Source(KeyRange(first_timed, first_later), is_sorted=False)
-    return [held, _sorted_from(untimed_prefix, after), due, _sorted_from(keys.ready(), after)]
-
-
-def _sorted_from(prefix: bytes, job_id: bytes) -> _Source:
-    return _Source(KeyRange(prefix + job_id, after_prefix(prefix)), is_sorted=True)
+    due = _Source(queue.pages(KeyRange(first_timed, first_later)), is_sorted=False)
+    return [heads, held, by_id(untimed_prefix), due, by_id(keys.ready())]

@@ -29,6 +29,7 @@ class _Action(NamedTuple):
     page: str
     verb: str
     past_tense: str
+    kind: str  # one word for the states
     states: tuple[JobState, ...]
     effect: str
     loses_jobs: bool
@@ -40,6 +41,7 @@ _ACTIONS: Final = (
         page="redrive-jobs",
         verb="Redrive",
         past_tense="redriven",
+        kind="dead",
         states=("dead",),
         effect="They become ready again, with their attempts reset and their errors cleared.",
         loses_jobs=False,
@@ -49,6 +51,7 @@ _ACTIONS: Final = (
         page="purge-dead-jobs",
         verb="Purge",
         past_tense="deleted",
+        kind="dead",
         states=("dead",),
         effect="They are deleted permanently, with their errors.",
         loses_jobs=True,
@@ -58,8 +61,9 @@ _ACTIONS: Final = (
         page="purge-jobs",
         verb="Purge",
         past_tense="deleted",
-        states=("ready", "delayed"),
-        effect="They are deleted permanently, and never run. Running and dead jobs stay.",
+        kind="waiting",
+        states=("ready", "delayed", "blocked"),
+        effect="These are its ready, delayed and blocked jobs. They are deleted permanently, and never run.",
         loses_jobs=True,
         run=BulkChange.purge_queued,
     ),
@@ -96,7 +100,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
 
 def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, action: _Action) -> None:
     clock = parts.context.clock
-    kind = " and ".join(action.states)
+    kind = action.kind
 
     def confirm(visit: Visit, table: str, name: str, scope: str, problem: str = "", status: int = 200) -> Response:
         return visit.show(

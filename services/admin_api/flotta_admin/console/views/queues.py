@@ -32,6 +32,7 @@ Having = Literal["", "ready", "dead"]
 class ShownJob(NamedTuple):
     id: str
     task: str | None  # empty: the job is no task; None: its body was not read yet
+    group: str
     body_link: str
     priority: int
     marker: Marker
@@ -121,7 +122,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         shown.read_only = await why_read_only(parts, listing.table)
         job_page = await read_job_page(queue, shown.state, after, JOBS)
         names = await task_names.read(queue, [job.id for job in job_page.jobs])
-        shown.jobs = [_describe_job(queue, job, names.get(job.id)) for job in job_page.jobs]
+        places = (await queue.group_rows(job_page.jobs)).places
+        groups = {job_id: queue.group_at(place) for job_id, place in places.items()}
+        shown.jobs = [_describe_job(queue, job, names.get(job.id), groups.get(job.id, "")) for job in job_page.jobs]
         shown.is_partial = job_page.is_partial
         first_page = link("queues", table=listing.table, name=listing.name, state=shown.state)
         listing.following = next_page_link(first_page, job_page.next_position)
@@ -153,14 +156,15 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         return visit.show(template, link=link, **vars(listing), **vars(shown))
 
 
-def _describe_job(queue: OpenQueue, job: MarkedJob, task: str | None) -> ShownJob:
+def _describe_job(queue: OpenQueue, job: MarkedJob, task: str | None, group: str) -> ShownJob:
     return ShownJob(
         id=job.id,
         task=task,
+        group=group,
         body_link=link("key", table=queue.table, key=queue.keys.body(job.id)),
         priority=priority_of(job.id),
         marker=job.marker,
         short_error=short_error(job.marker.error),
-        since_ms=job.due_ms or job.row.update_time_ms,
+        since_ms=max(job.due_ms, job.row.update_time_ms) if job.state == "ready" else job.row.update_time_ms,
         due_in_ms=job.due_ms - queue.now_ms,
     )
