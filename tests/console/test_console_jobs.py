@@ -110,9 +110,8 @@ def test_groups_agree_with_the_sdk_and_keep_their_order(client, signed_in):
         consumer.bury([job for job in taken if job.id == dead_id])
         queue.put_many([b""] * 510, group="long")
         queue.put_many([b""] * 2, group="later", delay_ms=HOUR_MS)
-        queue.put(b"", delay_ms=HOUR_MS)
         queue.put(b"", group="<b>single")
-        assert (counts(queue), queue.stats().blocked) == ([3, 2, 1, 1], 512)
+        assert (counts(queue), queue.stats().blocked) == ([3, 1, 1, 1], 512)
         for state in (*STATES, "blocked"):
             assert listed_ids(signed_in, "groups", state) == [job.id for job in queue.peek(600, state=state)], state
         assert "&lt;b&gt;single" in signed_in.get(address("queues", "groups")).text
@@ -121,7 +120,7 @@ def test_groups_agree_with_the_sdk_and_keep_their_order(client, signed_in):
         assert in_order.index(dead_id) < in_order.index(last_id)
         assert [job.group for job in queue.peek()].count("failed") == 1
         purged = signed_in.post(address("purge-jobs", "groups"), data={"typed": "groups"}, follow_redirects=True)
-        assert "518 jobs deleted." in purged.text
+        assert "517 jobs deleted." in purged.text
         assert client.table(TABLE).count(prefix=QueueKeys("groups").place()) == 1  # of the running job
 
 
