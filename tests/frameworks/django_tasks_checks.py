@@ -72,6 +72,23 @@ class Checks(unittest.TestCase):
         process.join(60)
         return process.exitcode
 
+    def test_scheduled_task(self):
+        queue = backend.queue("default")
+        exec(pages.blocks("django.md", "py", URL, start="### Scheduled tasks"), {"send_digest": tasks.echo})
+        self.assertEqual([(info.name, info.zone) for info in queue.schedules()], [("digest", settings.TIME_ZONE)])
+        self.assertFalse(backend.schedule("digest", "0 9 * * *", tasks.echo, ["all"]))
+        for invalid in (tasks.echo.func, tasks.echo.using(run_after=timezone.now())):
+            self.assertRaises(InvalidTask, backend.schedule, "digest", "0 9 * * *", invalid)
+        backend.schedule("digest", "* * * * * *", tasks.echo.using(priority=3), ["all"], {"short": True})
+        wait_until(queue.peek)
+        self.assertTrue(queue.unschedule("digest"))
+        job = queue.peek()[-1]
+        burst()
+        result = backend.get_result(f"{job.id}:default")
+        self.assertEqual((result.return_value, job.priority), ([["all"], {"short": True}], 3))
+        self.assertEqual(result.enqueued_at.microsecond, 0)
+        self.assertLessEqual(result.enqueued_at.timestamp() * 1000, job.enqueued_ms)
+
     def test_result_and_signals(self):
         seen = []
 

@@ -11,7 +11,17 @@ from pathlib import Path
 import flotta
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-PAGES = ("sdk.md", "locks.md", "primatomic.md", "modelling.md", "indexes.md", "keys.md", "queues.md", "typed-values.md")
+PAGES = (
+    "sdk.md",
+    "locks.md",
+    "primatomic.md",
+    "modelling.md",
+    "indexes.md",
+    "keys.md",
+    "queues.md",
+    "schedules.md",
+    "typed-values.md",
+)
 BLOCK = re.compile(r"^```pycon\n(.*?)^```", re.MULTILINE | re.DOTALL)
 MODULE = re.compile(r"into a module, here `(\w+)\.py`:\n\n```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 

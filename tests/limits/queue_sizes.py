@@ -8,7 +8,7 @@ import re
 from datetime import timedelta
 from pathlib import Path
 
-from flotta import PayloadTooLargeError
+from flotta import InvalidArgumentError, PayloadTooLargeError
 from flotta_cluster.queue_rows import BODY_BYTES_MAX
 from frozen_consumers import QUEUE, TIMEOUT_MS, consumer_processes
 from limit_checks import MIB, Layout, check, for_each, refused
@@ -58,6 +58,39 @@ async def job_delay(target, days):
     job = await queue.get(job_id)
     assert job.due_ms - job.enqueued_ms == delay_ms
     return "as stated, without waiting for it"
+
+
+async def check_schedule_limit(target, limit, at_limit, beyond):
+    queue = target.client.queue("schedules")
+    usual = {"name": "yearly", "cron": "0 0 1 1 *", "value": "job"}
+    assert await queue.schedule(**usual | at_limit)
+    with refused(limit, PayloadTooLargeError if "value" in beyond else InvalidArgumentError):
+        await queue.schedule(**usual | beyond)
+    (stored,) = await queue.schedules()
+    assert await queue.unschedule(stored.name)
+    return "as stated"
+
+
+@check("schedule name")
+async def schedule_name(target, size):
+    return await check_schedule_limit(target, size, {"name": "n" * size}, {"name": "n" * (size + 1)})
+
+
+@check("cron expression")
+async def cron_expression(target, size):
+    cron = "0 0 1 1 *".rjust(size, "0")
+    return await check_schedule_limit(target, size, {"cron": cron}, {"cron": "0" + cron})
+
+
+@check("scheduled job")
+async def scheduled_job(target, size):
+    return await check_schedule_limit(target, size, {"value": bytes(size)}, {"value": bytes(size + 1)})
+
+
+@check("catch-up of a schedule")
+async def schedule_catch_up(target, days):
+    limit_ms = days * 86_400_000
+    return await check_schedule_limit(target, limit_ms, {"catch_up_ms": limit_ms}, {"catch_up_ms": limit_ms + 1})
 
 
 @check("deduplication key")

@@ -113,13 +113,15 @@ def calm_cluster(
     return _running(calm(shards, nodes, factor, leap_ms, gateways))
 
 
-def small(*, shards: int = 1, nodes: int = 1, leap_ms: int = LEAP_MS, gateways: int = 1) -> ClusterProfile:
+def small(
+    *, shards: int = 1, nodes: int = 1, leap_ms: int = LEAP_MS, gateways: int = 1, ticks: bool = False
+) -> ClusterProfile:
     """For tests that wait long: most of the cost of virtual time is the heartbeats of idle Raft groups. It has one
     coordinator, a replica of each shard on every node, and fewer heartbeats. An election begins after 1 to 2 s."""
     raft = RaftProfile(tick_ms=200, election_ticks=5)
     network = NetworkProfile(tick_us=US_PER_S)  # it draws no faults
     profile = calm(shards, nodes, nodes, leap_ms, gateways)
-    return replace(profile, coordinators=1, slowdown=3, raft=raft, network=network)
+    return replace(profile, coordinators=1, slowdown=3, raft=raft, network=network, ticks_schedules=ticks)
 
 
 def small_cluster(**sizes: int) -> AbstractContextManager[CalmCluster]:

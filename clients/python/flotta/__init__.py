@@ -57,6 +57,7 @@ from flotta.models import (
     Put,
     QueueStats,
     Request,
+    ScheduleInfo,
     TableInfo,
 )
 from flotta.urls import split_url
@@ -158,6 +159,7 @@ __all__ = [
     "RateLimitedError",
     "Request",
     "Scan",
+    "ScheduleInfo",
     "Session",
     "Snapshot",
     "Table",

@@ -255,6 +255,24 @@ class JobInfo(Generic[V]):
 
 
 @dataclass(frozen=True, slots=True)
+class ScheduleInfo(Generic[V]):
+    """A schedule of a queue. `value` is None if `body` does not fit the queue's type. `last_ms` is the last tick that
+    got a job, or 0, and `next_ms` the one that follows, both in milliseconds since 1970. If the stored schedule is
+    invalid, only `name` and `error` are set."""
+
+    name: str
+    cron: str = ""
+    zone: str = ""
+    value: V | None = None
+    body: bytes = b""
+    priority: int = 0
+    catch_up_ms: int = 0
+    last_ms: int = 0
+    next_ms: int = 0
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class QueueStats:
     """The numbers of a queue's jobs and live consumers. `ready` includes delayed jobs that are due, and the jobs of
     expired consumers. `oldest_ready_ms` is the longest that one of them has waited. With `partial`, the numbers are

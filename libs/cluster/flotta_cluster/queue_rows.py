@@ -16,6 +16,7 @@ A queue's name is the tag of its keys, so all of them are in one shard. Servers 
 | `o/<group>` | a key that ends in the id of the group's owner, the only job of the group that may run |
 | `j/<id>` | the job's *place* in its group: the key of its blocked marker, from `g/` on |
 | `l/<setting>`, `m/` | its pause and limits (`queues/limits.py`) |
+| `s/<name>` | a schedule (`queues/schedules.py`) |
 
 Invariant: a job has one body and exactly one marker. Ids sort by descending priority, then by time.
 A `<group>` is the name's length in two hexadecimal digits, and the name.
@@ -50,6 +51,7 @@ BODY_BYTES_MAX: Final = 8 << 20
 LEASE_ENDED: Final = "its consumer's lease ended"  # the error of an abandoned job
 
 JOB_ID_CHARS: Final = 32
+TICK_COUNTER: Final = 0xFFFF  # in the id of a scheduled job, whose time is that of its tick; producers stay below it
 JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
 CONSUMER: Final = re.compile(r"[0-9A-Za-z_.:@-]{1,100}")
 _GROUP: Final = re.compile(rb"[go]/([0-9a-f]{2})")
@@ -72,6 +74,11 @@ def new_job_id(priority: int, time_ms: int, counter: int, random_hex: str) -> st
 
 def priority_of(job_id: str) -> int:
     return PRIORITY_MAX - int(job_id[:2], 16)
+
+
+def tick_ms_of(job_id: str) -> int:
+    """0 for a job that no schedule has added. Markers cannot say this, because older consumers drop unknown fields."""
+    return int(job_id[2:14], 16) if int(job_id[14:18], 16) == TICK_COUNTER else 0
 
 
 def job_id_of(key: bytes) -> str:
@@ -169,6 +176,9 @@ class QueueKeys:
     def group_of(self, key: bytes) -> str:
         """The group in the key of a blocked marker or an owner row; empty for any other key."""
         return _group_in(key[len(self.prefix) :])
+
+    def schedule(self, name: str = "") -> bytes:
+        return self.prefix + b"s/" + name.encode()
 
     def due_ms_of(self, waiting_key: bytes) -> int | None:
         """0 if no take has set the due time yet; None for a malformed key."""

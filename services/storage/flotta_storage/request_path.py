@@ -40,6 +40,7 @@ from flotta_storage.mirrors.request_id_requests import serve_id_transfer
 from flotta_storage.mirrors.term_requests import serve_term_log
 from flotta_storage.queues.stats_requests import QueueStatsRequests
 from flotta_storage.queues.take_requests import Takes
+from flotta_storage.queues.ticker import Ticker
 from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable
@@ -145,6 +146,7 @@ class RequestPath:
         self._locks = Locks(shards, loop.call_later)
         self._watches = ShardWatches(shards, self._turns.soon, loop.call_later)
         self._takes = Takes(shards, self._turns.soon, loop.call_later)
+        supervisor.spawn("schedules", Ticker(shards, backend.notices).run())
         self._history.start(supervisor)
         backend.notices.add("history-files", self._history.problem)
         if not self._history.is_enabled:

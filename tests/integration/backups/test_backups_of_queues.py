@@ -65,3 +65,23 @@ async def test_a_restored_group_keeps_its_order_and_drains_on_a_full_disk(tmp_pa
                 takes.append([job.value for job in jobs])
                 await consumer.ack(jobs)
         assert takes in ([[1], [2], [3], [4]], [[2], [1], [3], [4]]), "2 may be promoted before the redrive"
+
+
+async def test_a_restored_schedule_continues_after_its_last_saved_tick(tmp_path):
+    async with running(tmp_path / "data", nodes=1, backup_dir=tmp_path) as cluster:
+        await cluster.create(1, 1)
+        queue = cluster.client.queue("mail", str)
+        await queue.schedule("pulse", "* * * * * *", "ping", catch_up_ms=600_000)
+        await until(queue.peek)
+        await cluster.ended(await cluster.order("/admin/backups", directory="saved", tables=["queues"]))
+        before = [job.id for job in await queue.peek(1_000)]
+        await cluster.client.drop_table("queues")
+        await cluster.ended(await cluster.order("/admin/restores", directory="saved", tables=["queues"]))
+        jobs = []
+        async with queue.consume() as consumer:
+            for _ in range(len(before) + 2):
+                (job,) = await consumer.take(timeout_ms=30_000)
+                await job.ack()
+                jobs.append(job)
+        assert [job.id for job in jobs[:-2]] == before
+        assert [job.tick_ms - jobs[0].tick_ms for job in jobs] == list(range(0, len(jobs) * 1_000, 1_000))

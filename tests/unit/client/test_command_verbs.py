@@ -27,6 +27,7 @@ SAMPLES = {
     "put": ("k", "v"),
     "queue put": ("mail", "v"),
     "queue cancel": ("mail", "0" * 32),
+    "queue schedule": ("mail", "digest", "0 9 * * *", "v"),
     "queue purge": ("mail", "--yes"),
     "load": ("-",),
     "txn": ("-",),

@@ -65,6 +65,7 @@ class ClusterProfile:
     has_default_times: bool = False  # services use the default settings, not the short times of `settings.py`
     site: int = 0  # coordinators of a second cluster, which mirrors this one; 0: there is none
     lasting_fault: str = ""  # of the liveness phase; empty: there is no such phase
+    ticks_schedules: bool = False  # off elsewhere, because its timer would change the runs of recorded seeds
 
     def describe(self) -> str:
         clients = ", tables" * self.tables + ", bank" * self.bank + ", locks" * self.locks + ", watches" * self.watches

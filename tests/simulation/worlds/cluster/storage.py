@@ -49,6 +49,7 @@ from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.queues.take_requests import Takes
+from flotta_storage.queues.ticker import Ticker
 from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.membership import MembershipClient
@@ -306,6 +307,8 @@ class StorageProcess(ClusterNode):
         backend.host.on_role(watches.role_changed)
         takes = Takes(work, turns.soon, loop.call_later)
         backend.host.on_role(takes.role_changed)
+        if self.cluster.profile.ticks_schedules:
+            supervisor.spawn("schedules", Ticker(work, backend.notices).run())
         backend.host.on_fast_path(handler.fast_path_applied)
         backend.host.on_undecided(self._counted(handler.undecided_applied))
         self.gets.attach(backend.host)

@@ -12,6 +12,7 @@ from worlds.queues.group_world import GROUP_EVENTS, UNGROUPED_EVENTS, GroupWorld
 from worlds.queues.limit_world import LIMIT_EVENTS, LimitWorld, has_limits
 from worlds.queues.ready_scenarios import READY_SCENARIOS
 from worlds.queues.scenarios import SCENARIOS
+from worlds.queues.schedule_world import SCHEDULE_EVENTS, has_schedules, run_schedules
 from worlds.queues.world import has_clock_jumps, lasting_fault_of, run_queues
 
 _DEMANDED = (
@@ -22,8 +23,9 @@ _DEMANDED = (
     "workers_paused", "children_compared", "merges", "move_ordered", "crashes", "partitions", "lasting_faults",
     "jobs_for_tomorrow", "full_plans", "purges", "abandoned_jobs_removed", "stats_compared", "clock_jumps",
     "jobs_stored_unmerged", "keys_claimed", "duplicates_merged", "settled_by_snooze",
-    *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS, *GROUP_EVENTS, *LIMIT_EVENTS,
+    *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS, *GROUP_EVENTS, *LIMIT_EVENTS, *SCHEDULE_EVENTS,
 )  # fmt: skip
+_SHARED_WITH_SCHEDULES = ("crashes", "merges", "clock_jumps", *SCHEDULE_EVENTS)
 
 
 def _run(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
@@ -31,6 +33,8 @@ def _run(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
         return run_queues(seed, echo, GroupWorld)
     if has_limits(seed):
         return run_queues(seed, echo, LimitWorld)
+    if has_schedules(seed):
+        return run_schedules(seed, echo)
     return run_queues(seed, echo)
 
 
@@ -42,10 +46,11 @@ SIMULATOR = Simulator(
     {
         "lasting-fault": (
             lasting_fault_of,
-            (*SCENARIOS, *READY_SCENARIOS, "clock_jumps", *GROUP_EVENTS, *LIMIT_EVENTS),
+            (*SCENARIOS, *READY_SCENARIOS, "clock_jumps", *SCHEDULE_EVENTS, *GROUP_EVENTS, *LIMIT_EVENTS),
         ),
         "clock-jumps": (has_clock_jumps, ("lasting_faults",)),
-        "groups": (has_groups, (*SCENARIOS, *READY_SCENARIOS, *UNGROUPED_EVENTS, *LIMIT_EVENTS)),
-        "limits": (has_limits, GROUP_EVENTS),
+        "groups": (has_groups, (*SCENARIOS, *READY_SCENARIOS, *UNGROUPED_EVENTS, *SCHEDULE_EVENTS, *LIMIT_EVENTS)),
+        "limits": (has_limits, (*GROUP_EVENTS, *SCHEDULE_EVENTS)),
+        "schedules": (has_schedules, [name for name in _DEMANDED if name not in _SHARED_WITH_SCHEDULES]),
     },
 )

@@ -67,6 +67,7 @@ def _draw_profile(seed: int) -> ClusterProfile:
 
 class QueueWorld:
     workload_type = QueueWorkload
+    profile_of = staticmethod(_draw_profile)
 
     def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster, self._transcript = cluster, cluster.world.transcript
@@ -229,7 +230,7 @@ def run_queues(seed: int, echo: Callable[[str], None] | None = None, world: type
         patch.multiple(delay_backlog, SURVEY_ROWS=8, LISTED_MAX=4),
         slow_pruning(),
     ):
-        cluster = ClusterWorld(_draw_profile(seed), echo)
+        cluster = ClusterWorld(world.profile_of(seed), echo)
         result = cluster.run_to_result(world(cluster).run)
         # A killed worker's async generators await when they are finalized, which Python would report in a later run.
         with patch("sys.unraisablehook", lambda report: None):

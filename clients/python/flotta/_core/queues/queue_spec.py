@@ -53,7 +53,7 @@ class QueueSpec:
             backoff_ms = BACKOFF_MS
         if backoff_ms_max is None:
             backoff_ms_max = BACKOFF_MS_MAX
-        self._attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
+        self.attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
         self._backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
         self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
 
@@ -72,7 +72,7 @@ class QueueSpec:
         dedup_ms: Duration,
     ) -> tuple[list[str], Txn]:
         marker = Marker()
-        marker.attempts_max = self._attempts_max
+        marker.attempts_max = self.attempts_max
         marker.dedup = arguments.data("dedup", dedup)
         marker.delay_ms = arguments.delay_ms("delay_ms", delay_ms, layout.DELAY_MS_MAX)
         priority = arguments.within("priority", priority, -layout.PRIORITY_MAX, layout.PRIORITY_MAX)
@@ -83,16 +83,16 @@ class QueueSpec:
         if (ttl_ms := arguments.duration_ms("dedup_ms", dedup_ms, layout.DELAY_MS_MAX)) and not marker.dedup:
             raise InvalidArgumentError("dedup_ms needs a dedup key")
         unique = secrets.token_hex(7)
-        bodies = {layout.new_job_id(priority, *next_position(), unique): self._encode(v) for v in values}
+        bodies = {layout.new_job_id(priority, *next_position(), unique): self.encode(v) for v in values}
         return list(bodies), enqueue_txn(self.keys, bodies, marker, ttl_ms)
 
-    def _encode(self, value: object) -> bytes:
+    def encode(self, value: object, bytes_max: int = layout.BODY_BYTES_MAX) -> bytes:
         if self._values is None and not isinstance(value, Data):
             kind = type(value).__name__
             raise InvalidArgumentError(f"value is of type {kind}; pass str or bytes, or use client.queue(name, {kind})")
         body = arguments.data("value", value) if self._values is None else self._values.encode(self.name, value)
-        if len(body) > layout.BODY_BYTES_MAX:
-            raise PayloadTooLargeError(f"value is {len(body)} bytes long; the limit is {layout.BODY_BYTES_MAX}")
+        if len(body) > bytes_max:
+            raise PayloadTooLargeError(f"value is {len(body)} bytes long; the limit is {bytes_max}")
         return body
 
     def decode(self, job_id: str, body: bytes) -> Any:

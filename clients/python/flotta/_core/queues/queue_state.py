@@ -5,10 +5,12 @@ from __future__ import annotations
 import threading
 from typing import Any
 
+from flotta_cluster.queue_rows import TICK_COUNTER
+
 from flotta._core.queues.contended_dedup import ContendedDedup
 from flotta._core.request_ids import APART_MS
 
-_JOBS_PER_MS = 1 << 16
+_JOBS_PER_MS = TICK_COUNTER
 _RECENT_S = 0.02  # too short for a table to be dropped, created again and given a leader
 _UPGRADED_S = 10.0
 _UPGRADED_QUEUES_MAX = 10_000

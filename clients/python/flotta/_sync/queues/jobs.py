@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Generic, Self
 
-from flotta_cluster.queue_rows import DELAY_MS_MAX, priority_of
+from flotta_cluster.queue_rows import DELAY_MS_MAX, priority_of, tick_ms_of
 from flotta_cluster.queue_txns import FINISHED, NextMarker
 
 from flotta._core import arguments
@@ -28,6 +28,7 @@ class Job(Generic[V]):
     """One delivery of a job, with its `id`, `value`, `priority` and `group`, which is empty if it has none. `attempt`
     counts from 1 to `attempts_max`. `token` is a fencing token: it is greater than that of every earlier delivery.
     `is_recovered` is True if the job's last consumer lost its lease, perhaps because this job crashed it.
+    `tick_ms` is the time for which a schedule has added the job, in milliseconds since 1970, and otherwise 0.
 
     `with job` acknowledges the job when the block ends. If the block raises an Exception, that is logged and
     suppressed, and the job is retried with backoff. After an interrupt or a cancellation, which propagates, the job is
@@ -48,6 +49,7 @@ class Job(Generic[V]):
         self.token = hold.version
         self.priority = priority_of(hold.id)
         self.group = hold.marker.group
+        self.tick_ms = tick_ms_of(hold.id)
         self.attempt = hold.marker.attempts
         self.attempts_max = hold.marker.attempts_max
         self.is_recovered = hold.marker.recovered

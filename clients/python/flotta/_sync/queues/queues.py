@@ -11,6 +11,7 @@ from typing import Any, Generic
 
 from flotta_cluster import queue_rows as layout
 from flotta_cluster.queue_txns import GroupRows, cancel_txn, grouped_txn, marker_in, redrive_txn
+from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta.txn_pb2 import Txn
 
@@ -18,6 +19,7 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS_MAX
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
+from flotta._core.queues.schedule_spec import new_schedule, schedule_key
 from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta._sync.queues.consumers import Consumer
@@ -26,8 +28,9 @@ from flotta._sync.queues.job_markers import JobMarkers, due_ms_of
 from flotta._sync.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._sync.queues.queue_limits import change_limits
 from flotta._sync.queues.queue_stats import read_queue_stats
+from flotta._sync.queues.schedules import declare_schedule, list_schedules, remove_schedule
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
-from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
+from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, ScheduleInfo, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
 PUT_GROUP_JOBS_MAX = 3_000  # each has three rows
@@ -189,6 +192,34 @@ class Queue(Generic[V]):
         markers = self._markers(timeout_ms)
         pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
         return self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
+
+    def schedule(
+        self,
+        name: str,
+        cron: str,
+        value: V | Data,
+        *,
+        zone: str = "UTC",
+        priority: int = 0,
+        catch_up_ms: Duration = CATCH_UP_MS_DEFAULT,
+        timeout_ms: Duration | None = None,
+    ) -> bool:
+        """Have the cluster add a job with this value at each tick of `cron`, in the IANA time `zone`. This replaces the
+        schedule of that name. Returns False, and writes nothing, if it is already the same. *Preview.*
+
+        After an outage, the ticks of the last `catch_up_ms` get their jobs. If there are none, the latest tick does.
+        """
+        key = schedule_key(self._spec, name)
+        declared = new_schedule(self._spec, cron, value, zone, priority, catch_up_ms)
+        return declare_schedule(self._calls, self._spec, key, declared, timeout_ms)
+
+    def schedules(self, *, timeout_ms: Duration | None = None) -> list[ScheduleInfo[V]]:
+        """List the schedules by name. `timeout_ms` applies to each step of 500 schedules."""
+        return list_schedules(self._calls, self._spec, timeout_ms)
+
+    def unschedule(self, name: str, *, timeout_ms: Duration | None = None) -> bool:
+        """Remove a schedule. The jobs that it has added stay. Returns False if there is none of that name."""
+        return remove_schedule(self._calls, schedule_key(self._spec, name), timeout_ms)
 
     def _markers(self, timeout_ms: Duration | None) -> JobMarkers:
         return JobMarkers(self._calls, self.name, timeout_ms)

@@ -18,6 +18,7 @@ from typer import Argument, Option
 from flotta._core.plain_text import printable, single_line
 from flotta._sync.client import Client
 from flotta.command_line import tables
+from flotta.command_line.commands import queue_schedules
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.tables import is_terminal
@@ -362,6 +363,11 @@ def _connect(
     where = find(gateway=gateway)
     with explained(gateway_hint(where), unknown_hint, in_parts=in_parts), client_of(where, timeout) as client:
         yield client
+
+
+group.command()(queue_schedules.schedule)
+group.command()(queue_schedules.schedules)
+group.command()(queue_schedules.unschedule)
 
 
 def _single(queues: Sequence[TableQueue]) -> TableQueue:

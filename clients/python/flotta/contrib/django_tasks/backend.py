@@ -10,7 +10,8 @@ from __future__ import annotations
 import json
 import math
 import time
-from datetime import UTC, datetime
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from django.conf import settings
@@ -28,7 +29,9 @@ from flotta_cluster.queue_rows import (
     LEASE_MS_MIN,
     QueueKeys,
     queue_name_fault,
+    tick_ms_of,
 )
+from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 
 from flotta import Queue
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
@@ -70,16 +73,38 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         self.validate_task(task)
-        _import_task(task.module_path)  # the caller gets the error that every worker would get
         now = time.time()
         run_after = task.run_after and task.run_after.timestamp()
-        call = {"task": task.module_path, "args": normalize_json(args), "kwargs": normalize_json(kwargs)}
-        call |= {"priority": int(task.priority), "run_after": run_after, "enqueued_at": now}
+        call = _call_of(task, args, kwargs) | {"run_after": run_after, "enqueued_at": now}
         delay_ms = max(0, math.ceil(((run_after or now) - now) * 1000))
         job_id = self.queue(task.queue_name).put(json.dumps(call), delay_ms=delay_ms, priority=call["priority"])
         result = self.build_result(task, str(job_id), call | {"status": "READY"})
         task_enqueued.send(type(self), task_result=result)
         return result
+
+    def schedule(
+        self,
+        name: str,
+        cron: str,
+        task: Task,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        *,
+        zone: str | None = None,
+        catch_up_ms: int | timedelta = CATCH_UP_MS_DEFAULT,
+    ) -> bool:
+        """Like `Queue.schedule`, in the task's queue. `zone` defaults to the setting `TIME_ZONE`."""
+        if not isinstance(task, Task):
+            raise InvalidTask(f"task is of type {type(task).__name__}; it must be a function with @task")
+        self.validate_task(task)
+        if task.run_after is not None:
+            raise InvalidTask("a scheduled task cannot have run_after")
+        call = _call_of(task, args, kwargs or {}) | {"run_after": None}
+        body = json.dumps(call)
+        if zone is None:
+            zone = settings.TIME_ZONE
+        queue = self.queue(task.queue_name)
+        return queue.schedule(name, cron, body, zone=zone, priority=call["priority"], catch_up_ms=catch_up_ms)
 
     def get_result(self, result_id: str) -> TaskResult:
         job_id, _, name = str(result_id).partition(":")
@@ -105,6 +130,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         )
 
     def build_result(self, task: Task, job_id: str, record: Record) -> TaskResult:
+        if tick_ms := tick_ms_of(job_id):
+            record = record | {"enqueued_at": tick_ms / 1000}
         result = TaskResult(
             task=task,
             id=f"{job_id}:{task.queue_name}",
@@ -129,6 +156,16 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
 
 def record_key(queue_name: str, job_id: str) -> bytes:
     return QueueKeys(queue_name).prefix + b"t/" + job_id.encode()
+
+
+def _call_of(task: Task, args: Any, kwargs: Any) -> Record:
+    _import_task(task.module_path)  # the caller gets the error that every worker would get
+    return {
+        "task": task.module_path,
+        "args": normalize_json(args),
+        "kwargs": normalize_json(kwargs),
+        "priority": int(task.priority),
+    }
 
 
 def _import_task(path: str) -> Task:

@@ -1,0 +1,95 @@
+"""The ticks of cron expressions, above all when the clocks change. Expected times are in UTC."""
+
+import subprocess
+import sys
+from datetime import UTC, datetime
+
+import pytest
+from flotta_cluster.queues.cron import CronRule, ScheduleError
+from hypothesis import given
+from hypothesis import strategies as st
+
+OSLO = "Europe/Oslo"  # in 2031, its clocks change at 01:00 UTC on March 30 and October 26
+
+
+def utc_ms(text):
+    return int(datetime.fromisoformat(f"2031-{text}").replace(tzinfo=UTC).timestamp()) * 1000
+
+
+CASES = {
+    "skipped time runs after the gap": ("30 2 * * *", OSLO, "03-29 00:00", "03-29 01:30, 03-30 01:00, 03-31 00:30"),
+    "skipped times share one tick": ("0,30 2,3 * * *", OSLO, "03-30 00:00", "03-30 01:00, 03-30 01:30, 03-31 00:00"),
+    "repeated time runs once": ("30 2 * * *", OSLO, "10-25 00:00", "10-25 00:30, 10-26 00:30, 10-27 01:30"),
+    "start in the repeated hour": ("30 2 * * *", OSLO, "10-26 01:10", "10-27 01:30"),
+    "interval in spring": ("30 * * * *", OSLO, "03-30 00:00", "03-30 00:30, 03-30 01:30, 03-30 02:30"),
+    "interval in autumn": ("30 * * * *", OSLO, "10-26 00:00", "10-26 00:30, 10-26 01:30, 10-26 02:30"),
+    "interval in the skipped hour": ("*/30 2 * * *", OSLO, "03-30 00:00", "03-31 00:00, 03-31 00:30"),
+    "skipped midnight": ("0 0 * * *", "America/Havana", "03-08 00:00", "03-08 05:00, 03-09 05:00, 03-10 04:00"),
+    "seconds": ("*/20 * * * * *", "UTC", "01-01 00:00:30", "01-01 00:00:40, 01-01 00:01"),
+    "day of month or of week": ("0 0 2 * MON", "UTC", "01-01 00:00", "01-02 00:00, 01-06 00:00"),
+    "last day": ("0 0 L * *", "UTC", "02-01 00:00", "02-28 00:00, 03-31 00:00"),
+}
+
+
+@pytest.mark.parametrize(("cron", "zone", "start", "expected"), CASES.values(), ids=CASES)
+def test_ticks(cron, zone, start, expected):
+    rule = CronRule(cron, zone)
+    ticks = [utc_ms(text) for text in expected.split(", ")]
+    assert [rule.first_after(time_ms) for time_ms in (utc_ms(start), *ticks[:-1])] == ticks
+    for tick_ms in ticks:
+        assert rule.first_after(tick_ms - 1) == tick_ms
+        assert rule.last_between(ticks[0], tick_ms) == tick_ms
+        assert rule.last_between(ticks[0], rule.first_after(tick_ms) - 1) == tick_ms
+
+
+def test_last_tick_of_a_long_outage_takes_few_steps(monkeypatch):
+    rule = CronRule("* * * * * *", OSLO)
+    asked = []
+    first_after = rule.first_after
+    monkeypatch.setattr(rule, "first_after", lambda time_ms: asked.append(time_ms) or first_after(time_ms))
+    assert rule.last_between(utc_ms("01-01"), utc_ms("12-31") + 999) == utc_ms("12-31")
+    assert len(asked) < 40
+
+
+@pytest.mark.parametrize(
+    ("cron", "zone", "message"),
+    [
+        ("", "UTC", "five fields"),
+        ("@daily", "UTC", "five fields"),
+        ("0 9 * * \x1b", "UTC", "five fields"),
+        ("60 9 * * *", "UTC", "bad minute"),
+        ("0 0 30 2 *", "UTC", "bad day-of-month"),
+        ("0 0 */31 * MON#2", "UTC", "never fires"),
+        ("0 30 2 * * *", "UTC", "with seconds"),
+        ("0," * 100 + "0 * * * *", "UTC", "the limit is 200"),
+        *(("0 9 * * *", zone, "IANA name") for zone in ("", "Oslo", "europe/oslo", "localtime", "Europe", "../UTC")),
+    ],
+)
+def test_invalid_rule_is_refused(cron, zone, message):
+    with pytest.raises(ScheduleError, match=message):
+        CronRule(cron, zone).first_after(utc_ms("01-01"))
+
+
+FIELD = st.lists(st.sampled_from([*"*/-,#0125L", "W", "MON", "31"]), min_size=1, max_size=5).map("".join)
+
+
+@given(field=FIELD, position=st.integers(0, 5))
+def test_any_field_gives_a_later_tick_or_a_schedule_error(field, position):
+    """Any other exception would stop a leader."""
+    fields = ["*"] * 6
+    fields[position] = field
+    try:
+        tick_ms = CronRule(" ".join(fields), OSLO).first_after(utc_ms("10-26 01:10"))
+    except ScheduleError as error:
+        assert str(error).startswith("cron is")
+    else:
+        assert tick_ms > utc_ms("10-26 01:10")
+
+
+def test_sdk_loads_cronsim_on_first_use_and_needs_no_zone_files():
+    program = (
+        "import sys, flotta; flotta.Client; assert not {'cronsim', 'tzdata'} & set(sys.modules)\n"
+        "import zoneinfo; zoneinfo.reset_tzpath([])\n"
+        "from flotta_cluster.queues.cron import CronRule; print(CronRule('0 9 * * *', 'Europe/Oslo').first_after(0))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program]).strip() == b"28800000"
