@@ -231,7 +231,7 @@ public-data-test: build ## load public data sets as they ship and as pandas save
 	$(PYTHON) -m pytest -q -s tests/robustness/public_data.py
 
 queues-test: build ## run 20,000 jobs while workers, gateways and leaders are killed and the table splits
-	$(PYTHON) -m pytest -q -s tests/robustness/queues_under_faults.py
+	$(PYTHON) -m pytest -q -s tests/robustness/queues_under_faults.py tests/robustness/worker_under_faults.py
 
 limits: build ## try the limits of docs/limits.md at their stated sizes, under writes; CHECKS="batch watches" selects checks
 	$(PYTHON) tests/limits/run.py $(CHECKS)

@@ -1,23 +1,14 @@
-"""The shop from docs/tutorial.md. Start `flotta dev`, then `uvicorn --workers 2 shop:app`."""
+"""The shop from docs/tutorial.md. Start `flotta dev`, then `uvicorn shop:app` and `flotta worker shop`."""
 
-import asyncio
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Annotated
 
-from fastapi import Body, Depends, FastAPI, HTTPException, Query, Request
+from fastapi import Body, FastAPI, HTTPException, Query, Request
 from fastapi.responses import JSONResponse
-from flotta import (
-    AlreadyExistsError,
-    AsyncClient,
-    AsyncConsumer,
-    AsyncTransaction,
-    InvalidArgumentError,
-    LockTimeoutError,
-)
+from flotta import AlreadyExistsError, AsyncClient, AsyncJob, AsyncTransaction, InvalidArgumentError, LockTimeoutError
 
 
 @dataclass
@@ -41,37 +32,24 @@ class Mail:
     text: str
 
 
-class Shop:
-    def __init__(self, client: AsyncClient) -> None:
-        self.client = client
-        self.products = client.table("products", Product)
-        self.orders = client.table("orders", Order)
-        self.reports = client.table("reports", int)
-        self.mail = client.queue("mail", Mail)
+client = AsyncClient()
+products = client.table("products", Product)
+orders = client.table("orders", Order)
+reports = client.table("reports", int)
+mail = client.queue("mail", Mail)
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with AsyncClient() as client:
+    async with client:
         await client.create_table("orders", grow=True, exist_ok=True)
         for name in ("products", "reports"):
             await client.create_table(name, exist_ok=True)
-        app.state.shop = shop = Shop(client)
-        await shop.orders.create_index("recent", ["customer", "placed"], exist_ok=True)
-        jobs = shop.mail.consume()
-        sender = asyncio.create_task(send_mail(jobs))
+        await orders.create_index("recent", ["customer", "placed"], exist_ok=True)
         yield
-        jobs.stop()
-        await sender
-
-
-def get_shop(request: Request) -> Shop:
-    shop: Shop = request.app.state.shop
-    return shop
 
 
 app = FastAPI(lifespan=lifespan)
-ShopDep = Annotated[Shop, Depends(get_shop)]
 Customer = Annotated[str, Query(max_length=100)]
 
 
@@ -81,8 +59,8 @@ async def reject_bad_input(request: Request, error: InvalidArgumentError) -> JSO
 
 
 @app.put("/products/{sku}")
-async def save_product(sku: str, product: Product, shop: ShopDep) -> None:
-    await shop.products.put(sku, product)
+async def save_product(sku: str, product: Product) -> None:
+    await products.put(sku, product)
 
 
 @dataclass
@@ -92,40 +70,38 @@ class Catalog:
 
 
 @app.get("/products")
-async def list_products(shop: ShopDep, after: str = "") -> Catalog:
-    page = await anext(shop.products.scan(page_size=100, token=after).pages())
+async def list_products(after: str = "") -> Catalog:
+    page = await anext(products.scan(page_size=100, token=after).pages())
     return Catalog({entry.key.decode(): entry.value for entry in page.entries}, page.token_text)
 
 
 @app.put("/orders/{order_id}")
-async def place_order(
-    order_id: str, customer: Customer, items: Annotated[dict[str, int], Body()], shop: ShopDep
-) -> Order:
+async def place_order(order_id: str, customer: Customer, items: Annotated[dict[str, int], Body()]) -> Order:
     cents = 0
-    for (sku, count), product in zip(items.items(), await shop.products.get_many(items), strict=True):
+    for (sku, count), product in zip(items.items(), await products.get_many(items), strict=True):
         if product is None or count < 1:
             raise HTTPException(422, f"cannot order {count} of {sku}")
         cents += count * product.value.cents
     order = Order(customer, items, cents, datetime.now(UTC))
     try:
-        await shop.orders.put(order_id, order, if_absent=True)
+        await orders.put(order_id, order, if_absent=True)
     except AlreadyExistsError:
-        order = await load_order(order_id, shop)
+        order = await load_order(order_id)
         if (order.customer, order.items) != (customer, items):
             raise HTTPException(409, "order id already in use") from None
     return order
 
 
-async def load_order(order_id: str, shop: Shop) -> Order:
-    entry = await shop.orders.get(order_id)
+async def load_order(order_id: str) -> Order:
+    entry = await orders.get(order_id)
     if entry is None:
         raise HTTPException(404, "order not found")
     return entry.value
 
 
 @app.get("/orders")
-async def recent_orders(customer: Customer, shop: ShopDep) -> dict[str, Order]:
-    newest_first = shop.orders.index("recent").scan(customer, reverse=True, limit=20)
+async def recent_orders(customer: Customer) -> dict[str, Order]:
+    newest_first = orders.index("recent").scan(customer, reverse=True, limit=20)
     return {entry.key.decode(): entry.value async for entry in newest_first}
 
 
@@ -135,8 +111,8 @@ async def charge(cents: int, idempotency_key: str) -> str:
 
 
 @app.post("/orders/{order_id}/payment")
-async def pay(order_id: str, shop: ShopDep) -> Order:
-    order = await load_order(order_id, shop)
+async def pay(order_id: str) -> Order:
+    order = await load_order(order_id)
     if order.receipt is not None:
         return order
     receipt = await charge(order.cents, idempotency_key=order_id)
@@ -145,29 +121,23 @@ async def pay(order_id: str, shop: ShopDep) -> Order:
         entry = await t.get(order_id)
         if entry is not None and entry.value.receipt is None:
             t.put(order_id, replace(entry.value, receipt=receipt))
-            t.enqueue(shop.mail, Mail(order.customer, f"Order {order_id} is paid."))
+            t.enqueue(mail, Mail(order.customer, f"Order {order_id} is paid."))
 
-    await shop.orders.transact(save_receipt)
+    await orders.transact(save_receipt)
     return replace(order, receipt=receipt)
 
 
-async def deliver(mail: Mail) -> None:
-    """A stand-in for a mail server."""
-    print(f"To {mail.to}: {mail.text}", file=sys.stderr)
-
-
-async def send_mail(jobs: AsyncConsumer[Mail]) -> None:
-    async for job in jobs:
-        async with job:
-            await deliver(job.value)
+@mail.handler(concurrency=8)
+async def send_mail(job: AsyncJob[Mail]) -> None:
+    print(f"To {job.value.to}: {job.value.text}")  # a stand-in for a mail server
 
 
 @app.post("/reports/revenue")
-async def report_revenue(shop: ShopDep) -> int:
+async def report_revenue() -> int:
     try:
-        async with shop.client.lock("revenue-report", timeout_ms=0):
-            cents = sum([entry.value.cents async for entry in shop.orders.scan() if entry.value.receipt])
-            await shop.reports.put("revenue", cents)
+        async with client.lock("revenue-report", timeout_ms=0):
+            cents = sum([entry.value.cents async for entry in orders.scan() if entry.value.receipt])
+            await reports.put("revenue", cents)
     except LockTimeoutError:
         raise HTTPException(409, "the report is already being generated") from None
     return cents

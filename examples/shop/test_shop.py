@@ -1,6 +1,5 @@
 """The shop's tests. `pytest` starts a server for them."""
 
-from queue import SimpleQueue
 from unittest.mock import AsyncMock
 
 import pytest
@@ -24,12 +23,11 @@ def test_an_order_is_paid_once(web, flotta_client, monkeypatch):
     assert web.post("/reports/revenue").json() == 120
 
 
-def test_a_payment_sends_mail(web, monkeypatch):
-    inbox = SimpleQueue()
-    monkeypatch.setattr(shop, "deliver", AsyncMock(side_effect=inbox.put))
+def test_a_payment_enqueues_mail(web, flotta_client):
     web.put("/orders/7?customer=ann", json={"pear": 3})
     web.post("/orders/7/payment")
-    assert inbox.get(timeout=60) == shop.Mail("ann", "Order 7 is paid.")
+    (job,) = flotta_client.queue("mail", shop.Mail).peek()
+    assert job.value == shop.Mail("ann", "Order 7 is paid.")
 
 
 def test_a_retry_places_no_second_order(web):
@@ -57,7 +55,7 @@ def test_products_are_listed_in_pages(web, flotta_client):
     assert (len(first["products"]), list(last["products"]), last["next"]) == (100, ["pear"], "")
 
 
-def test_only_one_worker_makes_the_report(web, flotta_client):
+def test_only_one_process_makes_the_report(web, flotta_client):
     with flotta_client.lock("revenue-report"):
         assert web.post("/reports/revenue").status_code == 409
     assert web.post("/reports/revenue").json() == 0

@@ -62,7 +62,8 @@ def run_earlier_pages(folder: Path, environ: dict[str, str]) -> None:
 def test_tutorial_runs_as_printed_after_the_earlier_pages(tmp_path: Path) -> None:
     for name, code in printed_files().items():
         (tmp_path / name).write_text(code)
-    (flotta, uvicorn, tests), (requests,) = blocks("sh"), blocks("pycon")
+    flotta, uvicorn, worker, tests = blocks("sh")
+    (requests,) = blocks("pycon")
     environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
     environ |= {"PATH": f"{Path(sys.executable).parent}:{environ['PATH']}", "no_proxy": "127.0.0.1"}
     environ |= {"XDG_CONFIG_HOME": str(tmp_path), "PYTEST_ADDOPTS": f"--basetemp={tmp_path / 'base'}"}
@@ -74,6 +75,7 @@ def test_tutorial_runs_as_printed_after_the_earlier_pages(tmp_path: Path) -> Non
             (address,) = re.findall(r"http://(\S+)", line)
             (tmp_path / "requests").write_text(requests.replace("localhost:8000", address))
             assert "8 passed" in output_of("python -m doctest -v requests", tmp_path, environ)
+        assert output_of(f"{worker} --burst", tmp_path, environ) == "To ann: Order 7 is paid.\n"
         assert "7 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
 
 

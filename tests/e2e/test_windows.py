@@ -16,9 +16,18 @@ import manual_examples
 import pytest
 from dev_process import dev
 from flotta import Client
+from waiting import wait_until
+from worker_site import worker_site
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 ROOT = Path(__file__).resolve().parents[2]
+WAIT_FOR_EXITS = """
+import _winapi, contextlib, sys
+for pid in sys.argv[1:]:
+    with contextlib.suppress(OSError):  # it is already gone
+        process = _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, int(pid))
+        assert _winapi.WaitForSingleObject(process, 60_000) == _winapi.WAIT_OBJECT_0
+"""
 
 
 class WindowsPython:
@@ -30,7 +39,7 @@ class WindowsPython:
         (metadata,) = Path(sysconfig.get_path("purelib")).glob("flotta-*.dist-info")  # has the entry points
         shutil.copytree(metadata, folder / metadata.name)
         sources = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["dev-mode-dirs"]
-        self._environ = {name: os.environ[name] for name in ("PATH", "HOME")} | {
+        self.environ = {name: os.environ[name] for name in ("PATH", "HOME")} | {
             "PYTHONPATH": ";".join(f"Z:{ROOT / path}" for path in (folder, *sources)),
             "FLOTTA_DATA": "data",
         }
@@ -38,7 +47,7 @@ class WindowsPython:
     def start(self, *words: str, terminal: int | None = None) -> subprocess.Popen[bytes]:
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), terminal or subprocess.PIPE)
         session = ("setsid", "--ctty") if terminal else ()
-        return subprocess.Popen([*session, self._program, *words], cwd=self.folder, env=self._environ, **streams)
+        return subprocess.Popen([*session, self._program, *words], cwd=self.folder, env=self.environ, **streams)
 
     def run(self, *words: str, code: int = 0) -> str:
         with self.start(*words) as process:
@@ -81,6 +90,28 @@ def test_manual_examples_pass(windows, cluster):
 def test_commands_reach_coordinators_and_admin_service(windows, cluster):
     assert "ALIVE" in windows.run("-m", "flotta", "nodes", "--timeout", "1m")
     assert "anonymous" in windows.run("-m", "flotta", "credential", "list", "--timeout", "1m")
+
+
+def test_worker_replaces_processes_and_leaves_none_behind(windows, cluster):
+    shutil.copy(ROOT / "tests/harness/worker_jobs.py", windows.folder)
+    with worker_site(cluster.endpoints()["gateway"], windows.folder) as site:
+        windows.environ |= {"WORKER_FOLDER": f"Z:{site.folder}", "WORKER_TABLE": site.table}
+        crashing = site.put("crash")
+        hanging = site.put("hang", queue="limited")
+        windows.run("-m", "flotta", "worker", "worker_jobs", "--burst", "--queue", "threads")
+        assert site.dead() == {crashing: "its process exited with code 3"}
+        site.put("count", queue="tasks")
+        site.put("gil", text="0")
+        with windows.start("-m", "flotta", "worker", "worker_jobs") as worker:
+            try:
+                wait_until(lambda: site.dead("limited") == {hanging: "it ran longer than 1000 ms"}, timeout_s=200)
+                wait_until(lambda: site.count("job") == 2)
+                (site.folder / "subprocess").unlink(missing_ok=True)
+                site.put("hang", "orphan")
+                tree = [site.wait_for_pid("orphan-1"), site.wait_for_pid("subprocess")]
+            finally:
+                worker.kill()
+        windows.run("-c", WAIT_FOR_EXITS, *map(str, tree))
 
 
 def test_dev_explains_where_servers_run(windows):

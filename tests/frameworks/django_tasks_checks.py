@@ -25,6 +25,7 @@ from django.test import override_settings
 from django.utils import timezone
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, RateLimitedError
 from flotta._core.queues import queue_spec
+from flotta._workers.feeds import Feed
 from flotta.contrib.django_tasks import TaskBackend, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys
@@ -159,7 +160,7 @@ class Checks(unittest.TestCase):
         result = tasks.fail_at_first.enqueue(0)
         job = self.enterContext(backend.queue("default").consume()).take()[0]
         with mock.patch.object(Job, "is_held", False):
-            worker.TaskWorker(backend)._run("default", job)
+            worker.TaskWorker(backend).run("default", job)
         self.assertEqual(status(result), "READY")
 
     def test_result_above_the_value_limit_does_not_repeat_the_task(self):
@@ -282,11 +283,11 @@ class Checks(unittest.TestCase):
         with configured(ATTEMPTS_MAX=3):
             results = self.two_tasks_of_a_dead_worker()
 
-        def release(job, original=Job.release):
-            original(job)
+        def postpone(feed, job, original=Feed.postpone):
+            original(feed, job)
             self.file.touch()
 
-        with mock.patch.object(Job, "release", release):
+        with mock.patch.object(Feed, "postpone", postpone):
             self.start_worker("default", "--threads=2")
         wait_until(lambda: [*map(status, results)] == ["SUCCESSFUL"] * 2)
         self.assertLess(min(result.finished_at for result in results), max(result.started_at for result in results))
@@ -323,6 +324,19 @@ class Checks(unittest.TestCase):
         wait_until(lambda: status(result) == "FAILED")
         self.assertIs(result.errors[0].exception_class, TaskException)
         wait_until(lambda: -signal.SIGKILL in [process.exitcode for process in workers])
+
+    def test_child_processes_are_replaced(self):
+        with configured(ATTEMPTS_MAX=1):
+            fatal = tasks.kill_worker.enqueue()
+        healthy = tasks.echo.enqueue()
+        folder = self.file.parent
+        (folder / "site_settings.py").write_text(f"TASKS = {settings.TASKS!r}")
+        with mock.patch.dict(os.environ, DJANGO_SETTINGS_MODULE="site_settings"):
+            arguments = [*sys.argv, URL]  # a child imports this file again
+            with mock.patch.multiple(sys, path=[*sys.path, str(folder)], argv=arguments), self.assertLogs("flotta"):
+                burst("--processes=1")
+        self.assertEqual((status(fatal), status(healthy)), ("FAILED", "SUCCESSFUL"))
+        self.assertIn("killed by signal 9", fatal.errors[0].traceback)
 
     def test_stale_worker_cannot_replace_the_result(self):
         result = tasks.wait_for_file.enqueue(str(self.file))

@@ -48,6 +48,7 @@ SECTIONS = {
         "watch": "watch_keys.watch",
         "txn": "txn.txn",
         "queue": "queues.group",
+        "worker": "worker.worker",
         "load": "load.load",
         "export": "export.export",
     },

@@ -91,8 +91,8 @@ def page(ctx: Any, *, brief: bool = False) -> str:
         if about.examples:
             blocks.append([_heading("Examples"), *(f"  {line}" for line in about.examples)])
     if isinstance(command, TyperGroup):
-        more = f", or `{path} --help-all` for global options (TLS, config file, version, shell completion)"
-        blocks.append(_wrap(f"Run `{path} COMMAND --help` for details and examples{more if brief else ''}.", width))
+        purpose = f", or `{path} --help-all` for global options" if brief else " for details and examples"
+        blocks.append(_wrap(f"Run `{path} COMMAND --help`{purpose}.", width))
     return "\n\n".join("\n".join(block) for block in blocks)
 
 

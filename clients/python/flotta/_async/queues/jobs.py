@@ -99,15 +99,21 @@ class AsyncJob(Generic[V]):
             return True
         if error is not None:
             await self._retry_or_log(_describe(error), 0)
-        elif self._hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
-            await self._retry_or_log("its transaction did not commit", None)
-        elif self._hold.decision is None and (names := list(self._open_calls.values())):
-            reason = f"its call of {names[0]}() was not awaited"
-            _LOG.error("%r failed: %s", self, reason)
+        elif reason := self._find_unfinished_work():
+            if not self._hold.is_in_doubt:  # the program has seen that error
+                _LOG.error("%r failed: %s", self, reason)
             await self._retry_or_log(reason, None)
         else:
             await self._ack_or_log()
         return False
+
+    def _find_unfinished_work(self) -> str:
+        """Why the job must not be acknowledged although its code has returned; empty if it may be."""
+        if self._hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
+            return "its transaction did not commit"
+        if self._hold.decision is None and (names := list(self._open_calls.values())):
+            return f"its call of {names[0]}() was not awaited"
+        return ""
 
     async def _retry_or_log(self, reason: str, delay_ms: int | None) -> None:
         await self._keeper.settle_or_log([self._hold], partial(self._keeper.retried, reason, delay_ms))

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import suppress
 from functools import partial
 from types import EllipsisType
-from typing import Any, Generic
+from typing import Any, Generic, TypeVar
 
 from flotta_cluster import queue_rows as layout
 from flotta_cluster.queue_txns import GroupRows, cancel_txn, grouped_txn, marker_in, redrive_txn
@@ -18,6 +18,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.queues.consumers import AsyncConsumer
 from flotta._async.queues.group_positions import read_position
 from flotta._async.queues.job_markers import AsyncJobMarkers, due_ms_of
+from flotta._async.queues.jobs import AsyncJob
 from flotta._async.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._async.queues.queue_limits import change_limits
 from flotta._async.queues.queue_stats import read_queue_stats
@@ -25,6 +26,7 @@ from flotta._async.queues.schedules import declare_schedule, list_schedules, rem
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS_MAX
+from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.queues.schedule_spec import new_schedule, schedule_key
 from flotta._core.request_ids import WriteIds
@@ -34,6 +36,7 @@ from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, 
 PUT_JOBS_MAX = STEPS_MAX // 2
 PUT_GROUP_JOBS_MAX = 3_000  # each has three rows
 _STATES: tuple[JobState, ...] = ("ready", "delayed", "blocked", "running", "dead")
+_R = TypeVar("_R")
 _TxnBuilder = Callable[[list[Entry]], Awaitable[Txn]]
 
 
@@ -134,6 +137,19 @@ class AsyncQueue(Generic[V]):
         `running` is the most that they hold at once. With either limit, each take returns one job.
         """
         await change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), rate=rate, running=running)
+
+    def handler(
+        self, *, concurrency: int = 1, lease_ms: Duration = 30_000, run_ms_max: Duration = 0
+    ) -> Callable[[Callable[[AsyncJob[V]], _R]], Callable[[AsyncJob[V]], _R]]:
+        """Return a decorator that makes a function this queue's handler in `flotta worker`, and leaves it unchanged.
+
+        The function gets a job. If it returns, the job is acknowledged; if it raises, the job is retried with backoff.
+        Each process of the worker runs up to `concurrency` jobs at once: coroutines in tasks, and others in threads.
+
+        A job that runs longer than `run_ms_max` is killed and retried; 0 means no limit. If the whole worker dies,
+        others get its jobs after `lease_ms`.
+        """
+        return handler_decorator(self, concurrency, lease_ms, run_ms_max)
 
     async def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
         """Count the jobs and consumers as of one moment. The cost grows with their number. Shortly before the timeout,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import secrets
 from collections.abc import Callable
 from typing import Any
@@ -56,6 +57,12 @@ class QueueSpec:
         self.attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
         self._backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
         self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
+
+    def without_type(self) -> QueueSpec:
+        """The same queue, with values that stay bytes."""
+        untyped = copy.copy(self)
+        untyped._values = None
+        return untyped
 
     def retry_delay_ms(self, attempt: int, jitter: float) -> int:
         """The delay after this attempt has failed. `jitter`, from 0 to 1, shortens it by up to a quarter."""

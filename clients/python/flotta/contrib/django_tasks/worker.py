@@ -9,16 +9,19 @@ import json
 import logging
 import os
 import socket
-import threading
 import time
+from functools import partial
 from traceback import format_exception
 
+import django
+from django.apps import apps
 from django.db import close_old_connections, connections, reset_queries
-from django.tasks import Task, TaskContext
+from django.tasks import Task, TaskContext, task_backends
 from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
-from flotta import Consumer, FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
+from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
+from flotta._workers import Handler
 from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
 
@@ -27,9 +30,29 @@ RETURN_BYTES_MAX = 4 << 20  # with the largest call, a record stays within the l
 TRACEBACK_CHARACTERS_MAX = 100_000
 EARLIER_ERRORS_MAX = 10  # of a retried task
 EARLIER_TRACEBACK_CHARACTERS_MAX = 10_000
-SHARED_ATTEMPTS_MAX = 2  # after these, an interrupted task runs apart from other such tasks
 UNFINISHED_TTL_MS_MIN = 86_400_000  # a record counts its task's runs, so it must outlast the backoff
 BACKOFF_S = 1.0
+
+
+def worker_id() -> str:
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
+def load_handlers(alias: str, queue_names: list[str], concurrency: int) -> list[Handler]:
+    if not apps.ready:  # in a child process
+        django.setup()
+    backend = task_backends[alias]
+    worker = TaskWorker(backend)
+    return [
+        Handler(
+            backend.queue(name),
+            partial(worker.run, name),
+            concurrency,
+            backend.lease_ms,
+            on_thread_exit=connections.close_all,
+        )
+        for name in queue_names
+    ]
 
 
 class TaskWorker:
@@ -38,36 +61,10 @@ class TaskWorker:
     def __init__(self, backend: TaskBackend) -> None:
         self._backend = backend
         self._table = backend.shared.table
-        self.id = f"{socket.gethostname()}:{os.getpid()}"
-        self._retrying = threading.Lock()
+        self.id = worker_id()
         self._unfinished_ttl_ms = max(backend.result_ttl_ms, UNFINISHED_TTL_MS_MIN)
 
-    def serve(self, queue_name: str, consumer: Consumer[bytes]) -> None:
-        """Run the consumer's jobs one at a time, until it stops."""
-        try:
-            for job in consumer:
-                with job:
-                    if job.is_recovered and job.attempt > min(job.attempts_max // 2, SHARED_ATTEMPTS_MAX):
-                        self._rerun(queue_name, job)
-                    else:
-                        self._run(queue_name, job)
-        finally:
-            consumer.close()
-            connections.close_all()
-
-    def _rerun(self, queue_name: str, job: Job[bytes]) -> None:
-        """Jobs that keep dying together run apart, or the one that kills its worker would use up the others' attempts.
-        This can stall their queues, so a single crash must not cause it."""
-        if not self._retrying.acquire(blocking=False):
-            job.release()
-            with self._retrying:
-                return
-        try:
-            self._run(queue_name, job)
-        finally:
-            self._retrying.release()
-
-    def _run(self, queue_name: str, job: Job[bytes]) -> None:
+    def run(self, queue_name: str, job: Job[bytes]) -> None:
         record = json.loads(job.value)
         task = self._backend.load_task(queue_name, record)
         try:

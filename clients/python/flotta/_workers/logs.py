@@ -1,0 +1,64 @@
+"""The worker's log. An error can quote a job's value, so it must not control the terminal or forge a line."""
+
+from __future__ import annotations
+
+import logging
+
+from flotta_cluster.queue_rows import ERROR_BYTES_MAX
+from flotta_cluster.queue_txns import FINISHED, NextMarker
+from flotta_proto.flotta.queues_pb2 import Marker
+
+from flotta._core.plain_text import printable, single_line
+from flotta._core.queues.job_lease import JobHold
+from flotta._core.queues.queue_spec import QueueSpec
+
+LOG = logging.getLogger("flotta.worker")
+
+
+class _PlainFormatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        return "\n    ".join(printable(super().format(record)).splitlines())
+
+
+def set_up_logging(*, quiet: bool) -> None:
+    """Log to standard error, unless the application has configured logging."""
+    if quiet:
+        LOG.setLevel(logging.WARNING)
+    elif LOG.level == logging.NOTSET:
+        LOG.setLevel(logging.INFO)
+    if not LOG.hasHandlers():
+        handler = logging.StreamHandler()
+        handler.setFormatter(_PlainFormatter("%(asctime)s %(levelname)s [%(process)d] %(message)s"))
+        logging.getLogger("flotta").addHandler(handler)
+
+
+def log_job(
+    queue: QueueSpec, hold: JobHold, decision: NextMarker, seconds: float, reason: str, error: BaseException | None
+) -> None:
+    """The one line of a delivery. `reason` says why it did not succeed, if the decision does not."""
+    level = logging.INFO
+    outcome = "done"
+    if decision != FINISHED:
+        marker = Marker.FromString(decision.value)
+        is_refunded = marker.attempts < hold.marker.attempts
+        if decision.key == queue.keys.dead(hold.id):
+            outcome = "dead"
+        elif is_refunded:
+            outcome = "released"
+        else:
+            outcome = "retried"
+        if not is_refunded:
+            level = logging.WARNING
+            reason = reason or marker.error
+    if hold.is_lost:
+        level = logging.WARNING
+        outcome = "lost"
+    if error is not None:
+        level = logging.ERROR
+    if not LOG.isEnabledFor(level):
+        return
+    attempt = f"{hold.marker.attempts}/{hold.marker.attempts_max}"
+    line = f"{queue.name} {hold.id} attempt {attempt} {outcome} after {seconds:.3f} s"
+    if reason:
+        line += f": {reason[:ERROR_BYTES_MAX]}"
+    LOG.log(level, "%s", single_line(line.encode(errors="backslashreplace")), exc_info=error)

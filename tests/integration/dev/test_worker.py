@@ -1,0 +1,132 @@
+"""`flotta worker` on a real server. The slow cases are in tests/robustness/worker_under_faults.py."""
+
+import os
+import re
+import signal
+import time
+from pathlib import Path
+
+import pytest
+from dev_process import dev
+from flotta._workers.supervisor import SAME_SIGNAL_S
+from waiting import wait_until
+from worker_site import has_exited, worker_site
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    with dev(tmp_path_factory.mktemp("dev") / "data", "--shards", "1") as run:
+        run.announced()
+        yield run.endpoints()["gateway"]
+
+
+@pytest.fixture
+def site(address, tmp_path):
+    with worker_site(address, tmp_path) as site:
+        yield site
+
+
+def test_each_outcome_is_stored_and_logged_once(site):
+    hostile = "\x1b[2J%s\nforged\u2028line\r"
+    ids = {action: site.put(action, action) for action in ("pass", "count", "enqueue", "snooze", "bury", "exit")}
+    ids["coroutine"] = site.put("coroutine", "coroutine")
+    ids["children"] = site.put("children", "children")
+    ids["retry"] = site.put("retry", "retry", attempts_max=2)
+    ids["fail"] = site.put("fail", "fail", hostile, attempts_max=1)
+    ids["undecodable"] = site.queue().put("[]")
+    task_ids = {action: site.put(action, f"task-{action}", queue="tasks") for action in ("count", "forget", "cancel")}
+    site.burst()
+
+    assert [site.count(name) for name in ("count", "task-count", "follow-up", "children")] == [1, 1, 1, 1]
+    dead = site.dead()
+    assert "Work" in dead.pop(ids["undecodable"])
+    assert "returned an awaitable" in dead.pop(ids["coroutine"])
+    assert dead == {ids["bury"]: "no such user", ids["exit"]: "SystemExit", ids["fail"]: f"ValueError: {hostile[:-1]}"}
+    assert site.dead("tasks") == {
+        task_ids["forget"]: "its call of bury() was not awaited",
+        task_ids["cancel"]: "asyncio.exceptions.CancelledError",
+    }
+    delayed = {job.id: (job.attempts, job.error) for job in site.queue().peek(state="delayed")}
+    assert delayed == {ids["retry"]: (1, "later"), ids["snooze"]: (0, "")}
+    stats = site.queue().stats()
+    assert (stats.ready, stats.running, stats.consumers) == (0, 0, 0)
+
+    log = site.log()
+    outcomes = {action: re.findall(rf"threads {job_id} attempt 1/\d (\w+)", log) for action, job_id in ids.items()}
+    expected = {"retry": ["retried"], "snooze": ["released"]}
+    expected |= {action: ["done"] for action in ("pass", "count", "enqueue", "children")}
+    assert outcomes == {action: expected.get(action, ["dead"]) for action in ids}
+    assert "\x1b" not in log
+    assert not [line for line in log.splitlines() if line.startswith(("forged", "line"))]
+
+
+def test_job_that_holds_the_gil_keeps_its_lease(site):
+    site.put("gil", text="4")
+    site.burst("--queue", "threads", WORKER_LEASE_MS="3000")
+    assert site.count("job") == 1, site.log()
+
+
+def test_time_limit_and_crash_spend_only_the_attempts_of_jobs_that_may_be_at_fault(site):
+    neighbour = site.put("wait", "neighbour", "go", attempts_max=3)
+    worker = site.start()
+    first_process = site.wait_for_pid("neighbour-1")
+    hanging = site.put("hang", queue="limited")
+    wait_until(lambda: site.dead("limited") == {hanging: "it ran longer than 1000 ms"})
+    assert has_exited(first_process)
+    wait_until(lambda: has_exited(site.wait_for_pid("subprocess")))
+    second_process = wait_until(lambda: site.wait_for_pid("neighbour-1"), accept=lambda pid: pid != first_process)
+    assert site.queue().get(neighbour).attempts == 1
+
+    crashing = site.put("crash")
+    assert site.wait_for_pid("neighbour-2") != second_process
+    assert site.dead() == {crashing: "its process exited with code 3"}
+
+    site.put("hang")
+    (site.folder / "subprocess").unlink()
+    tree = [site.wait_for_pid("subprocess"), site.wait_for_pid("neighbour-2")]
+    worker.kill()
+    wait_until(lambda: all(map(has_exited, tree)), "the exit of a killed worker's processes")
+
+
+def test_first_signal_lets_jobs_finish_and_second_stops_them(site):
+    finishing = site.put("wait", "finishing", "go")
+    endless = site.put("wait", "endless", "never")
+    waiting = site.put("pass")
+    worker = site.start("--queue", "threads")
+    child = site.wait_for_pid("finishing-1")
+    site.wait_for_pid("endless-1")
+    assert site.queue().get(waiting).state == "ready"
+
+    os.kill(child, signal.SIGTERM)  # systemd signals every process
+    worker.terminate()
+    wait_until(lambda: "stopping" in site.log())
+    (site.folder / "go").touch()
+    wait_until(lambda: site.queue().get(finishing) is None)
+    assert site.queue().get(endless).state == "running"
+
+    time.sleep(SAME_SIGNAL_S)
+    worker.send_signal(signal.SIGINT)
+    assert worker.wait(60) == 1
+    assert has_exited(child)
+    assert {job.id: job.attempts for job in site.queue().peek()} == {endless: 0, waiting: 0}
+
+
+def test_process_is_recycled_while_its_long_job_continues(site):
+    site.put("wait", "long", "third-1")
+    site.put("pass", "second")
+    site.put("pass", "third")
+    site.burst("--queue", "threads", "--recycle-after", "2")
+    assert site.wait_for_pid("long-1") == site.wait_for_pid("second-1") != site.wait_for_pid("third-1")
+    assert (site.queue().peek(), site.dead()) == ([], {})
+
+
+def test_example_of_the_manual(site, capfd):
+    page = (Path(__file__).parents[3] / "docs" / "workers.md").read_text()
+    blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
+    (site.folder / "jobs.py").write_text(blocks["python"])
+    module, *options = blocks["sh"].removeprefix("flotta worker").split()
+    job_id = site.client.queue("mail", str).put("ann")
+    site.burst(*options, module=module)
+    assert capfd.readouterr().out == "To ann: welcome\n"
+    documented = re.sub(r"\b[0-9a-f]{32}\b", job_id, blocks["text"])
+    assert re.sub(r"\d+", "0", documented) in re.sub(r"\d+", "0", site.log())
