@@ -31,7 +31,7 @@ from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.embedded import comparison
 from bench.postgres import run as postgres
-from bench.queues import groups
+from bench.queues import groups, workers
 from bench.queues import run as queues
 from bench.reporting import headline
 from bench.reporting.charts import draw
@@ -51,6 +51,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "cross-shard": cross_shard.run,
     "queue": queues.run,
     "groups": groups.run,
+    "worker": workers.run,
     "scale-out": scale_out.run,
     "failover": failover.run,
     "core": core.run,

@@ -15,6 +15,7 @@ from bench.harness.stats import Spread
 from bench.postgres import run as postgres
 from bench.queues import groups
 from bench.queues import run as queues
+from bench.queues import workers
 from bench.reporting.records import Table
 from bench.throughput import cross_shard
 
@@ -140,6 +141,7 @@ GOALS = [
     Goal(queues.DELIVERY, queues.DELIVERY, 3, 2, False),
     Goal(queues.WAITING, queues.WAITING, 1.3, 1.1, False),
     Goal(queues.FINISHED, queues.FINISHED, 1.3, 1.1, False),
+    Goal(workers.RATE, workers.RATE, 1, 2, True),
     Goal(queues.IDLE, queues.IDLE, 0, 0, False),
     Goal(groups.RATE, groups.RATE, 0.6, 0.9, True),
     Goal(groups.LONG, groups.LONG, 1.3, 1.1, False),
