@@ -25,7 +25,7 @@ from django.test import override_settings
 from django.utils import timezone
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, RateLimitedError
 from flotta._core.queues import queue_spec
-from flotta._workers.feeds import Feed
+from flotta._workers.feeds import QueueFeed
 from flotta.contrib.django_tasks import TaskBackend, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys
@@ -283,11 +283,11 @@ class Checks(unittest.TestCase):
         with configured(ATTEMPTS_MAX=3):
             results = self.two_tasks_of_a_dead_worker()
 
-        def postpone(feed, job, original=Feed.postpone):
+        def postpone(feed, job, original=QueueFeed.postpone):
             original(feed, job)
             self.file.touch()
 
-        with mock.patch.object(Feed, "postpone", postpone):
+        with mock.patch.object(QueueFeed, "postpone", postpone):
             self.start_worker("default", "--threads=2")
         wait_until(lambda: [*map(status, results)] == ["SUCCESSFUL"] * 2)
         self.assertLess(min(result.finished_at for result in results), max(result.started_at for result in results))

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from flotta_cluster.queue_txns import FINISHED, NextMarker
 
-from flotta._core.queues.handlers import Handler
+from flotta._core.queues.handlers import JobHandler
 from flotta._workers.logs import LOG
 from flotta._workers.loop_thread import LoopThread
 
@@ -31,7 +31,7 @@ class BackgroundConsumer:
     """The caller has at most one take and one commit in flight. Their callbacks run in the supervisor's thread. An
     error is raised there, unless a take's `on_error` gets it."""
 
-    def __init__(self, handler: Handler, post: Post) -> None:
+    def __init__(self, handler: JobHandler, post: Post) -> None:
         queue = handler.queue
         untyped_queue = type(queue)(queue._calls, queue._spec.without_type())
         self._consumer = untyped_queue.consume(lease_ms=handler.lease_ms)

@@ -18,7 +18,7 @@ from flotta_cluster.queue_txns import NextMarker
 from flotta_proto.flotta.queues_pb2 import Marker
 
 from flotta._core.lock_lease import now_s
-from flotta._core.queues.handlers import Handler
+from flotta._core.queues.handlers import JobHandler
 from flotta._workers.background_consumer import BackgroundConsumer, Decision, Post
 from flotta._workers.logs import LOG, log_job
 from flotta._workers.messages import Finished
@@ -42,9 +42,9 @@ def is_suspect(job: Any) -> bool:
     return bool(job.is_recovered and job.attempt > min(job.attempts_max // 2, SHARED_ATTEMPTS_MAX))
 
 
-class Feed:
+class QueueFeed:
     def __init__(
-        self, index: int, handler: Handler, options: WorkerOptions, post: Post, on_error: Callable[[Exception], None]
+        self, index: int, handler: JobHandler, options: WorkerOptions, post: Post, on_error: Callable[[Exception], None]
     ) -> None:
         self.index = index
         self.handler = handler

@@ -19,12 +19,12 @@ from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._async.queues.jobs import AsyncJob
 from flotta._core.lock_lease import now_s
-from flotta._core.queues.handlers import Handler
+from flotta._core.queues.handlers import JobHandler
 from flotta._core.queues.job_lease import ConsumerLease
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta._sync.queues.jobs import Job
 from flotta._workers.logs import log_job
-from flotta._workers.messages import Delivery, Finished
+from flotta._workers.messages import Finished, JobDelivery
 from flotta.errors import DecodeError, InvalidArgumentError
 
 
@@ -43,7 +43,7 @@ class _SharedLease(ConsumerLease):
 class JobCaller:
     """All threads or tasks of a handler share one."""
 
-    def __init__(self, handler: Handler, lease_deadlines_s: MutableSequence[float]) -> None:
+    def __init__(self, handler: JobHandler, lease_deadlines_s: MutableSequence[float]) -> None:
         self._handler = handler
         self._lease_deadlines_s = lease_deadlines_s
         self._queue = handler.queue._spec
@@ -52,7 +52,7 @@ class JobCaller:
         self._keeper = keeper_class(handler.queue._calls, self._queue, handler.lease_ms, 0)
         self._keeper.process = os.getpid()
 
-    def call(self, delivery: Delivery) -> Finished:
+    def call(self, delivery: JobDelivery) -> Finished:
         job = self._receive(delivery)
         try:
             if self._decode(job, delivery.body):
@@ -61,7 +61,7 @@ class JobCaller:
             return self._conclude(delivery, job, error)
         return self._conclude(delivery, job, None)
 
-    async def call_in_task(self, delivery: Delivery) -> Finished:
+    async def call_in_task(self, delivery: JobDelivery) -> Finished:
         job = self._receive(delivery)
         run_ms_max = self._handler.run_ms_max
         time_limit = asyncio.timeout(run_ms_max / 1000 if run_ms_max else None)
@@ -75,7 +75,7 @@ class JobCaller:
             return self._conclude(delivery, job, error)
         return self._conclude(delivery, job, None)
 
-    def _receive(self, delivery: Delivery) -> Any:
+    def _receive(self, delivery: JobDelivery) -> Any:
         lease = _SharedLease(delivery.lease_name, self._lease_deadlines_s, delivery.slot)
         taken = TakenJob(id=delivery.job_id, token=delivery.token, marker=Marker.FromString(delivery.marker))
         with self._keeper.lock:
@@ -92,7 +92,7 @@ class JobCaller:
             return False
         return True
 
-    def _conclude(self, delivery: Delivery, job: Any, error: BaseException | None) -> Finished:
+    def _conclude(self, delivery: JobDelivery, job: Any, error: BaseException | None) -> Finished:
         keeper = self._keeper
         if keeper.is_inherited:
             _exit_forked_process(error)

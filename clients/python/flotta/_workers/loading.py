@@ -7,12 +7,12 @@ import sys
 import traceback
 from importlib import import_module
 
-from flotta._core.queues.handlers import REGISTERED, Handler
+from flotta._core.queues.handlers import REGISTERED, JobHandler
 from flotta._workers.logs import set_up_logging
 from flotta._workers.options import WorkerError
 
 
-def load_handlers(modules: list[str], queue_names: list[str], *, quiet: bool) -> list[Handler]:
+def load_handlers(modules: list[str], queue_names: list[str], *, quiet: bool) -> list[JobHandler]:
     """The handlers of `queue_names`, or all if that is empty."""
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
@@ -24,7 +24,7 @@ def load_handlers(modules: list[str], queue_names: list[str], *, quiet: bool) ->
     known_names = {handler.queue.name for handler in REGISTERED}
     if unknown_names := set(queue_names) - known_names:
         raise WorkerError(f"queue {min(unknown_names)!r} has no handler; these do: {', '.join(sorted(known_names))}")
-    by_queue: dict[tuple[str, str, str], Handler] = {}
+    by_queue: dict[tuple[str, str, str], JobHandler] = {}
     for handler in REGISTERED:
         queue = handler.queue
         if queue_names and queue.name not in queue_names:

@@ -1,4 +1,4 @@
-"""The messages between the supervisor and a runner. The supervisor sends lists of `Delivery`, and then None."""
+"""The messages between the supervisor and a runner. The supervisor sends lists of `JobDelivery`, and then None."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from typing import NamedTuple
 
 from flotta_cluster.queue_txns import NextMarker
 
-from flotta._core.queues.handlers import Handler
+from flotta._core.queues.handlers import JobHandler
 
 
-class Delivery(NamedTuple):
+class JobDelivery(NamedTuple):
     slot: int  # identifies the job within its runner, and is its index in the shared lease deadlines
     handler_index: int
     lease_name: str
@@ -36,7 +36,7 @@ class Finished(NamedTuple):
 Report = Ready | LoadFailed | Finished
 
 
-def describe_handlers(handlers: list[Handler]) -> list[str]:
+def describe_handlers(handlers: list[JobHandler]) -> list[str]:
     """All that the supervisor and its runners must agree on."""
     return [
         repr((each.queue.table, each.queue.name, each.concurrency, each.run_ms_max, each.runs_in_tasks))

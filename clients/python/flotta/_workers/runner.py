@@ -11,17 +11,17 @@ from queue import SimpleQueue
 from threading import Lock, Thread
 from typing import Any
 
-from flotta._core.queues.handlers import Handler
+from flotta._core.queues.handlers import JobHandler
 from flotta._workers.job_calls import JobCaller
 from flotta._workers.loop_thread import LoopThread
-from flotta._workers.messages import Delivery, LoadFailed, Ready, Report, describe_handlers
+from flotta._workers.messages import JobDelivery, LoadFailed, Ready, Report, describe_handlers
 from flotta._workers.options import WorkerError
 from flotta._workers.process_trees import enter_own_tree, kill_own_tree
 from flotta._workers.signals import on_stop_signals
 
 
 def run_child(
-    load: Callable[[], list[Handler]], connection: Any, lifeline: Any, lease_deadlines_s: MutableSequence[float]
+    load: Callable[[], list[JobHandler]], connection: Any, lifeline: Any, lease_deadlines_s: MutableSequence[float]
 ) -> None:
     """The main function of a child process."""
     with on_stop_signals(lambda: None):  # systemd and Windows' console signal every process; the supervisor decides
@@ -35,18 +35,18 @@ def run_child(
         except WorkerError as error:
             connection.send(LoadFailed(str(error)))
             return
-        Runner(handlers, connection, lease_deadlines_s).serve(on_disconnect=kill_own_tree)
+        JobRunner(handlers, connection, lease_deadlines_s).serve(on_disconnect=kill_own_tree)
 
 
-class Runner:
+class JobRunner:
     """Its queues are bounded, because the supervisor sends a handler no more jobs than its concurrency."""
 
-    def __init__(self, handlers: list[Handler], connection: Any, lease_deadlines_s: MutableSequence[float]) -> None:
+    def __init__(self, handlers: list[JobHandler], connection: Any, lease_deadlines_s: MutableSequence[float]) -> None:
         self._handlers = handlers
         self._connection = connection
         self._send_lock = Lock()
         self._callers = [JobCaller(handler, lease_deadlines_s) for handler in handlers]
-        self._inboxes = [SimpleQueue[Delivery | None]() for _ in handlers]
+        self._inboxes = [SimpleQueue[JobDelivery | None]() for _ in handlers]
         self._threads: list[Thread] = []
         self._loop = LoopThread() if any(handler.runs_in_tasks for handler in handlers) else None
 
@@ -74,7 +74,7 @@ class Runner:
                 thread.start()
                 self._threads.append(thread)
 
-    def _start(self, delivery: Delivery) -> None:
+    def _start(self, delivery: JobDelivery) -> None:
         if self._handlers[delivery.handler_index].runs_in_tasks:
             assert self._loop is not None
             self._loop.start(self._run_task(delivery))
@@ -87,7 +87,7 @@ class Runner:
         if on_exit := self._handlers[index].on_thread_exit:
             on_exit()
 
-    async def _run_task(self, delivery: Delivery) -> None:
+    async def _run_task(self, delivery: JobDelivery) -> None:
         self._report(await self._callers[delivery.handler_index].call_in_task(delivery))
 
     def _report(self, report: Report) -> None:

@@ -14,10 +14,10 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Any, cast
 
-from flotta._core.queues.handlers import Handler
-from flotta._workers.messages import Delivery, Report
+from flotta._core.queues.handlers import JobHandler
+from flotta._workers.messages import JobDelivery, Report
 from flotta._workers.process_trees import ProcessTree
-from flotta._workers.runner import Runner, run_child
+from flotta._workers.runner import JobRunner, run_child
 
 _SPAWN = multiprocessing.get_context("spawn")  # a fork would copy the locks that the supervisor's threads hold
 
@@ -28,13 +28,13 @@ class RunnerLink(ABC):
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        self._outbox = SimpleQueue[list[Delivery] | None]()  # has at most one job for each slot
+        self._outbox = SimpleQueue[list[JobDelivery] | None]()  # has at most one job for each slot
 
     def listen(self, on_report: Callable[[Report], None], on_disconnect: Callable[[], None]) -> None:
         """The callbacks run in another thread."""
         Thread(target=self._read, args=(on_report, on_disconnect), name="flotta-reader", daemon=True).start()
 
-    def send(self, deliveries: list[Delivery]) -> None:
+    def send(self, deliveries: list[JobDelivery]) -> None:
         self._outbox.put(deliveries)
 
     def ask_to_exit(self) -> None:
@@ -71,7 +71,7 @@ class RunnerLink(ABC):
 class ChildLink(RunnerLink):
     """A runner in a child process. That is no daemon, so its jobs can use multiprocessing."""
 
-    def __init__(self, load: Callable[[], list[Handler]], slots: int) -> None:
+    def __init__(self, load: Callable[[], list[JobHandler]], slots: int) -> None:
         connection, child_connection = _SPAWN.Pipe()
         super().__init__(connection)
         child_lifeline, self._lifeline = _SPAWN.Pipe(duplex=False)
@@ -99,12 +99,12 @@ class ChildLink(RunnerLink):
 class ThreadLink(RunnerLink):
     """A runner in the supervisor's own process."""
 
-    def __init__(self, handlers: list[Handler], slots: int) -> None:
+    def __init__(self, handlers: list[JobHandler], slots: int) -> None:
         connection, runner_connection = _SPAWN.Pipe()
         super().__init__(connection)
         self.pid = os.getpid()
         self.lease_deadlines_s = [0.0] * slots
-        runner = Runner(handlers, runner_connection, self.lease_deadlines_s)
+        runner = JobRunner(handlers, runner_connection, self.lease_deadlines_s)
         self._thread = Thread(target=runner.serve, name="flotta-runner", daemon=True)
         self._thread.start()
 

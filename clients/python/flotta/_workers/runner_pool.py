@@ -12,9 +12,9 @@ from typing import Any
 from flotta_cluster.backoff import backoff
 
 from flotta._core.lock_lease import now_s
-from flotta._core.queues.handlers import Handler
+from flotta._core.queues.handlers import JobHandler
 from flotta._workers.background_consumer import Post
-from flotta._workers.feeds import Feed, is_suspect
+from flotta._workers.feeds import QueueFeed, is_suspect
 from flotta._workers.logs import LOG
 from flotta._workers.messages import Finished, LoadFailed, Report, describe_handlers
 from flotta._workers.options import WorkerError, WorkerOptions
@@ -38,7 +38,7 @@ class _Position:
 
 class RunnerPool:
     def __init__(
-        self, handlers: list[Handler], options: WorkerOptions, post: Post, on_error: Callable[[Exception], None]
+        self, handlers: list[JobHandler], options: WorkerOptions, post: Post, on_error: Callable[[Exception], None]
     ) -> None:
         self._handlers = handlers
         self._options = options
@@ -53,10 +53,10 @@ class RunnerPool:
     def is_empty(self) -> bool:
         return not self._runners
 
-    def count_free_slots(self, feed: Feed) -> int:
+    def count_free_slots(self, feed: QueueFeed) -> int:
         return sum(runner.count_free_slots(feed) for runner in self._runners)
 
-    def start_jobs(self, feed: Feed) -> None:
+    def start_jobs(self, feed: QueueFeed) -> None:
         for _ in range(self.count_free_slots(feed)):
             if (job := feed.next_job()) is None:
                 return
@@ -94,7 +94,7 @@ class RunnerPool:
         for runner in self._runners:
             runner.link.close()
 
-    def _choose_runner(self, feed: Feed, job: Any) -> RunnerState | None:
+    def _choose_runner(self, feed: QueueFeed, job: Any) -> RunnerState | None:
         """Suspects run apart, or the one that kills its process would use up the attempts of the others."""
         runners = [runner for runner in self._runners if runner.count_free_slots(feed)]
         if is_suspect(job):

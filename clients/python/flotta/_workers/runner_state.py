@@ -12,9 +12,9 @@ from typing import Any
 
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import ConsumerLease
-from flotta._workers.feeds import Feed, is_suspect
+from flotta._workers.feeds import QueueFeed, is_suspect
 from flotta._workers.logs import LOG
-from flotta._workers.messages import Delivery, Finished
+from flotta._workers.messages import Finished, JobDelivery
 from flotta._workers.runner_links import RunnerLink
 
 START_TIMEOUT_S = 600.0
@@ -25,7 +25,7 @@ LAST_REPORTS_S = 1.0  # a process that has left the tree can keep the connection
 
 @dataclass
 class _Run:
-    feed: Feed
+    feed: QueueFeed
     job: Any
     kill_at_s: float
     is_overdue: bool = False
@@ -44,7 +44,7 @@ class RunnerState:
         self._busy = busy
         self._runs: dict[int, _Run] = {}  # by slot
         self._free_slots = list(range(len(link.lease_deadlines_s)))
-        self._unsent: list[Delivery] = []
+        self._unsent: list[JobDelivery] = []
         self._kill_reason = ""
         self._kill_at_s = now_s() + START_TIMEOUT_S
         self._exited_s: float | None = None
@@ -58,7 +58,7 @@ class RunnerState:
     def has_suspect(self) -> bool:
         return any(is_suspect(run.job) for run in self._runs.values())
 
-    def count_free_slots(self, feed: Feed) -> int:
+    def count_free_slots(self, feed: QueueFeed) -> int:
         if self.ready_s is None or self.is_leaving or not self._is_connected or self._exited_s is not None:
             return 0
         return int(min(feed.handler.concurrency - self._busy[feed.index], self.jobs_left))
@@ -72,7 +72,7 @@ class RunnerState:
         self._is_connected = False
         self._kill_at_s = min(self._kill_at_s, now_s() + EXIT_TIMEOUT_S)
 
-    def start(self, feed: Feed, job: Any) -> None:
+    def start(self, feed: QueueFeed, job: Any) -> None:
         feed.start(job)
         hold = job._hold
         slot = self._free_slots.pop()
@@ -81,7 +81,7 @@ class RunnerState:
         self.jobs_left -= 1
         self.link.lease_deadlines_s[slot] = _deadline_s(hold.lease)
         marker = hold.marker.SerializeToString()
-        self._unsent.append(Delivery(slot, feed.index, hold.lease.name, job.id, job.token, marker, job.value))
+        self._unsent.append(JobDelivery(slot, feed.index, hold.lease.name, job.id, job.token, marker, job.value))
 
     def finish(self, report: Finished) -> None:
         if report.slot in self._runs:  # otherwise the report came after LAST_REPORTS_S
@@ -161,7 +161,7 @@ def _deadline_s(lease: ConsumerLease) -> float:
     return 0.0 if lease.is_lost else lease.valid_until_s
 
 
-def _time_limit_s(feed: Feed) -> float:
+def _time_limit_s(feed: QueueFeed) -> float:
     handler = feed.handler
     if not handler.run_ms_max:
         return math.inf

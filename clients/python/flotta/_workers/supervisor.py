@@ -8,8 +8,8 @@ from functools import partial
 from queue import Empty, SimpleQueue
 
 from flotta._core.lock_lease import now_s
-from flotta._core.queues.handlers import Handler
-from flotta._workers.feeds import Feed
+from flotta._core.queues.handlers import JobHandler
+from flotta._workers.feeds import QueueFeed
 from flotta._workers.logs import LOG
 from flotta._workers.options import WorkerOptions
 from flotta._workers.runner_pool import RunnerPool
@@ -20,19 +20,19 @@ SAME_SIGNAL_S = 0.2  # a launcher may forward the Ctrl-C that the terminal has a
 KILL_TIMEOUT_S = 5.0  # for releasing the jobs after a second signal
 
 
-def run_worker(handlers: list[Handler], options: WorkerOptions, on_start: Callable[[], object]) -> bool:
+def run_worker(handlers: list[JobHandler], options: WorkerOptions, on_start: Callable[[], object]) -> bool:
     """Serve until a signal, or in a burst until no job is ready. Returns False if a second signal has stopped the jobs.
     An error lets the running jobs finish before it is raised. `on_start` is called before the first take."""
     return _Supervisor(handlers, options, on_start).run()
 
 
 class _Supervisor:
-    def __init__(self, handlers: list[Handler], options: WorkerOptions, on_start: Callable[[], object]) -> None:
+    def __init__(self, handlers: list[JobHandler], options: WorkerOptions, on_start: Callable[[], object]) -> None:
         self._options = options
         self._on_start = on_start
         self._events = SimpleQueue[Callable[[], object]]()  # one for each job or request in flight; safe in signals
         post = self._events.put
-        self._feeds = [Feed(index, handler, options, post, self._fail) for index, handler in enumerate(handlers)]
+        self._feeds = [QueueFeed(index, handler, options, post, self._fail) for index, handler in enumerate(handlers)]
         self._pool = RunnerPool(handlers, options, post, self._fail)
         self._has_started = False
         self._is_stopping = False
@@ -88,7 +88,7 @@ class _Supervisor:
         for feed in self._select_burst_feeds() if self._options.burst else self._feeds:
             feed.take_if_needed(self._pool.count_free_slots(feed))
 
-    def _select_burst_feeds(self) -> list[Feed]:
+    def _select_burst_feeds(self) -> list[QueueFeed]:
         """The feeds that may find a job. Any job can enqueue another, so the burst ends only when every queue has been
         empty since the last job finished."""
         changed_s = max(feed.changed_s for feed in self._feeds)

@@ -18,7 +18,7 @@ F = TypeVar("F", bound=Callable[..., object])
 
 
 @dataclass(frozen=True)
-class Handler:
+class JobHandler:
     queue: Any  # a Queue or an AsyncQueue
     function: Callable[[Any], Any]
     concurrency: int
@@ -40,7 +40,7 @@ class Handler:
         return inspect.iscoroutinefunction(self.queue.put)
 
 
-REGISTERED: list[Handler] = []
+REGISTERED: list[JobHandler] = []
 
 
 def handler_decorator(queue: Any, concurrency: int, lease_ms: Duration, run_ms_max: Duration) -> Callable[[F], F]:
@@ -51,7 +51,7 @@ def handler_decorator(queue: Any, concurrency: int, lease_ms: Duration, run_ms_m
 
     def register(function: F) -> F:
         _check_function(function)
-        handler = Handler(queue, function, concurrency, checked_lease_ms, checked_run_ms_max)
+        handler = JobHandler(queue, function, concurrency, checked_lease_ms, checked_run_ms_max)
         if handler.has_async_client and not handler.runs_in_tasks:
             raise InvalidArgumentError(f"handler {handler.name} must be an `async def`, which an AsyncClient needs")
         REGISTERED.append(handler)

@@ -21,7 +21,7 @@ from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
-from flotta._workers import Handler
+from flotta._workers import JobHandler
 from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
 
@@ -38,13 +38,13 @@ def worker_id() -> str:
     return f"{socket.gethostname()}:{os.getpid()}"
 
 
-def load_handlers(alias: str, queue_names: list[str], concurrency: int) -> list[Handler]:
+def load_handlers(alias: str, queue_names: list[str], concurrency: int) -> list[JobHandler]:
     if not apps.ready:  # in a child process
         django.setup()
     backend = task_backends[alias]
     worker = TaskWorker(backend)
     return [
-        Handler(
+        JobHandler(
             backend.queue(name),
             partial(worker.run, name),
             concurrency,
