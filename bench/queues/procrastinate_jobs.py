@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import procrastinate
 import psycopg
@@ -22,7 +23,8 @@ class ProcrastinateQueue:
         self._connection = connection
 
     def fill(self, count: int, value: str) -> None:
-        self._app.configure_task(TASK).batch_defer(*[{"value": value}] * count)
+        arguments: dict[str, Any] = {"value": value}
+        self._app.configure_task(TASK).batch_defer(*[arguments] * count)
         self._connection.execute("ANALYZE procrastinate_jobs")  # or the planner assumes an empty table
 
     def is_empty(self) -> bool:

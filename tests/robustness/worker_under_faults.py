@@ -94,6 +94,16 @@ def test_prefetched_jobs_are_released_when_jobs_turn_slow(site):
     assert {job.attempts for job in queue.peek(100)} == {0}
 
 
+def test_groups_keep_their_order_under_a_running_limit(site):
+    queue = site.queue()
+    job_ids = {group: queue.put_many([work("quick")] * 30, group=group) for group in "abc"}
+    queue.limit(running=2)
+    site.burst("--queue", "threads", "--processes", "2")
+    finished = re.findall(r"threads (\w+) attempt 1/1 done", site.log())
+    for expected in job_ids.values():
+        assert [job_id for job_id in finished if job_id in expected] == expected
+
+
 def test_ctrl_c_spares_subprocesses_and_leases_are_still_renewed(site):
     job_id = site.put("hang")
     worker = site.start("--queue", "threads", WORKER_LEASE_MS="3000")

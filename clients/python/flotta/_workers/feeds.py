@@ -52,6 +52,7 @@ class QueueFeed:
         self._on_error = on_error
         self._consumer = BackgroundConsumer(handler, post)
         self._keeper = self._consumer.keeper
+        self._keeper.may_extend_lease = options.in_process
         self._prefetch = Prefetch()
         self._waiting: deque[_WaitingJob] = deque()
         self._decisions: list[Decision] = []

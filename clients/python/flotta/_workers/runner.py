@@ -33,7 +33,8 @@ def run_child(
         try:
             handlers = load()
         except WorkerError as error:
-            connection.send(LoadFailed(str(error)))
+            with suppress(OSError):  # the supervisor has gone
+                connection.send(LoadFailed(str(error)))
             return
         JobRunner(handlers, connection, lease_deadlines_s).serve(on_disconnect=kill_own_tree)
 

@@ -65,6 +65,7 @@ class AsyncJobKeeper:
         self.lease: ConsumerLease | None = None
         self.process = 0
         self.may_create_table = True
+        self.may_extend_lease = True  # jobs run in this process, so they can block its renewals
         self.may_have_orphans = False
         self._needed_until_s = 0.0
         self._renewal_due_s = 0.0
@@ -101,7 +102,7 @@ class AsyncJobKeeper:
         """Renew the lease of a take's jobs if it is in doubt. Extend it for a recovered job that is held alone."""
         lease = first.lease
         with self.lock:
-            if first.marker.recovered and self.ledger.is_only_job(first):
+            if self.may_extend_lease and first.marker.recovered and self.ledger.is_only_job(first):
                 lease.extended_ms = extended_lease_ms(self._lease_ms, first.marker)
         if not lease.is_lost and (lease.extended_ms or not lease.is_valid(now_s())):
             await self._renew_or_log(lease)
