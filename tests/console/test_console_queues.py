@@ -216,3 +216,22 @@ def test_admin_api_lists_all_tables_only_on_request(cluster, client, second_tabl
         listed = [(queue["table"], queue["name"]) for page in pages for queue in page["queues"]]
         tables = (second_table, TABLE, "queues")
         assert listed == [(table, queue.name) for table in tables for queue in client.list_queues(table=table)]
+
+
+def test_commands_and_console_show_schedules(client, command, signed_in):
+    declare = f"schedule yearly '{MARKUP}' '0 0 1 1 *' '\x1b[2J' --zone Europe/Oslo"
+    assert [command(declare) for _ in range(2)] == ["scheduled\n", "unchanged\n"]
+    assert "bad hour" in command("schedule yearly other '0 24 * * *' v", Exit.USAGE)
+    assert "IANA name" in command("schedule yearly other '0 9 * * *' v --zone Oslo", Exit.USAGE)
+    client.table(TABLE).put("!q{yearly}s/broken", b"\xff")
+    listed = command("schedules yearly")
+    assert MARKUP in listed and "\x1b[2J" not in listed and "never: its row is malformed" in listed
+    assert re.search(r"0 0 1 1 \* +Europe/Oslo +- +\d{4}-12-31 23:00:00 UTC", listed)
+    first, broken = map(json.loads, command("schedules yearly --json").splitlines())
+    assert (first["name"], first["body"], broken["error"]) == (MARKUP, "\x1b[2J", "its row is malformed")
+    page = signed_in.get("queues", params={"table": TABLE, "name": "yearly"}).text
+    assert MARKUP not in page and MARKUP in html.unescape(page)
+    assert all(text in page for text in ("0 0 1 1 *", "Europe/Oslo", "-12-31 23:00:00 UTC", "its row is malformed"))
+    for name in (MARKUP, "broken"):
+        assert command(f"unschedule yearly '{name}'") == "removed\n"
+    assert "has no schedule broken" in command("unschedule yearly broken", Exit.NOT_FOUND)

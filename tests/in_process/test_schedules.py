@@ -5,8 +5,17 @@ from datetime import timedelta
 
 import pytest
 from calm_site import CalmSite
-from flotta import RateLimitedError, UpgradeRequiredError
+from credential_users import Users
+from flotta import (
+    AsyncClient,
+    PermissionDeniedError,
+    PreconditionFailedError,
+    QueueStats,
+    RateLimitedError,
+    UpgradeRequiredError,
+)
 from flotta_cluster.queue_rows import QueueKeys
+from flotta_proto.flotta.access_pb2 import ALL_TABLES, NONE, READ
 from flotta_proto.flotta.schedules_pb2 import Schedule
 from flotta_storage.queues import shard_schedules
 from flotta_storage.replicas.replica_table import Replica
@@ -114,6 +123,36 @@ def test_new_rule_starts_at_its_declaration_and_removal_keeps_jobs(site):
     assert (site.ticks(), site.run(site.mail.schedules())) == (hours(6), [])
 
 
+def test_queue_with_only_a_schedule_is_listed(site):
+    site.run(site.mail.schedule("digest", HOURLY, "all"))
+    assert site.run(site.client.list_queues()) == [QueueStats("mail", schedules=1)]
+
+
+def test_missing_table_has_no_schedules_and_is_not_created(site):
+    queue = site.client.queue("mail", table="missing")
+    assert (site.run(queue.schedules()), site.run(queue.unschedule("digest"))) == ([], False)
+    assert "missing" not in [table.name for table in site.run(site.client.tables())]
+
+
+def test_paused_queue_collects_ticks_and_a_purge_keeps_the_schedule(site):
+    site.run(site.mail.schedule("digest", HOURLY, "all"))
+    site.run(site.mail.pause())
+    for time_ms in hours(1, 2):
+        site.set_time(time_ms)
+    assert site.ticks() == hours(1, 2)
+    assert site.run(site.mail.purge()) == 2
+    site.set_time(hours(3)[0])
+    assert site.ticks() == hours(3)
+
+
+def test_schedule_is_found_after_a_gap_in_the_history(site):
+    (node,) = site.world.storages
+    node.table.histories.bytes_max = 1
+    site.run(site.mail.schedule("digest", HOURLY, "all"))
+    site.set_time(hours(1)[0])
+    assert site.ticks() == hours(1)
+
+
 def test_full_disk_defers_ticks_and_lets_workers_start(site):
     site.run(site.mail.schedule("digest", HOURLY, "all"))
     (node,) = site.world.storages
@@ -156,7 +195,7 @@ def test_invalid_rows_are_reported_and_stop_no_other_schedule(site):
     assert (site.ticks(), site.advice()) == (hours(1, *[2] * 6), "")
 
 
-def test_schedule_from_a_time_that_was_far_ahead_starts_again(site):
+def test_schedule_from_a_shard_with_another_time(site):
     ahead = Schedule(cron=HOURLY, zone="UTC", attempts_max=1, start_ms=hours(500)[0], last_ms=hours(500)[0])
 
     async def write(t):
@@ -166,6 +205,18 @@ def test_schedule_from_a_time_that_was_far_ahead_starts_again(site):
     site.calm.wait(2_000)
     site.set_time(hours(1)[0])
     assert site.ticks() == hours(1)
+
+    async def take():
+        async with site.mail.consume() as consumer:
+            await consumer.bury(await consumer.take())
+
+    site.run(take())
+    ahead.start_ms = hours(1)[0] - 1
+    ahead.last_ms = 0
+    site.run(site.client.table("queues").transact(write))
+    site.calm.wait(2_000)
+    assert site.run(site.mail.schedules())[0].last_ms == hours(1)[0]
+    assert site.ticks() == [], "a tick whose job still exists gets no second marker"
 
 
 def test_wrong_clocks_repeat_no_tick():
@@ -178,6 +229,21 @@ def test_wrong_clocks_repeat_no_tick():
         site.set_time(hours(2)[0])
         site.set_time(hours(1)[0] - 1_000, wait_ms=12_000)
         assert site.ticks() == hours(2)
+
+
+def test_reader_may_list_schedules_but_not_change_them(site):
+    site.run(site.mail.schedule("digest", HOURLY, "all"))
+    users = Users(site.calm)
+    users.grant("anonymous", NONE, scope=ALL_TABLES)
+    users.create("reader")
+    users.grant("reader", READ, "queues")
+    client = AsyncClient(site.world.gateways[0].address, token="reader")
+    mail = client.queue("mail")
+    for change in (mail.schedule("digest", HOURLY, "other"), mail.unschedule("digest")):
+        with pytest.raises(PermissionDeniedError):
+            site.run(change)
+    assert [info.value for info in site.run(mail.schedules())] == [b"all"]
+    site.run(client.close())
 
 
 def test_older_node_refuses_a_new_schedule(site, monkeypatch):
@@ -205,6 +271,9 @@ def test_mirror_ticks_only_after_its_promotion(site):
     paris.follows("queues")
     site.set_time(hours(1)[0])
     assert mirror.ticks() == hours(1)
+    for change in (mirror.mail.schedule("other", HOURLY, "all"), mirror.mail.unschedule("digest")):
+        with pytest.raises(PreconditionFailedError, match="mirror"):
+            mirror.run(change)
     paris.cut(rome)
     site.set_time(hours(2)[0])
     assert mirror.ticks() == hours(1)

@@ -278,7 +278,8 @@ class QueueStats:
     expired consumers. `oldest_ready_ms` is the longest that one of them has waited. With `partial`, the numbers are
     lower bounds: the count did not finish within its timeout. `blocked` jobs wait for an earlier job of their group.
 
-    `paused`, `running_max` and the rate of `rate_jobs` in `rate_ms` are the queue's settings; 0 means no limit."""
+    `paused`, `running_max` and the rate of `rate_jobs` in `rate_ms` are the queue's settings; 0 means no limit.
+    `schedules` is the number of its schedules."""
 
     name: str
     ready: int = 0
@@ -293,6 +294,7 @@ class QueueStats:
     rate_jobs: int = 0
     rate_ms: int = 0
     running_max: int = 0
+    schedules: int = 0
 
 
 class Call:

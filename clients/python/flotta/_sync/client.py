@@ -239,7 +239,8 @@ class Client(Table[bytes]):
         return Queue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max))
 
     def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
-        """Return the statistics of each queue that has jobs, consumers or limits, by name. A missing table has none.
+        """Return the statistics of each queue with jobs, consumers, limits or schedules, by name. A missing table has
+        none.
         `timeout_ms` applies to each page, and a queue that takes longer to count is `partial`."""
         from flotta._sync.queues.queue_stats import read_queue_stats
 

@@ -26,7 +26,7 @@ class FoundQueues:
 
 
 def find_queues(client: Client, table: str | None) -> FoundQueues:
-    """The queues that have jobs, consumers or limits."""
+    """The queues that have jobs, consumers, limits or schedules."""
     if table is not None:
         return FoundQueues([TableQueue(table, stats) for stats in client.list_queues(table=table)])
     return _search(client, lambda table: client.list_queues(table=table))
@@ -54,7 +54,7 @@ def locate_queue(client: Client, name: str) -> FoundQueues:
 
 
 def read_settings(client: Client, name: str, table: str) -> list[QueueStats]:
-    """Nothing if the queue has no jobs, consumers or limits."""
+    """Nothing if the queue has no jobs, consumers, limits or schedules."""
     queue = client.queue(name, table=table)
     return read_queue_stats(queue._calls, name, None, count_max=1)
 

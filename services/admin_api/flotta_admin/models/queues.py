@@ -33,6 +33,7 @@ class QueueSummary(QueueSettings):
     blocked: int = Field(description="Jobs that wait for an earlier job of their group.")
     running: int = Field(description="Jobs that live consumers hold.")
     dead: int = Field(description="Jobs that have failed permanently.")
+    schedules: int = Field(description="Schedules that add jobs.")
     consumers: int = Field(description="Consumers with a lease.")
     oldest_ready_ms: int = Field(description="How long the oldest ready job has waited; 0 without one.")
     partial: bool = Field(description="Whether the numbers are lower bounds, because counting stopped early.")
@@ -42,5 +43,5 @@ class QueueSummary(QueueSettings):
 class QueuePage(Answer):
     """One page of queues."""
 
-    queues: list[QueueSummary] = Field(description="Queues that have jobs, consumers or limits.")
+    queues: list[QueueSummary] = Field(description="Queues that have jobs, consumers, limits or schedules.")
     next_page: str = Field(description="Pass this as `page` to continue; empty on the last page.")

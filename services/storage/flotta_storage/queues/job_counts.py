@@ -98,6 +98,7 @@ class QueueCount:
             _Range(keys.waiting(), first_timed, self._add_waiting, ("ready", "delayed", "oldest_ready_ms")),
             _Range(first_later, after_prefix(keys.waiting()), self._add_delayed, ("delayed",)),
             _Range(keys.dead(), after_prefix(keys.dead()), self._add_dead, ("dead",)),
+            _Range(keys.schedule(), after_prefix(keys.schedule()), self._add_schedules, ("schedules",)),
         ]
 
     def _blocked_range(self, owners: View) -> _Range:
@@ -200,6 +201,9 @@ class QueueCount:
 
     def _add_dead(self, rows: list[Row]) -> None:
         self.counts.dead += len(rows)
+
+    def _add_schedules(self, rows: list[Row]) -> None:
+        self.counts.schedules += len(rows)
 
     def _add_ready(self, rows: list[Row]) -> None:
         self._add_ready_since([header_of(row).update_ms for _, row in rows])

@@ -12,7 +12,7 @@ from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, Step, Txn
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import commit
 from flotta._async.queues.queue_calls import ensure_table, read_rows, scan_rows
-from flotta._async.queues.release_gate import require_queue_controls
+from flotta._async.queues.release_gate import refuse_mirror, require_queue_controls
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.queues.schedule_spec import describe_schedule, row_to_store
 from flotta.errors import NoTableError, UnavailableError
@@ -44,9 +44,12 @@ async def list_schedules(calls: AsyncCalls, spec: QueueSpec, timeout_ms: Duratio
     return []
 
 
-async def remove_schedule(calls: AsyncCalls, key: bytes, timeout_ms: Duration | None) -> bool:
+async def remove_schedule(calls: AsyncCalls, spec: QueueSpec, key: bytes, timeout_ms: Duration | None) -> bool:
+    attempts = calls.attempts(timeout_ms)
     txn = Txn(compares=[Compare(key=key, target=Compare.EXISTS)], success=[Step(delete=DeleteStep(key=key))])
     with suppress(NoTableError):
-        response = await commit(calls, txn, calls.attempts(timeout_ms))
+        await read_rows(calls, [key], attempts)  # so that a missing table is not created
+        await refuse_mirror(calls, spec.name, attempts)
+        response = await commit(calls, txn, attempts)
         return response.succeeded
     return False

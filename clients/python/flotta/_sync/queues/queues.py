@@ -235,7 +235,7 @@ class Queue(Generic[V]):
 
     def unschedule(self, name: str, *, timeout_ms: Duration | None = None) -> bool:
         """Remove a schedule. The jobs that it has added stay. Returns False if there is none of that name."""
-        return remove_schedule(self._calls, schedule_key(self._spec, name), timeout_ms)
+        return remove_schedule(self._calls, self._spec, schedule_key(self._spec, name), timeout_ms)
 
     def _markers(self, timeout_ms: Duration | None) -> JobMarkers:
         return JobMarkers(self._calls, self.name, timeout_ms)

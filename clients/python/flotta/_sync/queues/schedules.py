@@ -15,7 +15,7 @@ from flotta._core.queues.schedule_spec import describe_schedule, row_to_store
 from flotta._sync.calls import Calls
 from flotta._sync.commits.transactions import commit
 from flotta._sync.queues.queue_calls import ensure_table, read_rows, scan_rows
-from flotta._sync.queues.release_gate import require_queue_controls
+from flotta._sync.queues.release_gate import refuse_mirror, require_queue_controls
 from flotta.errors import NoTableError, UnavailableError
 from flotta.models import Duration, ScheduleInfo
 
@@ -45,9 +45,12 @@ def list_schedules(calls: Calls, spec: QueueSpec, timeout_ms: Duration | None) -
     return []
 
 
-def remove_schedule(calls: Calls, key: bytes, timeout_ms: Duration | None) -> bool:
+def remove_schedule(calls: Calls, spec: QueueSpec, key: bytes, timeout_ms: Duration | None) -> bool:
+    attempts = calls.attempts(timeout_ms)
     txn = Txn(compares=[Compare(key=key, target=Compare.EXISTS)], success=[Step(delete=DeleteStep(key=key))])
     with suppress(NoTableError):
-        response = commit(calls, txn, calls.attempts(timeout_ms))
+        read_rows(calls, [key], attempts)  # so that a missing table is not created
+        refuse_mirror(calls, spec.name, attempts)
+        response = commit(calls, txn, attempts)
         return response.succeeded
     return False

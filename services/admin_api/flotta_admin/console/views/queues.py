@@ -16,6 +16,7 @@ from starlette.responses import Response
 
 from flotta_admin.cluster.queues.job_pages import read_job_page
 from flotta_admin.cluster.queues.markers import MarkedJob, OpenQueue, check_queue_name, open_queue
+from flotta_admin.cluster.queues.schedules import ScheduleSummary, read_schedules
 from flotta_admin.console.job_display import short_error
 from flotta_admin.console.key_display import link, needs_token, sentence
 from flotta_admin.console.task_names import TaskNames
@@ -24,6 +25,7 @@ from flotta_admin.console.views.queue_actions import COUNT_MAX, why_read_only
 from flotta_admin.console.visits import ConsoleContext, SignedIn, Visit
 
 JOBS: Final = 50
+SCHEDULES: Final = 20
 TABLES: Final = 20  # whose queues one page counts
 
 Having = Literal["", "ready", "dead"]
@@ -77,6 +79,7 @@ class _Jobs:
     jobs: list[ShownJob] = field(default_factory=list)
     is_partial: bool = False
     read_only: str = ""
+    schedules: list[ScheduleSummary] = field(default_factory=list)
 
 
 def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
@@ -120,6 +123,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         if not listing.queues:
             return
         shown.read_only = await why_read_only(parts, listing.table)
+        if any(counts.schedules for _, counts in listing.queues):
+            shown.schedules = await read_schedules(queue, SCHEDULES)
         job_page = await read_job_page(queue, shown.state, after, JOBS)
         names = await task_names.read(queue, [job.id for job in job_page.jobs])
         places = (await queue.group_rows(job_page.jobs)).places
