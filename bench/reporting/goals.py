@@ -13,9 +13,8 @@ from dataclasses import dataclass
 
 from bench.harness.stats import Spread
 from bench.postgres import run as postgres
-from bench.queues import groups
+from bench.queues import groups, workers
 from bench.queues import run as queues
-from bench.queues import workers
 from bench.reporting.records import Table
 from bench.throughput import cross_shard
 

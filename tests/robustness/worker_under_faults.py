@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 from dev_process import dev
+from flotta import Client
 from flotta._workers.supervisor import SAME_SIGNAL_S
 from two_sites import address_of, two_sites
 from waiting import wait_until
@@ -32,6 +33,12 @@ def server(tmp_path_factory):
 def site(server, tmp_path):
     with worker_site(server.endpoints()["gateway"], tmp_path) as site:
         yield site
+
+
+@pytest.fixture
+def server_pid(server):
+    """`server.process` only forwards signals, which it cannot do for SIGSTOP."""
+    return int(server.endpoints()["pid"])
 
 
 def work(action, name="job", text=""):
@@ -117,12 +124,12 @@ def test_ctrl_c_spares_subprocesses_and_leases_are_still_renewed(site):
     wait_until(lambda: has_exited(subprocess))
 
 
-def test_worker_waits_through_an_outage_and_can_be_stopped_in_one(site, server):
+def test_worker_waits_through_an_outage_and_can_be_stopped_in_one(site, server_pid):
     site.put("wait", "running", "go", attempts_max=2)
     impatient = {"WORKER_TIMEOUT_MS": "1000", "WORKER_LEASE_MS": "3000"}
     running = site.start("--queue", "threads", **impatient)
     site.wait_for_pid("running-1")
-    server.process.send_signal(signal.SIGSTOP)
+    os.kill(server_pid, signal.SIGSTOP)
     try:
         starting = site.start("--queue", "limited", **impatient)
         stopping = site.start("--queue", "limited", **impatient)
@@ -132,7 +139,7 @@ def test_worker_waits_through_an_outage_and_can_be_stopped_in_one(site, server):
         assert stopping.wait(60) == 0
         time.sleep(3)  # the lease ends
     finally:
-        server.process.send_signal(signal.SIGCONT)
+        os.kill(server_pid, signal.SIGCONT)
     site.put("count", "first", attempts_max=5)
     site.put("count", "second", queue="limited", attempts_max=5)
     wait_until(lambda: site.count("first") and site.count("second"))
@@ -140,11 +147,11 @@ def test_worker_waits_through_an_outage_and_can_be_stopped_in_one(site, server):
     assert (running.poll(), starting.poll()) == (None, None)
 
 
-def test_second_signal_ends_a_worker_whose_requests_hang(site, server):
+def test_second_signal_ends_a_worker_whose_requests_hang(site, server_pid):
     site.put("wait", text="never")
     worker = site.start("--queue", "threads", WORKER_TIMEOUT_MS="500000")
     site.wait_for_pid("job-1")
-    server.process.send_signal(signal.SIGSTOP)
+    os.kill(server_pid, signal.SIGSTOP)
     try:
         worker.terminate()
         wait_until(lambda: "stopping" in site.log())
@@ -152,7 +159,7 @@ def test_second_signal_ends_a_worker_whose_requests_hang(site, server):
         worker.terminate()
         assert worker.wait(60) == 1
     finally:
-        server.process.send_signal(signal.SIGCONT)
+        os.kill(server_pid, signal.SIGCONT)
 
 
 def test_dropped_table_ends_the_worker(site):
@@ -168,12 +175,13 @@ def test_worker_without_permission_takes_no_job(site, server):
     job_id = site.put("pass")
     token = server.cli("credential", "create", "reader").stdout.decode().strip()
     assert server.cli("credential", "grant", "reader", "read", "--table", site.table).returncode == 0
-    assert server.cli("credential", "revoke", "anonymous", "write", "--table", site.table).returncode == 0
+    assert server.cli("credential", "revoke", "anonymous", "--table", site.table).returncode == 0
     wait_until(lambda: server.cli("put", "probe", "", "--table", site.table).returncode == 2)
     assert site.start(FLOTTA_TOKEN=token).wait(60) == 2
     assert "write" in site.log()
     assert "serving" not in site.log()
-    assert site.queue().get(job_id).attempts == 0
+    with Client(server.endpoints()["gateway"], token=token, timeout_ms=60_000) as reader:
+        assert reader.queue("threads", table=site.table).get(job_id).attempts == 0
 
 
 async def test_worker_refuses_a_mirror(tmp_path):
