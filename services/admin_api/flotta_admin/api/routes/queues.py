@@ -30,7 +30,6 @@ PAGE_MS: Final = 2_000  # after that, a page leaves further tables to the next o
 
 def router(context: Context) -> APIRouter:
     routes = APIRouter(tags=["tables"], responses=COORDINATOR)
-    clock = context.clock
 
     @routes.get("/admin/queues", responses={**BAD_REQUEST, **UNKNOWN})
     async def list_queues(
@@ -44,6 +43,7 @@ def router(context: Context) -> APIRouter:
         token = _token_of(request)
         page_token = bytes.fromhex(page)
         if all_tables:
+            clock = context.clock
             until_ms = clock.monotonic_ms() + PAGE_MS
             listed = await list_all_tables(context.keys, token, page_token, lambda: clock.monotonic_ms() >= until_ms)
         else:
