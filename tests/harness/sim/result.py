@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from flotta_sim.checkers import LivenessViolation, SafetyViolation
 from flotta_sim.transcript import Transcript
@@ -20,6 +22,18 @@ class RunResult:
     tail: list[str]
     described: str
     steps: int
+
+    def followed_by(self, second: RunResult) -> RunResult:
+        """The outcome of a seed that has two runs, of which this one was clean."""
+        counts = Counter(self.counts)
+        counts.update(second.counts)
+        return replace(
+            second,
+            digest=hashlib.sha256((self.digest + second.digest).encode()).hexdigest(),
+            counts=dict(sorted(counts.items())),
+            described=f"{self.described}\n{second.described}",
+            steps=self.steps + second.steps,
+        )
 
 
 def run_to_result(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from random import Random
+from typing import Any
 
 from flotta_sim.transcript import Transcript
 
@@ -15,7 +16,7 @@ OFTEN = 0.4
 
 
 class Delays:
-    def __init__(self, rng: Random, transcript: Transcript, focus: Focus) -> None:
+    def __init__(self, rng: Random, transcript: Transcript, focus: Focus[Any]) -> None:
         self.has_faults = True
         self.fixed_s = 0.0  # if set, every delay is this long
         self._rng, self._count, self._focus = rng, transcript.count, focus

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from random import Random
+from typing import Generic, TypeVar
 
 from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, OPEN_VIEW, PREPARE, READ_TXN
 
 from worlds.cluster.list_clients import KEYS, Mix, draw_mix
 
+M = TypeVar("M")
+
 
 @dataclass(frozen=True, slots=True)
-class Focus:
+class Focus(Generic[M]):
     """Floats without a unit are shares."""
 
     name: str
-    mix: Mix
+    mix: M  # of requests
     faults: float = 0.005  # of all messages are lost; as many are late, and as many repeated
     late: tuple[int, ...] = ()  # kinds of requests that are often late
     repeated: tuple[int, ...] = ()
@@ -29,7 +32,7 @@ class Focus:
     forget_every_ms: int = 100
 
 
-def draw_focus(seed: int, rng: Random) -> Focus:
+def draw_focus(seed: int, rng: Random) -> Focus[Mix]:
     writers = Mix(rng.sample(KEYS, 5))
     queuers = Mix(writers.keys[:2], gets=0.3, read_only=0, expiring=0.1, ranges=0, reserving=1, holds_ms=(200,))
     scanners = Mix(KEYS[2::4], gets=0.3, deletes=0, ranges=1, other_writes=0, reserving=0)

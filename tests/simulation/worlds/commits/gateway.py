@@ -16,6 +16,7 @@ from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests, open_router
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
+from flotta_gateway.faces.flotta.indexes import IndexQueriesService
 from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
@@ -23,14 +24,17 @@ from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt, Reason, Unanswered
+from flotta_proto.flotta.indexes_pb2_grpc import IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
-from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_KEYED, Operation, OperationKind, Reply
+from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_KEYED, DECIDE_QUERIED, Operation, OperationKind, Reply
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
 
 from worlds.commits.router import CommitRouter
 
 if TYPE_CHECKING:
-    from worlds.commits.world import CommitWorld
+    from worlds.commits.site import CommitSite
+
+_DECIDES = (DECIDE, DECIDE_KEYED, DECIDE_QUERIED)
 
 
 class CommitGateway:
@@ -38,12 +42,14 @@ class CommitGateway:
 
     answered = True
 
-    def __init__(self, world: CommitWorld, settings: GatewaySettings, current: ShardMap) -> None:
+    def __init__(self, world: CommitSite, settings: GatewaySettings, current: ShardMap) -> None:
         self.world, self.current = world, current
         self.is_dead = False  # then it sends nothing, and its clients get no answer
         self._links = {address: _MessageLink(self, address) for address in world.nodes}
         self._fast_path = fast_path = FastPathRequests(open_router(settings), Permissions())
         fast_path.map_changed(current)
+        if world.has_concurrent_scans:
+            fast_path.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
         self._router = CommitRouter(self, fast_path.router)
         self.dispatcher = Dispatcher(
             self, self, world.uncounted, world, world.rng.random, settings, fast_path=fast_path
@@ -56,6 +62,7 @@ class CommitGateway:
             TransactionsStub: TransactionHandlers(context),
             CrossShardStub: CrossShardService(context),
             SnapshotsStub: SnapshotsService(context),
+            IndexQueriesStub: IndexQueriesService(context),
         }
 
     @property
@@ -108,7 +115,7 @@ class _MessageLink:
             if not self._gateway.is_dead:
                 call = attempt.owner
                 is_repeated = self._world.delays.send(call.kind, partial(self._arrive, attempt), is_reply=False)
-                if is_repeated and call.kind in (DECIDE, DECIDE_KEYED):  # the copy stands for a retry by the gateway
+                if is_repeated and call.kind in _DECIDES:  # the copy stands for a retry by the gateway
                     call.history = replace(call.history, in_doubt=True)
         return None
 

@@ -41,15 +41,15 @@ from flotta_storage.txns.txn_requests import Transactions
 from flotta_storage.views.view_requests import Views
 
 if TYPE_CHECKING:
-    from worlds.commits.world import CommitWorld
+    from worlds.commits.site import CommitSite
 
-_GONE = Rejected(RejectReason.UNKNOWN_GROUP)
+GONE = Rejected(RejectReason.UNKNOWN_GROUP)
 
 
 class QueuedLogs:
     """The part of `Groups` that requests use. An entry may be applied after its proposer has timed out."""
 
-    def __init__(self, world: CommitWorld, replicas: ReplicaTable) -> None:
+    def __init__(self, world: CommitSite, replicas: ReplicaTable) -> None:
         self._world, self._replicas = world, replicas
         self._busy_until_s: dict[int, float] = {}  # by group
         self.now_ms = world.monotonic_ms
@@ -68,7 +68,7 @@ class QueuedLogs:
     def read_barrier_with(self, group: int, done: Callable[[ReadOutcome], None], timeout_ms: int) -> None:
         def passed() -> None:
             replica = self._replicas.of_group(group)
-            done(_GONE if replica is None else ReadReady(replica.machine.applied_index()))
+            done(GONE if replica is None else ReadReady(replica.machine.applied_index()))
 
         asyncio.get_running_loop().call_later(self._world.delays.draw_s() / 2, passed)
 
@@ -87,7 +87,7 @@ class QueuedLogs:
 
         def commit() -> None:
             is_here = replica is not None and self._replicas.of_group(group) is replica
-            outcomes = [_apply(replica, payload) if replica and is_here else _GONE for payload in payloads]
+            outcomes = [_apply(replica, payload) if replica and is_here else GONE for payload in payloads]
             if not is_late:
                 done(outcomes)
 
@@ -107,10 +107,10 @@ def _apply(replica: Replica, payload: bytes) -> Outcome:
 
 
 class CommitNode:
-    def __init__(self, world: CommitWorld, name: str, replicas: ReplicaTable) -> None:
+    def __init__(self, world: CommitSite, name: str, replicas: ReplicaTable) -> None:
         self.name, self.replicas, self._world = name, replicas, world
         self.is_down = False  # then messages from it and to it are lost
-        self.model, self.logs = MapModel(), QueuedLogs(world, replicas)
+        self.model, self.logs = MapModel(), world.logs_type(world, replicas)
         self.stamps = Stamps(SteadyClock(world), PeerClocks(), 1_000, name)
         loop, hints, budget = asyncio.get_running_loop(), Hints(self.model, name), Budget(10_000, 1 << 50)
         shards = ShardAccess(replicas, hints, self.stamps, budget, Limits(1 << 20), Deadlines(), lambda _: LEVEL)

@@ -4,7 +4,7 @@ entries themselves keep that from harming a transaction."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -14,9 +14,12 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_consensus.api import Committed, Members, replica_id
 from flotta_embedded.testing import SimEngine
 from flotta_proto.kvdb import coordinator_pb2 as pb
+from flotta_replica.keys import prefix_end
 from flotta_replica.machine import Machine
 from flotta_replica.registry import raise_revisions
+from flotta_sim.checkers import SafetyViolation
 from flotta_storage.command_registry import new_registry
+from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.deletion.expire_command import expire_payload
@@ -29,7 +32,7 @@ from split_oracle import child_rows
 
 if TYPE_CHECKING:
     from worlds.commits.node import CommitNode
-    from worlds.commits.world import CommitWorld
+    from worlds.commits.site import CommitSite
 
 REGISTRY = new_registry()
 VOTER = replica_id(1, 1)
@@ -47,10 +50,10 @@ class PlacedShard:
 class ReshapedShards:
     """A table has `counts[table_id]` first shards, each of which splits in two and merges again."""
 
-    def __init__(self, world: CommitWorld) -> None:
+    def __init__(self, world: CommitSite, shard_counts: Sequence[int] = (1, 2, 2, 2)) -> None:
         self._world, self._rng = world, world.rng
         self._groups, self._versions = count(10), count(1)
-        self.counts = {table_id: self._rng.choice((1, 2, 2, 2)) for table_id in TABLE_IDS.values()}
+        self.counts = {table_id: self._rng.choice(shard_counts) for table_id in TABLE_IDS.values()}
         self._table_ids = dict(TABLE_IDS)
         self.all: list[PlacedShard] = []
         for table_id, shard_count in self.counts.items():
@@ -58,10 +61,11 @@ class ReshapedShards:
                 node = self._rng.choice(list(world.nodes.values()))
                 self._create(node, table_id, index, shard_count, next(self._groups))
 
-    def add_table(self, name: str, node: CommitNode) -> None:
+    def add_table(self, name: str, node: CommitNode, shard_count: int = 1) -> None:
         self._table_ids[name] = table_id = f"g{10_001 + len(self._table_ids)}"
-        self.counts[table_id] = 1
-        self._create(node, table_id, 0, 1, next(self._groups))
+        self.counts[table_id] = shard_count
+        for index in range(shard_count):
+            self._create(node, table_id, index, shard_count, next(self._groups))
 
     def _create(
         self,
@@ -71,16 +75,22 @@ class ReshapedShards:
         shard_count: int,
         group: int,
         rows: Iterable[tuple[bytes, bytes]] = (),
+        *,
+        has_indexes: bool = False,
         **header: int,
     ) -> PlacedShard:
         name = shard_name(table_id, index)
-        rows = [*rows, *new_shard_rows(name, table_id, index, shard_count, has_timed_ids=self._world.is_native)]
+        flags = {"has_timed_ids": self._world.is_native, "has_indexes": has_indexes}
+        rows = [*rows, *new_shard_rows(name, table_id, index, shard_count, **flags)]
         machine = Machine.create(SimEngine(0), "shard", REGISTRY, members=Members((VOTER,)), rows=rows, **header)
         self.all.append(shard := PlacedShard(node, Replica(name, group, VOTER, machine), table_id, index))
         node.serve(shard.replica)
         return shard
 
     def next_map(self, dead: str = "") -> ShardMap:
+        return ShardMap().with_state(self._next_state(dead))
+
+    def _next_state(self, dead: str) -> pb.ClusterState:
         state = pb.ClusterState(map_version=next(self._versions), cluster_id="c")
         for number, name in enumerate(self._world.nodes, 1):
             state.nodes[name].CopyFrom(pb.NodeRecord(node_id=name, address=name, detail={"node_num": number}))
@@ -92,7 +102,16 @@ class ReshapedShards:
             record.MergeFrom(pb.ShardRecord(shard_id=own.shard_id, epoch=own.epoch, leader=node, replicas=[node]))
             record.detail.MergeFrom(pb.ShardDetail(group_id=shard.replica.group, table=shard.table_id))
             record.detail.shard_index, record.detail.shard_count = shard.index, own.shard_count
-        return ShardMap().with_state(state)
+        return state
+
+    async def wait_until_drained(self) -> None:
+        """Return once no part or decision is left."""
+        while not all(shard.replica.ledger().is_drained for shard in self.all):  # noqa: ASYNC110 - no event signals it
+            await asyncio.sleep(0.05)
+        for shard in self.all:
+            for prefix in (keys.LOCK_PREFIX, keys.RANGE_LOCK_PREFIX, keys.PENDING_ENTRY_PREFIX):
+                if rows := list(shard.replica.machine.view().scan(prefix, prefix_end(prefix))):
+                    raise SafetyViolation(f"{shard.replica.shard_id} has locks without a part: {rows}")
 
     async def reshape(self, first: PlacedShard, every_s: float) -> None:
         """Until the faults stop."""
@@ -137,9 +156,14 @@ class ReshapedShards:
         parent.replica.holds.end(RESHAPING)
         self._note(parent, "split")
         opened = parent.replica.open_split()
-        rows = child_rows(parent.replica.machine.view(), table_id, opened)[index].items()
+        rows = child_rows(parent.replica.machine.view(), table_id, opened)[index]
+        has_indexes = parent.replica.state().has_indexes
+        if has_indexes:
+            rows[keys.INDEXES_KEY] = parent.replica.indexes().row_for_children()
         header = {"revision_base": opened.revision, "group_time_ms": opened.group_time_ms}
-        child = self._create(parent.node, table_id, index, 2 * before, group, rows, **header)
+        child = self._create(
+            parent.node, table_id, index, 2 * before, group, rows.items(), has_indexes=has_indexes, **header
+        )
         self._world.publish(self.next_map())
         while parent.replica.open_split() is not None:
             await self._log(parent, prune_payload(0, release=True))

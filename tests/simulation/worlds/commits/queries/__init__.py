@@ -1,0 +1,1 @@
+"""The commit simulator's second run: transactions that query indexes."""
