@@ -26,7 +26,7 @@ from django.utils import timezone
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, RateLimitedError
 from flotta._core.queues import queue_spec
 from flotta._workers.feeds import QueueFeed
-from flotta.contrib.django_tasks import TaskBackend, worker
+from flotta.contrib.django_tasks import TaskBackend, with_group, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys
 from waiting import wait_until
@@ -107,6 +107,25 @@ class Checks(unittest.TestCase):
         self.assertEqual((result.attempts, result.task.priority, result.errors), (1, 3, []))
         self.assertTrue(result.enqueued_at < result.started_at == result.last_attempted_at < result.finished_at)
         self.assertIsNone(backend.queue("default").get(job_id(result)))
+
+    def test_group_runs_in_order_and_waits_for_a_retry(self):
+        self.enterContext(configured(RETRIES=1))
+        self.enterContext(mock.patch.object(queue_spec, "BACKOFF_MS", 0))
+        first = with_group(tasks.fail_at_first, "ann").enqueue(1)
+        second = with_group(tasks.echo, "ann").using(queue_name="default").enqueue()
+        self.assertEqual((backend.queue("default").get(job_id(second)).state, status(second)), ("blocked", "READY"))
+        self.assertEqual(backend.get_result(second.id), second)
+        with self.assertLogs(worker.logger):
+            burst("--threads=2")
+        self.assertEqual((status(first), first.attempts, status(second)), ("SUCCESSFUL", 2, "SUCCESSFUL"))
+        self.assertLess(first.finished_at, second.started_at)
+
+    def test_invalid_groups_are_refused(self):
+        for group in ("", "g" * 256, 7):
+            self.assertRaisesRegex(InvalidTask, "1 to 255 bytes", with_group, tasks.echo, group)
+        self.assertRaisesRegex(InvalidTask, "priority", with_group, tasks.echo.using(priority=1), "ann")
+        self.assertRaisesRegex(InvalidTask, "priority", with_group(tasks.echo, "ann").using, priority=1)
+        self.assertRaisesRegex(InvalidTask, "group", backend.schedule, "s", "0 9 * * *", with_group(tasks.echo, "ann"))
 
     def test_failing_receiver_does_not_fail_the_task(self):
         def fail(**_):

@@ -11,6 +11,7 @@ from unittest import mock
 
 import flotta
 from celery import Celery
+from celery.contrib.testing.worker import start_worker
 from kombu import Connection, Exchange, Queue, binding
 from kombu.common import Broadcast
 from waiting import wait_until
@@ -46,6 +47,48 @@ class Checks(unittest.TestCase):
     def publish(self, *bodies, **options):
         for body in bodies:
             self.producer.publish(body, **options)
+
+    def test_group_delivers_one_task_at_a_time_despite_prefetch(self):
+        self.app.send_task("first", job_group="ann")
+        self.client.transact(lambda t: self.app.send_task("second", job_group="ann", transaction=t))
+        self.app.send_task("other", job_group=None)
+        self.consume(prefetch_count=10)
+        held = {message.headers["task"]: message for message in (self.receive(), self.receive())}
+        self.assertEqual((set(held), self.jobs.stats().blocked), ({"first", "other"}, 1))
+        self.assertEqual(self.connection.default_channel.queue_declare(self.name, passive=True).message_count, 1)
+        held["first"].ack()
+        self.assertEqual(self.receive().headers["task"], "second")
+        with self.assertRaisesRegex(flotta.InvalidArgumentError, "priority"):
+            self.app.send_task("urgent", job_group="ann", priority=1)
+
+    def test_retry_keeps_its_group_and_early_acks_are_warned_of_once(self):
+        groups = []
+
+        def retry_once(task):
+            groups.extend(job.group for job in self.jobs.peek(state="running"))
+            if not task.request.retries:
+                raise task.retry(countdown=0)
+
+        def do_nothing():
+            pass
+
+        late = self.app.task(retry_once, name="late", bind=True, acks_late=True, shared=False)
+        grouped, limited = (self.app.task(do_nothing, name=name, shared=False) for name in ("grouped", "limited"))
+        logger = logging.getLogger("flotta.contrib.kombu")
+        with start_worker(self.app, perform_ping_check=False), mock.patch.object(logger, "warning") as warn:
+            late.apply_async(job_group="ann")
+            wait_until(lambda: len(groups) == 2 and not self.jobs.stats().running)
+            for task, group in ((limited, None), (grouped, "ann"), (grouped, "ann")):
+                task.apply_async(job_group=group)
+            wait_until(lambda: not list(self.client.table("broker").scan(f"!q{{{self.name}}}b/")))
+            self.assertEqual(warn.call_count, 1)
+            self.jobs.limit(running=1)
+            limited.delay()
+            wait_until(lambda: warn.call_count == 2)
+        self.assertEqual(groups, ["ann", "ann"])
+        first, second = (text % tuple(values) for (text, *values), _ in warn.call_args_list)
+        self.assertRegex(first, "task grouped .* can overlap; set task_acks_late")
+        self.assertRegex(second, "task limited .* running limit")
 
     def test_higher_priorities_come_first(self):
         for priority in (0, 255, 3):

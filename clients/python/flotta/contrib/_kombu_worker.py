@@ -19,6 +19,7 @@ THREAD_POOL = "celery.concurrency.thread"
 GEVENT_POOL = "celery.concurrency.gevent"
 
 _inboxes: WeakSet[JobInbox] = WeakSet()  # those that have delivered a task
+_warned: set[str] = set()  # names of registered tasks
 
 
 def connect_signals() -> None:
@@ -38,6 +39,8 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
     if not isinstance(message, JobMessage):
         return
     _inboxes.add(message.inbox)
+    if not request.task.acks_late:
+        _warn_of_early_ack(request.name, message)
     if request.task.Strategy != Task.Strategy:  # its start is invisible, so it must count as running
         return
     if message.is_exhausted:
@@ -55,6 +58,20 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
         _guard(request, "on_accepted", GreenletExit)
     else:
         _guard(request, "execute_using_pool", TaskRevokedError)
+
+
+def _warn_of_early_ack(task_name: str, message: JobMessage) -> None:
+    """Such a task is acknowledged when it starts, which frees its group and its slot while it still runs."""
+    if task_name in _warned:
+        return
+    if message.has_group:
+        consequence = "the tasks of its group can overlap"
+    elif message.inbox.consumer.running_max:
+        consequence = "the running limit of its queue does not count it"
+    else:
+        return
+    _warned.add(task_name)
+    logger.warning("task %s is acknowledged when it starts, so %s; set task_acks_late", task_name, consequence)
 
 
 def _guard(request: Any, method: str, refusal: type[BaseException]) -> None:

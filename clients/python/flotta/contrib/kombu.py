@@ -42,6 +42,7 @@ from flotta.urls import parse_url
 
 TIMEOUT_MS = 10_000  # outlasts a failover
 EVENTS = "celeryev"  # Celery's exchange
+JOB_GROUP = "job_group"  # an option and a header; Celery uses `group` for its canvases
 EARLIEST_ZONE = timezone(timedelta(hours=14))
 GENERATED_NAME = re.compile(r"^amq\.gen-|\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")  # by us, kombu or Celery
 Inbox = JobInbox | ExchangeSubscription
@@ -96,9 +97,10 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
 
     def _size(self, queue: str) -> int:
         stats = self._transport.queue(queue).stats()
+        waiting = stats.ready + stats.blocked
         if stats.partial:  # kombu's result cannot say so
-            logger.warning("counting queue %r timed out, so it may have more than %d messages", queue, stats.ready)
-        return stats.ready
+            logger.warning("counting queue %r timed out, so it may have more than %d messages", queue, waiting)
+        return waiting
 
     def _purge(self, queue: str) -> int:
         return self._transport.queue(queue).purge()
@@ -159,6 +161,9 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         transaction = properties.pop("transaction", None)
         if transaction is not None and not isinstance(transaction, flotta.Transaction):
             raise flotta.InvalidArgumentError("transaction must be the argument of a Client.transact function")
+        if JOB_GROUP in properties:  # a retry of the task keeps only its headers
+            headers = {**headers, JOB_GROUP: properties.pop(JOB_GROUP)}
+            message = {**message, "headers": headers}
         self._inplace_augment_message(message, exchange, routing_key)
         if properties.get("expiration") and "task" not in headers:  # a worker records that its task has expired
             message["expires_s"] = time.time() + float(properties["expiration"]) / 1000
@@ -178,14 +183,17 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             queues, was_sent = stored.route(routing_key, body if transaction is None else None)
         if not queues and not was_sent and "task" in headers:
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
-        delay_ms = _delay_ms(headers.get("eta"))
-        priority = self._get_message_priority(message)
+        options: dict[str, Any] = {
+            "delay_ms": _delay_ms(headers.get("eta")),
+            "priority": self._get_message_priority(message),
+            "group": "" if headers.get(JOB_GROUP) is None else headers[JOB_GROUP],
+        }
         for name in queues:
             queue = self._transport.queue(name, attempts_max)
             if transaction is None:
-                queue.put(body, delay_ms=delay_ms, priority=priority)
+                queue.put(body, **options)
             else:
-                transaction.enqueue(queue, body, delay_ms=delay_ms, priority=priority, any_client=True)
+                transaction.enqueue(queue, body, any_client=True, **options)
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count
@@ -251,6 +259,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 envelope["properties"]["delivery_info"]["redelivered"] = job.attempt > 1
                 message = JobMessage(envelope, channel=self)
                 message.inbox = inbox
+                message.has_group = bool(job.group)
                 message.is_exhausted = job.attempt > envelope.get("attempts_max", math.inf)
                 has_expired = envelope.get("expires_s", math.inf) < time.time()
             except Exception as error:  # the body can be anything

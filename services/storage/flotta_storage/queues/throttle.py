@@ -91,6 +91,11 @@ class QueueThrottle:
         """Whether the stored meter counts jobs. It is emptied even without takes, or the next one would inherit it."""
         return self._checkpoint_ms < math.inf
 
+    @property
+    def running_max(self) -> int:
+        """As of the last plan; 0: no limit."""
+        return int(self._limits.running_max)
+
     def row_changed(self, key: bytes, row: bytes | None) -> bool:
         """Returns whether more jobs may be allowed now. `key`: of a setting or a held marker, without the prefix."""
         if key.startswith(b"l/"):

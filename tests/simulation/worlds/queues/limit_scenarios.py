@@ -40,12 +40,14 @@ class LimitScenarios(QueueScenarios):
         await self._finish(taking, "a resume")
 
     async def _free_slots(self) -> None:
+        """Each take has a new consumer, because one that has just had a job polls often."""
+        queue = self._workload.queue(self._client, QUIET_QUEUE)
         await self._operator.limit_running(1)
         await self._put(4)
-        (job,) = await self._holder.take(4)
+        (job,) = await queue.consume().take(4)
         grant = self._workload.receive(QUIET_QUEUE, job)
         for settle in (self._ack, self._ack_across_shards):
-            taking = await self._park(self._rival)
+            taking = await self._park(queue.consume())
             await self._stay_idle()
             await settle(job, grant)
             job, grant = await demand_job(taking, settle.__name__)

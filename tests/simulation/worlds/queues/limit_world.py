@@ -35,17 +35,12 @@ class LimitWorld(QueueWorld):
         for name, checker in checkers.items():
             checkers[name] = LimitChecker(checker._attempts_max, self._transcript.count)
 
-    async def _program(self) -> None:
-        await super()._program()
-        if self._cluster.profile.lasting_fault:
-            return
-        self._waits_for = "a scenario of limits"
+    async def _run_scenarios(self) -> None:
         client = self._new_client()
         name = list(LIMIT_SCENARIOS)[self._cluster.world.seed % len(LIMIT_SCENARIOS)]
         await LimitScenarios(self._cluster, self._workload, self._entries, self._faults, client).run(name)
         await self._workload.check_end(client)
         await client.close()
-        self._waits_for = ""
 
     async def _run_with_faults(self, client: AsyncClient) -> None:
         rated, bounded = operators = [LimitOperator(self._workload, client, name) for name in BUSY_QUEUES]

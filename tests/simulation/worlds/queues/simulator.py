@@ -50,7 +50,7 @@ SIMULATOR = Simulator(
         ),
         "clock-jumps": (has_clock_jumps, ("lasting_faults",)),
         "groups": (has_groups, (*SCENARIOS, *READY_SCENARIOS, *UNGROUPED_EVENTS, *SCHEDULE_EVENTS, *LIMIT_EVENTS)),
-        "limits": (has_limits, (*GROUP_EVENTS, *SCHEDULE_EVENTS)),
+        "limits": (has_limits, (*SCENARIOS, *READY_SCENARIOS, *GROUP_EVENTS, *SCHEDULE_EVENTS)),
         "schedules": (has_schedules, [name for name in _DEMANDED if name not in _SHARED_WITH_SCHEDULES]),
     },
 )

@@ -62,6 +62,8 @@ class Consumer(Generic[V]):
 
     `ack`, `retry`, `release` and `bury` settle many jobs in few commits, and return those that were no longer held.
     After an error from them, the consumer keeps trying in the background.
+
+    `running_max` is the queue's running limit when the consumer last got jobs, or 0 if it had none. Preview.
     """
 
     def __init__(
@@ -74,6 +76,7 @@ class Consumer(Generic[V]):
         idle_ms: Duration | None,
     ) -> None:
         lease_ms = arguments.within("lease_ms", arguments.duration_ms("lease_ms", lease_ms), LEASE_MS_MIN, LEASE_MS_MAX)
+        self.running_max = 0
         self._queue = queue
         self._keeper = JobKeeper(calls, queue, lease_ms, arguments.duration_ms("run_ms_max", run_ms_max))
         self._prefetch = arguments.within("prefetch", prefetch, 1, TAKE_JOBS_MAX)
@@ -292,6 +295,8 @@ class Consumer(Generic[V]):
     def _receive(self, poll: _JobPoll, lease: ConsumerLease, response: pb.TakeResponse) -> None:
         keeper = self._keeper
         self._is_busy = bool(response.jobs)
+        if response.jobs:
+            self.running_max = response.running_max
         with keeper.lock:
             if response.lease_lost:
                 lease.is_lost = True

@@ -6,5 +6,6 @@ if django.VERSION < (6,):
     raise ImportError(f"{__name__} needs Django 6 and Python 3.12; this is Django {django.__version__}")
 
 from flotta.contrib.django_tasks.backend import TaskBackend
+from flotta.contrib.django_tasks.groups import with_group
 
-__all__ = ["TaskBackend"]
+__all__ = ["TaskBackend", "with_group"]

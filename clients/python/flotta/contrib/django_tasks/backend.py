@@ -35,6 +35,7 @@ from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 
 from flotta import Queue
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
+from flotta.contrib.django_tasks.groups import group_of, with_group
 
 Record = dict[str, Any]
 QUEUE_NAME_MAX = 30  # Django promises result ids under 64 characters
@@ -70,6 +71,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
             raise InvalidTask(f"queue_name has {len(task.queue_name)} characters; the limit is {QUEUE_NAME_MAX}")
         if fault := queue_name_fault(task.queue_name):
             raise InvalidTask(f"queue_name {fault}")
+        if group_of(task) and task.priority:
+            raise InvalidTask("a task with a group cannot have a priority, because its group runs in order")
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         self.validate_task(task)
@@ -77,7 +80,10 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         run_after = task.run_after and task.run_after.timestamp()
         call = _call_of(task, args, kwargs) | {"run_after": run_after, "enqueued_at": now}
         delay_ms = max(0, math.ceil(((run_after or now) - now) * 1000))
-        job_id = self.queue(task.queue_name).put(json.dumps(call), delay_ms=delay_ms, priority=call["priority"])
+        if group := group_of(task):
+            call["group"] = group
+        queue = self.queue(task.queue_name)
+        job_id = queue.put(json.dumps(call), delay_ms=delay_ms, priority=call["priority"], group=group)
         result = self.build_result(task, str(job_id), call | {"status": "READY"})
         task_enqueued.send(type(self), task_result=result)
         return result
@@ -99,6 +105,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         self.validate_task(task)
         if task.run_after is not None:
             raise InvalidTask("a scheduled task cannot have run_after")
+        if group_of(task):
+            raise InvalidTask("a scheduled task cannot have a group")
         call = _call_of(task, args, kwargs or {}) | {"run_after": None}
         body = json.dumps(call)
         if zone is None:
@@ -125,9 +133,10 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         return self.shared.client.queue(name, table=self.shared.name, attempts_max=self.attempts_max)
 
     def load_task(self, queue_name: str, call: Record) -> Task:
-        return _import_task(call["task"]).using(
+        task = _import_task(call["task"]).using(
             backend=self.alias, queue_name=queue_name, priority=call["priority"], run_after=_datetime(call["run_after"])
         )
+        return with_group(task, call["group"]) if "group" in call else task
 
     def build_result(self, task: Task, job_id: str, record: Record) -> TaskResult:
         if tick_ms := tick_ms_of(job_id):
