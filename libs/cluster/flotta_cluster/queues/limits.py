@@ -35,7 +35,7 @@ _UNITS_MS: Final = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "m
 _RATE: Final = re.compile(r"([0-9]{1,18})/([0-9]{0,18})(ms|s|m|h|d)")
 
 
-class Rate(NamedTuple):
+class JobRate(NamedTuple):
     jobs: int
     period_ms: int
 
@@ -51,12 +51,12 @@ class LimitChange:
     """None removes a limit, and `...` keeps a setting."""
 
     paused: bool | EllipsisType = ...
-    rate: Rate | EllipsisType | None = ...
+    rate: JobRate | EllipsisType | None = ...
     running: int | EllipsisType | None = ...
 
     @property
     def sets_limit(self) -> bool:
-        return isinstance(self.rate, Rate) or isinstance(self.running, int)
+        return isinstance(self.rate, JobRate) or isinstance(self.running, int)
 
     @property
     def restricts(self) -> bool:
@@ -65,7 +65,7 @@ class LimitChange:
         return self.paused is True or self.sets_limit
 
 
-class QueueSettings(Protocol):
+class HasLimits(Protocol):
     @property
     def paused(self) -> bool: ...
     @property
@@ -86,7 +86,7 @@ class LimitKeys:
         self.open_meter = keys.prefix + b"m/open"  # has a row only while an entry is applied
 
 
-def parse_rate(text: object) -> Rate:
+def parse_rate(text: object) -> JobRate:
     """Raises InvalidArgument."""
     match = _RATE.fullmatch(text) if isinstance(text, str) else None
     if match is None:
@@ -99,7 +99,7 @@ def parse_rate(text: object) -> Rate:
         raise InvalidArgument(f"rate is {text}; the limit is {RATE_JOBS_MAX} jobs")
     if not 0 < period_ms <= RATE_MS_MAX:
         raise InvalidArgument(f"rate is {text}; its period must be from 1ms to {RATE_MS_MAX // _UNITS_MS['d']}d")
-    return Rate(jobs, period_ms)
+    return JobRate(jobs, period_ms)
 
 
 def parse_change(*, paused: bool | EllipsisType = ..., rate: object = ..., running: object = ...) -> LimitChange:
@@ -114,11 +114,11 @@ def parse_change(*, paused: bool | EllipsisType = ..., rate: object = ..., runni
     return change
 
 
-def describe_limits(settings: QueueSettings) -> str:
+def describe_limits(settings: HasLimits) -> str:
     """Such as `paused, 10/s, 5 at once`; empty without any."""
     parts = ["paused"] if settings.paused else []
     if settings.rate_jobs:
-        parts.append(str(Rate(settings.rate_jobs, settings.rate_ms)))
+        parts.append(str(JobRate(settings.rate_jobs, settings.rate_ms)))
     if settings.running_max:
         parts.append(f"{settings.running_max} at once")
     return ", ".join(parts)
