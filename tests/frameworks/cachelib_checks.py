@@ -15,6 +15,7 @@ from flotta.contrib.django import Cache
 
 URL = sys.argv.pop(1)
 TABLE_URL = f"{URL}/app?timeout_ms=30000"
+SETTINGS = {"CACHE_TYPE": "flotta.contrib.flask_caching.create_cache", "CACHE_FLOTTA_URL": TABLE_URL}
 
 
 class Checks(unittest.TestCase):
@@ -64,10 +65,25 @@ class Checks(unittest.TestCase):
         self.assertRaises(PreconditionFailedError, cache.inc, "é" * 2000 + "b")
         self.assertRaises(InvalidArgumentError, cache.set, "key", 1, timeout=-5)
 
+    def test_counters_start_from_a_stored_integer(self):
+        cache = FlottaCache(TABLE_URL, default_timeout=timedelta(hours=1))
+        cache.set_many({"count": 5, "flag": True})
+        self.assertEqual(cache.inc("count"), 6)
+        self.assertIs(cache.get("flag"), True)
+
+    def test_flask_caching_honours_or_refuses_what_separates_caches(self):
+        def new_cache(**settings):
+            return flask_caching.Cache(flask.Flask(__name__), config=SETTINGS | settings)
+
+        new_cache(CACHE_KEY_PREFIX="one").set("key", 1)
+        self.assertEqual([new_cache(CACHE_KEY_PREFIX=prefix).get("key") for prefix in ("one", "two")], [1, None])
+        refused = {"CACHE_FLOTTA_URL": "", "CACHE_REDIS_DB": 2, "CACHE_OPTIONS": {"db": 2}, "CACHE_ARGS": ["host"]}
+        for name, value in refused.items():
+            self.assertRaisesRegex(InvalidArgumentError, name, new_cache, **{name: value})
+
     def test_flask_memoizes_and_keeps_sessions(self):
         app = flask.Flask(__name__)
-        app.config["CACHE_TYPE"] = "flotta.contrib.cachelib.FlottaCache"
-        app.config["CACHE_OPTIONS"] = {"url": TABLE_URL, "key_prefix": "views"}
+        app.config.update(SETTINGS)
         app.config["SESSION_TYPE"] = "cachelib"
         app.config["SESSION_CACHELIB"] = FlottaCache(TABLE_URL, key_prefix="sessions")
         cache = flask_caching.Cache(app)

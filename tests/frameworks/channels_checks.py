@@ -14,6 +14,7 @@ from channels.exceptions import ChannelFull, MessageTooLarge
 from channels.generic.websocket import AsyncWebsocketConsumer
 from channels.layers import get_channel_layer
 from django.conf import settings
+from django.test import override_settings
 from flotta.contrib.channels import ChannelLayer
 from flotta.contrib.django import Cache
 
@@ -30,6 +31,17 @@ class BlockingChecks(unittest.TestCase):
 
     def test_examples_of_the_page(self):
         pages.run_examples("channels.md", URL)
+
+    def test_layer_without_url_follows_the_default_cache(self):
+        def layer_of_site(key_prefix):
+            cache = {"LOCATION": f"{URL}/app?timeout_ms=30000", "KEY_PREFIX": key_prefix}
+            with override_settings(CACHES={"default": cache}):
+                return ChannelLayer()
+
+        asyncio.run(layer_of_site("other-").send("inbox", {"site": "other"}))
+        asyncio.run(layer_of_site("shop-").send("inbox", {"site": "shop"}))
+        self.assertEqual(asyncio.run(new_layer("shop-asgi").receive("inbox")), {"site": "shop"})
+        self.assertRaisesRegex(flotta.InvalidArgumentError, "no url in its CONFIG", ChannelLayer)
 
     def test_invalid_input(self):
         layer = new_layer()

@@ -1,12 +1,12 @@
 """Preview: a cachelib backend, which serves Flask-Caching and Flask-Session. docs/flask.md has the settings.
 
 A row's key is `cachelib/<quoted key_prefix>:<key>`. Integers are stored as digits, so that the cluster can add to them.
-
-Flask-Caching passes CACHE_OPTIONS directly to a class only if its import path contains "cachelib".
 """
 
 from __future__ import annotations
 
+import math
+import pickle
 from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
@@ -23,24 +23,33 @@ __all__ = ["FlottaCache"]
 _TTL_S_MAX = 4 * 10**9  # 126 years, which is within the limit of a TTL
 
 
+class _Serializer(RedisSerializer):
+    """Older releases of cachelib pickle integers too. All of them read digits."""
+
+    def dumps(self, value: Any, protocol: int = pickle.HIGHEST_PROTOCOL) -> bytes:
+        if type(value) is int:
+            return str(value).encode()
+        return super().dumps(value, protocol)
+
+
 class FlottaCache(BaseCache):
     """Preview. The path of `url` names the table. Caches with different values of `key_prefix` share no keys.
 
-    `ignore_delete_many_errors`, which Flask-Caching passes, has no effect: a failed call always raises a FlottaError.
+    cachelib's `ignore_delete_many_errors` has no effect: a failed call always raises a FlottaError.
     """
 
-    serializer = RedisSerializer()
+    serializer: RedisSerializer = _Serializer()
 
     def __init__(
         self,
         url: str,
         default_timeout: int | timedelta = 300,
-        key_prefix: str = "",
+        key_prefix: str | None = "",
         ignore_delete_many_errors: bool = True,
     ) -> None:
-        super().__init__(default_timeout)
+        super().__init__(_seconds(default_timeout))
         self._table = shared_table(url)
-        self._prefix = f"cachelib/{quote(key_prefix)}:"
+        self._prefix = f"cachelib/{quote(key_prefix or '')}:"
 
     def get(self, key: str) -> Any:
         return self._decode(self._table.run(lambda table: table.get(self._key(key))))
@@ -102,7 +111,14 @@ class FlottaCache(BaseCache):
         return None if entry is None else self.serializer.loads(entry.value)
 
     def _ttl_ms(self, timeout: int | timedelta | None) -> int:
-        seconds = self._normalize_timeout(timeout)
+        seconds = self.default_timeout if timeout is None else _seconds(timeout)
         if seconds == -1:  # like 0, it means "never" to cachelib's Redis backend
             return 0
         return min(seconds, _TTL_S_MAX) * 1000
+
+
+def _seconds(timeout: float | timedelta) -> int:
+    """Rounds up, because 0 means "never". cachelib converts timeouts only since 0.17."""
+    if isinstance(timeout, timedelta):
+        timeout = timeout.total_seconds()
+    return math.ceil(timeout)

@@ -24,6 +24,7 @@ from urllib.parse import quote
 import msgpack
 from channels.exceptions import ChannelFull, MessageTooLarge
 from channels.layers import BaseChannelLayer
+from django.conf import settings
 
 from flotta import AsyncTable, InvalidArgumentError
 from flotta.contrib._channel_reader import ChannelReader
@@ -38,13 +39,16 @@ CONCURRENT_SENDS_MAX = 64
 
 
 class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no type hints
-    """Preview. The path of `url` names the table. The other arguments mean what they do in channels_redis."""
+    """Preview. The path of `url` names the table. The other arguments mean what they do in channels_redis.
+
+    Without `url`, the layer uses the table of Django's default cache, and puts its `KEY_PREFIX` before `prefix`.
+    """
 
     extensions = ("groups", "flush")
 
     def __init__(
         self,
-        url: str,
+        url: str | None = None,
         prefix: str = "asgi",
         expiry: float = 60,
         group_expiry: float = 86_400,
@@ -57,6 +61,10 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
         super().__init__(expiry=expiry, capacity=capacity)
         self.channel_capacity = self.compile_capacities(channel_capacity or {})
         self.group_expiry = group_expiry
+        if url is None:  # a packaged application may have a setting for the layer's class, but none for its CONFIG
+            cache = _default_cache_settings()
+            url = cache["LOCATION"]
+            prefix = cache.get("KEY_PREFIX", "") + prefix
         self._table = shared_table(url, timeout_ms=TIMEOUT_MS)
         self._prefix = f"channels/{quote(prefix)}:"
         self._id = uuid.uuid4().hex
@@ -138,6 +146,16 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
     def _member_key(self, group: str, channel: str) -> str:
         self.require_valid_channel_name(channel)
         return self._group_prefix(group) + channel
+
+
+def _default_cache_settings() -> Mapping[str, Any]:
+    cache: Mapping[str, Any] = settings.CACHES.get("default", {})
+    location = cache.get("LOCATION")
+    if not isinstance(location, str) or not location.startswith(("flotta://", "flottas://")):
+        raise InvalidArgumentError(
+            "the channel layer has no url in its CONFIG, and the default cache's LOCATION is not a flotta:// URL"
+        )
+    return cache
 
 
 def _pack(message: object) -> bytes:
