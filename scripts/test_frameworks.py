@@ -81,9 +81,9 @@ class Environment:
             yield f"flotta://{server.endpoints()['gateway']}"
 
     def variables(self, **more: str) -> dict[str, str]:
-        """Variables for a process of this environment. It can import from tests/frameworks and tests/harness."""
+        """Variables for a process of this environment. It can import the test modules and `scripts`."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("FLOTTA_")}
-        import_path = os.pathsep.join([str(MODULES), str(ROOT / "tests" / "harness")])
+        import_path = os.pathsep.join([str(MODULES), str(ROOT / "tests" / "harness"), str(ROOT)])
         return inherited | {"PYTHONPATH": import_path, **more}
 
     def call(self, *words: str | Path, cwd: Path | None = None, **variables: str) -> int:

@@ -1,6 +1,6 @@
 """For comparison.py: adapters against their Redis counterparts: comparison.py redis URL FIRST_SEED SEEDS.
 
-They need `redis-server`, the packages django-redis and channels-redis, and the repository's root in PYTHONPATH.
+They need `redis-server`. `make test-frameworks ONLY=redis` runs them.
 """
 
 import atexit
