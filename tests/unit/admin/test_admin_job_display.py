@@ -23,6 +23,7 @@ NAMES = {
     "large celery": (celery({"task": "shop.mail"}, "A" * 8_000_000), "shop.mail"),
     "django": (django('shöp."mail"'), 'shöp."mail"'),
     "large django": (django("shop.mail", "x" * 8_000_000), "shop.mail"),
+    "typed queue": (b'{"task":"shop.mail","order":7}', "shop.mail"),
     "long name": (celery({"task": "x" * 5_000}), "x" * 199 + "…"),
     "surrogate": (django("\ud800"), "\\ud800"),
     "kombu message": (celery({}), ""),

@@ -16,8 +16,8 @@ ERROR_CHARS_MAX: Final = 80
 ENVELOPE_BYTES_MAX: Final = 256 << 10  # parsing blocks the service, and can take 25 times this much memory
 
 # Both formats can hold megabytes of arguments, which these patterns get past.
-_CELERY_ARGUMENTS: Final = re.compile(rb'\{"body": "[A-Za-z0-9+/=]*+", ')
-_DJANGO_NAME: Final = re.compile(rb'\{"task": "(?:[^"\\]|\\.){1,2000}+"')
+_CELERY_ARGUMENTS: Final = re.compile(rb'\{"body": ?"[A-Za-z0-9+/=]*+",')
+_DJANGO_NAME: Final = re.compile(rb'\{"task": ?"(?:[^"\\]|\\.){1,2000}+"')
 
 
 def task_name_of(body: bytes) -> str:
