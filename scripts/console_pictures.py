@@ -1,5 +1,5 @@
 """Makes the pictures of docs/console.md: one of each page of the console. The cluster is this script's own. It gets
-data, a backup, credentials and a few minutes of load, and loses a node at the end.
+data, jobs, a backup, credentials and a few minutes of load, and loses a node at the end.
 
     .venv/bin/python scripts/console_pictures.py [SECONDS OF LOAD]
 """
@@ -13,6 +13,8 @@ import math
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +33,7 @@ PAGES = {
     "nodes": "nodes",
     "tables": "tables",
     "keys": "keys?table=orders&prefix=order%3A",
+    "queues": "queues?table=queues&name=orders&state=dead",
     "activity": "activity",
     "backups": "backups",
     "access": "access",
@@ -42,6 +45,12 @@ LOAD_S = 180
 TABLES = {"orders": 4, "carts": 2, "sessions": 4, "inventory": 1, "prices": 1}
 """The number of shards of each."""
 LOST = "node-3"
+FAILURES = {
+    "shop.billing.charge_card": "TimeoutError: the payment provider did not respond within 30 s",
+    "shop.mail.send_invoice": "ConnectionError: the mail server refused the invoice of order 10417\n550 unknown user",
+    "shop.stock.reserve_items": "KeyError: 'article:041'",
+}
+"""The error of each task's dead job."""
 
 
 def fill(cluster: ProcessCluster, load_s: float) -> None:
@@ -62,6 +71,24 @@ def fill(cluster: ProcessCluster, load_s: float) -> None:
             for _ in range(3):
                 sessions.get(f"session:{number % 500}")
             time.sleep(0.02 * (1.2 + math.sin(passed_s / 15)))
+
+
+@contextmanager
+def busy_queue(cluster: ProcessCluster) -> Iterator[None]:
+    """A queue with jobs in every state, and a consumer that holds the running ones."""
+    with Client(cluster.gateway_address(), timeout_ms=60_000) as client:
+        queue = client.queue("orders", dict, attempts_max=5, backoff_ms=1)
+        queue.put_many([{"task": task, "order": 10_417} for task in FAILURES])
+        with queue.consume(idle_ms=2_000) as consumer:
+            for job in consumer:
+                job.retry(error=FAILURES[job.value["task"]])
+        jobs = [{"task": task, "order": order} for order in range(10_500, 10_516) for task in FAILURES]
+        queue.put_many(jobs)
+        queue.put_many(jobs[:12], delay_ms=3_600_000)
+        with queue.consume(lease_ms=600_000) as consumer:
+            running_jobs = consumer.take(8)
+            yield
+            consumer.ack(running_jobs)
 
 
 async def trouble(cluster: ProcessCluster) -> None:
@@ -100,9 +127,10 @@ def photograph(cluster: ProcessCluster) -> list[str]:
     _, made = cluster.admin_sync("POST", "/admin/console/codes")
     address = f"http://127.0.0.1:{cluster.admin_port}"
     missing = []
-    with chromium() as browser:
+    with busy_queue(cluster), chromium() as browser:
         page = browser.new_page(viewport={"width": WIDTH, "height": 400}, color_scheme="light")
         page.goto(f"{address}/{made['path']}")
+        page.get_by_role("link", name="Queues with dead jobs").wait_for(timeout=120_000)
         for name, link in PAGES.items():
             answer = page.goto(f"{address}/console/{link}", wait_until="networkidle")
             if answer is None or not answer.ok:
