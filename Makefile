@@ -27,7 +27,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
-	nightly network-test indexes-test public-data-test queues-test
+	nightly network-test indexes-test public-data-test queues-test applications-test
 
 ##@ Every day
 
@@ -232,6 +232,9 @@ public-data-test: build ## load public data sets as they ship and as pandas save
 
 queues-test: build ## run 20,000 jobs while workers, gateways and leaders are killed and the table splits
 	$(PYTHON) -m pytest -q -s tests/robustness/queues_under_faults.py tests/robustness/worker_under_faults.py
+
+applications-test: build ## run Airflow, Superset and a Django site from PyPI while leaders are killed; ONLY=airflow selects one
+	$(PYTHON) tests/applications/run.py --only "$(ONLY)"
 
 limits: build ## try the limits of docs/limits.md at their stated sizes, under writes; CHECKS="batch watches" selects checks
 	$(PYTHON) tests/limits/run.py $(CHECKS)

@@ -94,6 +94,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
         Part("network", "make network-test", 45, r"^\d+ faults, .*"),
         Part("frameworks", frameworks, 120 + seeds, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
+        Part("applications", "make applications-test", 60, r"^\w+ passed: .*"),
         Part("mixed-releases", mixed, 60, r"^other release: .*|^a live copy has all \d+ rows"),
         Part("counts", counts, 90, r"^compared with .*|^\d+ cases checked.*|^error: .* rose .*"),
         Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),

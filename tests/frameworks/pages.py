@@ -2,6 +2,7 @@
 
 import doctest
 import re
+import shlex
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
@@ -18,3 +19,16 @@ def run_examples(page: str, url: str) -> None:
     test = doctest.DocTestParser().get_doctest(blocks(page, "pycon", url), {"__name__": "__main__"}, page, page, 0)
     results = doctest.DocTestRunner().run(test)
     assert results.attempted and not results.failed, f"{page}: {results}"
+
+
+def section_blocks(page: str, heading: str, url: str, redis_url: str = "no-redis:") -> list[str]:
+    """Each block of code between `heading` and the next heading, with the test's addresses."""
+    text = (DOCS / page).read_text().replace("flotta://localhost:7000", url)
+    text = text.replace("redis://localhost:6379", redis_url)
+    section = re.split(r"^##+ ", text.split(f"# {heading}\n")[1], flags=re.MULTILINE)[0]
+    return re.findall(r"^```\w+\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+
+
+def parse_variables(block: str) -> dict[str, str]:
+    """A block of NAME=value lines, as a shell reads them."""
+    return dict(word.split("=", 1) for word in shlex.split(block))

@@ -23,7 +23,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield f"flotta://{server.endpoints()['gateway']}"
 
 
-@pytest.mark.parametrize("framework", ["cachelib", "channels", "django", "langgraph"])
+@pytest.mark.parametrize("framework", ["cachelib", "channels", "django", "langgraph", "moving"])
 def test_the_adapter_passes_its_checks(framework: str, url: str) -> None:
     command = [sys.executable, "-W", "error", CHECKS / f"{framework}_checks.py", url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)
