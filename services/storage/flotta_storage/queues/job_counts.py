@@ -176,7 +176,7 @@ class QueueCount:
                 self.counts.blocked += 1
             elif owner is not None and "running" in self.lower_bounds:  # the owner may be among those not counted
                 continue
-            elif due_ms > self._now_ms:
+            elif due_ms > max(self._now_ms, header_of(row).update_ms):  # a row may be newer than the node's clock
                 self.counts.delayed += 1
             else:
                 promoted_ms = 0 if owner is None else header_of(owner).update_ms
