@@ -22,6 +22,7 @@ from worlds.queues.workload import QUIET_QUEUE
 RECOVERY_S = 4  # until a shard has asked for the decision about a part
 FORGOTTEN_S = 2.5  # until a leader has dropped what it knows about a queue without takes
 BLOCKED_GROUPS = 4
+PYTHON_COMMIT_ROWS = 20  # too many for the native router, whose requests to unlock rows cannot be withheld
 
 
 class _Refused(Exception):
@@ -37,8 +38,15 @@ class GroupScenarios:
 
     async def confirm_while_locked(self) -> None:
         """The gateway confirms a commit across shards, and its request to unlock the job is lost."""
+        body = b"locked"
+        record = self._checker.expect(body, JobRecord(group="ann"))
+
+        async def order(t: Any) -> None:
+            self._enqueue_with_rows(t, body)
+
         with patch.object(_Commit, "_finish"):
-            await self._workload.enqueue(self._client, QUIET_QUEUE, group="ann")
+            await self._client.transact(order)
+        record.is_committed = True
         require(self._checker.state.locked, "the job is not locked")
         await self._put("ann")
         await self._put("cy")
@@ -57,7 +65,7 @@ class GroupScenarios:
                 raise _Refused
             await self._client.put("spoiler", "")
             t.put("spoiler", "")
-            t.enqueue(self._workload.queue(self._client, QUIET_QUEUE), body, group="ann")
+            self._enqueue_with_rows(t, body)
 
         with patch.object(_Commit, "_finish"), suppress(_Refused):
             await self._client.transact(lose_conflict)
@@ -107,6 +115,11 @@ class GroupScenarios:
         for job, grant in held.values():
             await self._workload.settle(grant, ACK, job.ack())
         await self._run_jobs(BLOCKED_GROUPS, "an acknowledgement")
+
+    def _enqueue_with_rows(self, t: Any, body: bytes) -> None:
+        for number in range(PYTHON_COMMIT_ROWS):
+            t.put(f"row/{number}", "")
+        t.enqueue(self._workload.queue(self._client, QUIET_QUEUE), body, group="ann")
 
     async def _put(self, group: str) -> None:
         await self._workload.put(self._client, QUIET_QUEUE, group=group)
