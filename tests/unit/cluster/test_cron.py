@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 from flotta_cluster.queues.cron import CronRule, ScheduleError
@@ -42,6 +43,25 @@ def test_ticks(cron, zone, start, expected):
         assert rule.last_between(ticks[0], rule.first_after(tick_ms) - 1) == tick_ms
 
 
+INTERVALS = {
+    "*/15 5 * * *": lambda local: local.hour == 5,
+    "*/15 1,2 * * *": lambda local: local.hour in (1, 2),
+    "0 */3 * * *": lambda local: local.minute == 0 and local.hour % 3 == 0,
+    "*/15 0 * * SUN": lambda local: local.hour == 0 and local.isoweekday() == 7,
+    "*/15 23 5 4 *": lambda local: (local.month, local.day, local.hour) == (4, 5, 23),
+}
+
+
+@pytest.mark.parametrize("zone", [OSLO, "Australia/Lord_Howe", "America/Santiago", "America/Havana"])
+def test_intervals_tick_whenever_the_local_clock_matches(zone):
+    times_ms = range(utc_ms("01-01"), utc_ms("12-31"), 900_000)
+    clock = {time_ms: datetime.fromtimestamp(time_ms / 1000, ZoneInfo(zone)) for time_ms in times_ms}
+    for cron, matches in INTERVALS.items():
+        rule = CronRule(cron, zone)
+        ticks = [time_ms for time_ms, local in clock.items() if matches(local)]
+        assert [rule.first_after(time_ms) for time_ms in (times_ms[0] - 1, *ticks[:-1])] == ticks, cron
+
+
 def test_last_tick_of_a_long_outage_takes_few_steps(monkeypatch):
     rule = CronRule("* * * * * *", OSLO)
     asked = []
@@ -60,6 +80,7 @@ def test_last_tick_of_a_long_outage_takes_few_steps(monkeypatch):
         ("60 9 * * *", "UTC", "bad minute"),
         ("0 0 30 2 *", "UTC", "bad day-of-month"),
         ("0 0 */31 * MON#2", "UTC", "never fires"),
+        ("* 2 * 3 0L", OSLO, "never fires"),
         ("0 30 2 * * *", "UTC", "with seconds"),
         ("0," * 100 + "0 * * * *", "UTC", "the limit is 200"),
         *(("0 9 * * *", zone, "IANA name") for zone in ("", "Oslo", "europe/oslo", "localtime", "Europe", "../UTC")),

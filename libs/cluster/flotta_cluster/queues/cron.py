@@ -6,11 +6,14 @@ imported on first use, because most programs have no schedule.
 
 from __future__ import annotations
 
-from datetime import datetime, tzinfo
+from bisect import bisect_left
+from datetime import datetime, timedelta, timezone, tzinfo
 from functools import cache
 from typing import Final
 
 CRON_CHARS_MAX: Final = 200
+_DAY_S: Final = 86_400
+_SEARCH_S: Final = 50 * 366 * _DAY_S
 _FIELDS: Final = "minute, hour, day of month, month and day of week"
 
 
@@ -28,18 +31,9 @@ class CronRule:
 
     def first_after(self, time_ms: int) -> int:
         """ScheduleError if a field is invalid, or if there is no tick within 50 years."""
-        from cronsim import CronSim, CronSimError
-
-        try:
-            ticks = CronSim(self._cron, datetime.fromtimestamp(time_ms // 1000, self._zone))
-        except CronSimError as error:
-            raise ScheduleError(f"cron is {self._cron!r}: {str(error).lower()}") from None
-        for tick in ticks:
-            tick_ms = int(tick.timestamp()) * 1000
-            # In the second pass of a repeated hour, cronsim returns the fixed times of the first pass.
-            if tick_ms > time_ms:
-                return tick_ms
-        raise ScheduleError(f"cron is {self._cron!r}, which never fires")
+        if _is_fixed_time(self._cron.split()):
+            return self._first_match_s(time_ms // 1000, self._zone) * 1000
+        return self._first_interval_s(time_ms // 1000) * 1000
 
     def last_between(self, tick_ms: int, end_ms: int) -> int:
         """The last tick up to `end_ms`, given an earlier one. It bisects, because there may be millions."""
@@ -52,6 +46,50 @@ class CronRule:
                 end_ms = middle_ms
         return tick_ms
 
+    def _first_interval_s(self, after_s: int) -> int:
+        """Evaluates each UTC offset on its own. Given the zone, cronsim misses ticks after a change of half an hour,
+        and adds one if midnight is skipped."""
+        end_s = after_s + _SEARCH_S
+        while after_s < end_s:
+            offset = self._offset_at(after_s + 1)
+            match_s = self._first_match_s(after_s, offset)
+            checked_s = min(match_s, after_s + _DAY_S)
+            if self._offset_at(checked_s) != offset:
+                after_s = self._last_second_with(offset, after_s + 1, checked_s)
+            elif checked_s == match_s:
+                return match_s
+            else:  # no other offset can bring a match into the days between
+                after_s = max(checked_s, match_s - _DAY_S)
+        raise self._never_fires()
+
+    def _first_match_s(self, after_s: int, zone: tzinfo) -> int:
+        from cronsim import CronSim, CronSimError
+
+        try:
+            matches = CronSim(self._cron, datetime.fromtimestamp(after_s, zone))
+        except CronSimError as error:
+            raise ScheduleError(f"cron is {self._cron!r}: {str(error).lower()}") from None
+        for match in matches:
+            # In the second pass of a repeated hour, cronsim returns the fixed times of the first pass.
+            if match.timestamp() > after_s:
+                return int(match.timestamp())
+        raise self._never_fires()
+
+    def _offset_at(self, time_s: int) -> timezone:
+        return timezone(datetime.fromtimestamp(time_s, self._zone).utcoffset() or timedelta())
+
+    def _last_second_with(self, offset: timezone, start_s: int, end_s: int) -> int:
+        seconds = range(start_s, end_s)
+        return start_s + bisect_left(seconds, True, key=lambda time_s: self._offset_at(time_s) != offset) - 1
+
+    def _never_fires(self) -> ScheduleError:
+        return ScheduleError(f"cron is {self._cron!r}, which never fires")
+
+
+def _is_fixed_time(fields: list[str]) -> bool:
+    """Debian's rule for the expressions that tick once when the clocks skip or repeat their time."""
+    return not any(field.startswith("*") for field in fields[-5:-3])
+
 
 def _check_fields(cron: str) -> None:
     if len(cron) > CRON_CHARS_MAX:
@@ -60,7 +98,7 @@ def _check_fields(cron: str) -> None:
     if len(fields) not in (5, 6) or not (cron.isascii() and cron.isprintable()):
         raise ScheduleError(f"cron is {cron!r}; it must have five fields, separated by spaces: {_FIELDS}")
     # With seconds, cronsim would skip or repeat a fixed time when the clocks change.
-    if len(fields) == 6 and not any(field.startswith("*") for field in fields[1:3]):
+    if len(fields) == 6 and _is_fixed_time(fields):
         raise ScheduleError(f"cron is {cron!r}; with seconds as a first field, the minute or hour must start with *")
 
 
