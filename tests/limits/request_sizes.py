@@ -327,6 +327,27 @@ async def cross_shard(target, shards, steps, size):
     return "as stated, all at once, with 12 bytes per put left for encoding"
 
 
+@check("index queries per transaction")
+async def transaction_queries(target, queries, row_count):
+    table = await target.new_table(2)
+    await table.create_index("by_number", [IndexField("number", int)])
+    for start in range(0, row_count, 1_000):
+        await table.put_many({f"k{at}": json.dumps({"number": at % queries}) for at in range(start, start + 1_000)})
+
+    async def count_rows(txn, numbers):
+        counts = [await txn.index("by_number").count(number) for number in range(numbers)]
+        txn.put("count", json.dumps({"count": sum(counts)}))
+
+    await table.transact(lambda txn: count_rows(txn, queries), timeout_ms=60_000)
+    assert json.loads((await table.get("count")).value) == {"count": row_count}
+    with refused(queries):
+        await table.transact(lambda txn: count_rows(txn, queries + 1), timeout_ms=60_000)
+    await table.put("excess", json.dumps({"number": 0}))
+    with refused(row_count):
+        await table.transact(lambda txn: txn.index("by_number").count(start=0), timeout_ms=60_000)
+    return "as stated, both at once, with a longer timeout"
+
+
 @check("keys per put_many")
 async def put_many(target, count, count_if_absent):
     for limit, if_absent in ((count, False), (count_if_absent, True)):

@@ -23,6 +23,7 @@ from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, P
 from flotta_proto.flotta.watch_pb2 import Range
 from flotta_proto.flotta.watch_pb2 import Row as Change
 from flotta_replica.codec import decode_value, encode_value
+from flotta_storage.core.rows import header_of
 from release_log import RecordedLog
 from release_replica import Row, Start, plain
 from release_shards import Clients, Clock, Shard, busy, late_retries, next_page, start_of
@@ -530,6 +531,52 @@ def queues(random: Random, folder: Path) -> Recorded:
     yield "queues", shard.finish()
 
 
+def transaction_queries(random: Random, folder: Path) -> Recorded:
+    """Prepares and decides compare ranges of an index, beside open parts, rows that expire, and a drop."""
+    clock = Clock()
+    shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "queries")
+    by_room = [1, "by_room", False, [["room", 1, b""]]]
+    open_attempts: list[tuple[bytes, cross.Vote]] = []
+
+    def booking() -> PutStep:
+        value = b'{"room": "%d"}' % random.randrange(6)
+        return PutStep(key=b"key-%d" % random.randrange(4), value=value, ttl_ms=random.choice((0, 0, 300)))
+
+    def query() -> cross.IndexCompare:
+        """It holds for an empty range, or one with a single live row."""
+        room = b"s:%d" % random.randrange(6)
+        rows = [(key, shard.replica.get(wire.DATA + key)) for key in (b"key-%d" % number for number in range(4))]
+        matching = [(key, row) for key, row in rows if row and row.endswith(b'"%s"}' % room[2:])]
+        digest = digest_of_rows((key, header_of(row).version) for key, row in matching[:1])
+        return cross.IndexCompare(index_id=1, start=room + b"#", end=room + b"$", digest=digest)
+
+    for number in range(240):
+        clock.now_ms += 50
+        if number % 80 == 0:
+            specs = [] if number == 80 else [[by_room, 0, 0, b"", 0, b"", []]]
+            shard.do(wire.command("kv.index", 0, encode_value([1, number + 1, specs])))
+        if number % 80 == 5:
+            shard.do(wire.command("kv.build_index", 0, (1).to_bytes(8, "big") + (9).to_bytes(4, "big")))
+        put = booking()
+        shard.do(wire.write(shard.stamp(), wire.Write(put.key, put.value, ttl_ms=put.ttl_ms)))
+        attempt = cross.Attempt(id=b"%016d" % number, home_group=7)
+        txn = Txn(success=[Step(put=booking())] * random.randrange(2))
+        if number % 3:
+            decide = cross.Decide(attempt=attempt, key=put.key, epoch=1, txn=txn, queries=[query()])
+            shard.do(*[wire.command("kv.decide", shard.stamp(), decide.SerializeToString(), 3)] * 2)
+            continue
+        queries = [query() for _ in range(random.randrange(3))]
+        prepare = cross.Prepare(attempt=attempt, group=7, epoch=1, txn=txn, queries=queries).SerializeToString()
+        verdict = shard.do(wire.command("kv.prepare", shard.stamp(), prepare, 3 if queries else 2))[0]
+        open_attempts.append((attempt.id, cross.Verdict.FromString(plain(verdict)).vote))
+        shard.do(wire.expire(shard.stamp(), version=2))
+        while open_attempts and random.random() < 0.7:
+            attempt_id, vote = open_attempts.pop()
+            finish = cross.Finish(attempt_id=attempt_id, decision=cross.Decision(votes=[vote]))
+            shard.do(wire.command("kv.finish", shard.stamp(), finish.SerializeToString()))
+    yield "transaction-queries", shard.finish()
+
+
 SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     1: one_shard,
     2: one_split,
@@ -539,5 +586,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     6: secondary_indexes,
     7: queues,
     24: second_extraction,
+    250: transaction_queries,
 }
 """By seed."""

@@ -271,6 +271,28 @@ def test_plain_writer_does_not_starve_a_transaction(bookings):
     assert writer.result() is None and bookings.get("winner") is not None
 
 
+@pytest.mark.parametrize("read", [count_blue, lambda t: len(t.scan("b"))], ids=["query", "scan"])
+def test_a_run_that_writes_nothing_passes_its_own_reservation(client, tables, monkeypatch, read):
+    def recording(method, message, *others, **options):
+        if "CrossShard" in method.path:
+            tickets.append((method.path.rpartition("/")[2].removesuffix("Queried"), message.ticket))
+        return exchange(method, message, *others, **options)
+
+    def lose_twice(t):
+        if (count := read(t)) < 2:
+            bookings.put(f"b{count}", Booking("blue", 1))
+            t.put("written", Booking("red", 1))
+
+    bookings = tables[8]
+    bookings.delete_range()
+    tickets = []
+    exchange = client._calls.cluster.exchange
+    monkeypatch.setattr(client._calls.cluster, "exchange", recording)
+    bookings.transact(lose_twice)
+    ticket = next(ticket for method, ticket in tickets if method == "Reserve")
+    assert [sent for method, sent in tickets if method == "Commit"] == [0, 0, ticket]
+
+
 def test_a_function_that_only_reads_finishes_on_its_snapshot(bookings):
     days = itertools.count()
 

@@ -1,0 +1,264 @@
+"""Commits with index queries, combined with other features: early answers, queues, resharding, older releases,
+permissions and mirrors."""
+
+import pytest
+from calm_cluster import small_cluster
+from calm_site import CalmSite
+from credential_users import Users
+from cross_shard_steps import NUMBERS, Node, create, keep_parts_open, new_key, puts, value_in
+from flotta_cluster.features import Feature
+from flotta_cluster.hashing import shard_index
+from flotta_cluster.requests.request_kinds import KINDS
+from flotta_gateway.cross_shard.commit import _Commit
+from flotta_proto.flotta import access_pb2, indexes_pb2, tables_pb2
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub
+from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
+from flotta_proto.flotta.queues_pb2 import TakeRequest
+from flotta_proto.flotta.queues_pb2_grpc import QueuesStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.flotta.txn_pb2 import CommitRequest, CrossShardRequest, IndexRead, Txn
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, TransactionsStub
+from flotta_proto.kvdb.gateway_pb2 import GetRequest, PutRequest, Status
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
+from flotta_storage.replicas.replica_table import Replica
+from queue_steps import enqueue, job, lease
+
+BLUE = b'{"room": "blue"}'
+
+
+@pytest.fixture
+def node():
+    with small_cluster(shards=2) as cluster:
+        yield Node(cluster)
+
+
+def blue_query(node, table="default"):
+    """Builds an index, and returns a query of it that has found no blue room."""
+    index = {"name": "by_room", "fields": [{"path": "room", "type": "STR"}]}
+    node.cluster.call(IndexesStub, "Create", indexes_pb2.CreateIndexRequest(table=table, index=index))
+    node.cluster.wait(3_000)
+    (status,) = node.cluster.call(IndexesStub, "List", indexes_pb2.ListIndexesRequest(table=table)).indexes
+    assert status.index.ready
+    return IndexRead(index_id=status.index.id, index="by_room", start=b"s:blue#", end=b"s:blue$")
+
+
+def request_of(node, query, txn=None, table="default", *others, **fields):
+    context = {"request_id": f"flotta:{node.cluster.world.world.wall_ms}:{next(NUMBERS)}"}
+    return CrossShardRequest(tables=[{"name": table, "txn": txn, "queries": [query]}, *others], ctx=context, **fields)
+
+
+def send(node, request, **options):
+    return node.cluster.call(CrossShardStub, "CommitQueried", request, **options)
+
+
+def begin(node, request, method="CommitQueried"):
+    return node.cluster.begin(getattr(CrossShardStub(node.cluster.channel()), method)(request, timeout=20))
+
+
+def put(node, key, value=BLUE):
+    return node.cluster.call(KvGatewayStub, "Put", PutRequest(key=key, value=value), timeout=0.5)
+
+
+def reshard(node, num_shards):
+    operator = OperatorStub(node.cluster.channel(node.cluster.world.coordinators[0].address, TOKEN))
+    request = SetShardCountRequest(table="default", num_shards=num_shards)
+    assert node.cluster.run(operator.SetShardCount(request, timeout=5, metadata=token_metadata(TOKEN))).success
+
+
+def shard_count(node):
+    return len(node.cluster.world.map_rules.newest.shards)
+
+
+def test_an_open_lane_acknowledges_no_put_behind_a_prepare(node, monkeypatch):
+    query = blue_query(node)
+    keep_parts_open(monkeypatch)
+    assert [put(node, new_key(), b"{}").status.code for _ in range(2)] == [Status.OK] * 2
+    assert send(node, request_of(node, query, puts(new_key(0)))).succeeded
+    key = new_key()
+    assert put(node, key).status.message.endswith("which waits for shard-0")
+    assert node.cluster.call(KvGatewayStub, "Get", GetRequest(key=key)).status.code == Status.NOT_FOUND
+    assert put(node, new_key(0)).status.code == Status.OK, "the home has no lock"
+    monkeypatch.undo()
+    node.cluster.wait(3_000)
+    assert put(node, key).status.code == Status.OK
+
+
+def test_a_take_waits_for_the_lock_of_a_query(node, monkeypatch):
+    cluster = node.cluster
+    cluster.call(TablesStub, "CreateWithTags", tables_pb2.CreateTableRequest(name="queues", num_shards=1))
+    query = blue_query(node, "queues")
+    jobs = CommitRequest(table="queues", txn={"success": [lease("a"), *enqueue(job(1))]})
+    assert cluster.call(TransactionsStub, "Commit", jobs).succeeded
+    keep_parts_open(monkeypatch)
+    tables = [{"txn": puts(new_key())}, {"name": "queues", "queries": [query]}]
+    assert send(node, CrossShardRequest(tables=tables)).succeeded
+    request = TakeRequest(queue="mail", consumer="a", jobs_max=1, wait_ms=9_000)
+    take = cluster.begin(QueuesStub(cluster.channel()).Take(request, timeout=10))
+    cluster.wait(500)
+    assert not take.done()
+    monkeypatch.undo()
+    cluster.wait(3_000)
+    assert [taken.id for taken in take.result().jobs] == [job(1)]
+
+
+def test_a_query_with_a_tag_decides_in_its_shard_and_locks_no_other(node, monkeypatch):
+    node.cluster.call(TablesStub, "CreateWithTags", tables_pb2.CreateTableRequest(name="hotels", num_shards=4))
+    query = blue_query(node, "hotels")
+    query.tag = b"ritz"
+    keep_parts_open(monkeypatch)
+    assert send(node, request_of(node, query, None, "hotels", {"txn": puts(new_key())})).succeeded
+    table_id = next(table_id for table_id in node.cluster.world.map_rules.newest.tables if table_id != "default")
+    ledgers = [node.process.table.of_shard(f"{table_id}-{index}").ledger() for index in range(4)]
+    assert [ledger.decisions for ledger in ledgers] == [index == shard_index(b"ritz", 4) for index in range(4)]
+    assert not any(ledger.parts for ledger in ledgers)
+
+
+@pytest.mark.parametrize("num_shards", [4, 1], ids=["split", "merge"])
+def test_queries_are_checked_through_a_split_or_merge(node, num_shards):
+    """Meanwhile, shards store entries of rows that they do not own."""
+    outdated = blue_query(node)
+    keys = [b"a%d" % number for number in range(8)]
+    versions = [put(node, key).version for key in keys]
+    current = IndexRead(keys=keys, versions=versions)
+    current.MergeFrom(outdated)
+    outdated.MergeFrom(IndexRead(keys=keys[1:], versions=versions[1:]))
+    reshard(node, num_shards)
+    calls = []
+    for _ in range(20):
+        calls += [begin(node, request_of(node, query, puts(new_key(), value=b"{}"))) for query in (current, outdated)]
+        node.cluster.wait(200)
+    node.cluster.wait(5_000)
+    assert shard_count(node) == num_shards
+    assert [(call.result().status.code, call.result().succeeded) for call in calls] == [
+        (Status.OK, True),
+        (Status.OK, False),
+    ] * 20
+
+
+@pytest.mark.parametrize("num_shards", [4, 1], ids=["split", "merge"])
+def test_a_lock_outlasts_the_start_of_a_split_or_merge(node, monkeypatch, num_shards):
+    query = blue_query(node)
+    keep_parts_open(monkeypatch)
+    assert send(node, request_of(node, query, puts(new_key(0)))).succeeded
+    reshard(node, num_shards)
+    node.cluster.wait(3_000)
+    key = new_key()
+    assert put(node, key).status.code != Status.OK
+    monkeypatch.undo()
+    node.cluster.wait(8_000)
+    assert (shard_count(node), value_in(node, "default", key)) == (num_shards, b"")
+    assert put(node, key).status.code == Status.OK
+
+
+def test_a_retry_gets_its_commit_although_its_own_row_is_in_the_range(node):
+    request = request_of(node, blue_query(node), puts(new_key(), value=BLUE))
+    assert send(node, request).succeeded
+    assert send(node, request).succeeded
+    request.tables[0].queries[0].end = b"s:c"
+    assert "already used with a different payload" in send(node, request).status.message
+
+
+def test_losers_of_a_race_give_up_at_the_first_shard(monkeypatch):
+    async def counting(commit, kind, asked, *others, **options):
+        reserved.extend(part.group for part, _ in asked if kind == pb.RESERVE)
+        return await ask(commit, kind, asked, *others, **options)
+
+    ask = _Commit._ask
+    reserved = []
+    monkeypatch.setattr(_Commit, "_ask", counting)
+    with small_cluster(shards=8) as cluster:
+        node = Node(cluster)
+        query = blue_query(node)
+        calls = [begin(node, request_of(node, query, puts(b"b%d" % number, value=BLUE))) for number in range(32)]
+        cluster.wait(2_000)
+        assert {call.result().status.code for call in calls} == {Status.OK}
+        assert sum(call.result().succeeded for call in calls) == 1
+        assert reserved.count(min(reserved)) > 16 and reserved.count(max(reserved)) <= 2
+        assert not node.process.handler._shards.parking.reservations
+
+
+def test_a_stuck_part_outside_the_range_delays_no_turn(node):
+    query = blue_query(node)
+    node.prepare(node.attempt(), puts(new_key(), value=b'{"room": "red"}'))
+    node.cluster.wait(2_500)
+    request = request_of(node, query, puts(new_key(0), value=BLUE), ticket=7, hold_ms=1_000)
+    assert node.cluster.call(CrossShardStub, "Reserve", request).status.code == Status.OK
+    assert send(node, request).succeeded
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
+def test_a_shard_with_an_older_replica_refuses_only_queries(node, monkeypatch, index):
+    query = blue_query(node)
+    older = node.replica(index)
+    level = Feature.TRANSACTION_QUERIES.level
+    monkeypatch.setattr(Replica, "level", lambda replica, *_: level - (replica is older))
+    key = new_key(0)
+    status = send(node, request_of(node, query, puts(key))).status
+    assert status.code == Status.PRECONDITION_FAILED
+    assert f"a node of {older.shard_id} runs a release without queries in transactions" in status.message
+    plain = CrossShardRequest(tables=[{"txn": puts(new_key(0), new_key())}])
+    assert node.cluster.call(CrossShardStub, "Commit", plain, timeout=0.5).succeeded
+    assert value_in(node, "default", key) == b""
+
+
+@pytest.mark.parametrize("kind", [pb.PREPARE_QUERIED, pb.DECIDE_QUERIED], ids=pb.OperationKind.Name)
+def test_an_older_leader_is_named(node, monkeypatch, kind):
+    query = blue_query(node)
+    older_kinds = {known: row for known, row in KINDS.items() if known != kind}
+    monkeypatch.setattr("flotta_storage.requests.request_handler.KINDS", older_kinds)
+    key = new_key(0)
+    status = send(node, request_of(node, query, puts(key))).status
+    assert status.code == Status.PRECONDITION_FAILED
+    assert status.message.endswith("runs a release without queries in transactions: upgrade it first")
+    assert put(node, new_key()).status.code == Status.OK
+    assert value_in(node, "default", key) == b""
+
+
+def test_a_query_needs_read_on_its_table_even_if_that_decides(node):
+    create(node, "rooms")
+    request = request_of(node, blue_query(node, "rooms"), None, "rooms", {"txn": puts(new_key())})
+    users = Users(node.cluster)
+    users.create("app")
+    users.grant("app", access_pb2.WRITE, table="default")
+    users.grant("anonymous", access_pb2.NONE, scope=access_pb2.ALL_TABLES)
+    status = users.call("app", CrossShardStub, "CommitQueried", request).status
+    assert (status.code, status.message) == (Status.PERMISSION_DENIED, "credential app lacks read on table rooms")
+    users.grant("app", access_pb2.READ, table="rooms")
+    assert users.call("app", CrossShardStub, "CommitQueried", request).succeeded
+
+
+def test_a_mirror_refuses_and_a_moved_table_records_no_request_id(node):
+    create(node, "rooms")
+    query = blue_query(node, "rooms")
+    site = CalmSite(node.cluster, "rooms")
+    at_mirror = send(node, request_of(node, query, None, "rooms"), address=site.world.gateways[0].address)
+    assert "table rooms is a mirror" in at_mirror.status.message
+    node.cluster.run(site.promote("rooms"))
+    node.cluster.world.pass_until(lambda: "" if site.is_promoted("rooms") else "rooms", "not promoted")
+    key = new_key()
+    refused = send(node, request_of(node, query, None, "rooms", {"txn": puts(key)}))
+    assert (refused.status.message, value_in(node, "default", key)) == ("table rooms is read-only", b"")
+
+
+def test_invalid_queries_are_refused_by_field(node):
+    for fields, problem in [
+        ({"start": b"b", "end": b"a"}, "a start in queries comes after its end"),
+        ({"end": b"x" * 2_049}, "an end in queries is 2049 bytes"),
+        ({"tag": b"x" * 1_023}, "a tag in queries is 1023 bytes"),
+        ({"keys": [b"x" * 1_025], "versions": [1]}, "a key in queries is 1025 bytes"),
+        ({"keys": [b"x"]}, "one version for each key"),
+        ({"keys": [b"x"] * 10_001}, "queries have 10001 rows; the limit is 10000"),
+    ]:
+        status = send(node, request_of(node, IndexRead(**fields))).status
+        assert status.code == Status.INVALID_ARGUMENT and problem in status.message
+
+
+def test_a_node_logs_queries_only_under_their_own_kinds(node):
+    prepare = node.prepare_of(node.attempt(), Txn())
+    assert "must have queries" in node.ask(pb.PREPARE_QUERIED, 1, prepare).message
+    prepare.queries.add(index_id=1, digest=bytes(16))
+    assert "no other kind may" in node.ask(pb.PREPARE, 1, prepare).message

@@ -1,0 +1,167 @@
+"""The index compares of prepares and decides, and the locks that they meet and take."""
+
+import itertools
+import json
+
+import pytest
+from flotta_cluster.hashing import shard_index
+from flotta_cluster.requests.row_digest import digest_of_rows
+from flotta_consensus.api import EntryKind, LogEntry, Members
+from flotta_embedded.testing import SimEngine
+from flotta_proto.flotta import cross_shard_pb2 as pb
+from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_replica.machine import Machine
+from flotta_storage.command_registry import new_registry
+from flotta_storage.core import keys
+from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.key_locks import writers_of
+from flotta_storage.core.ledger import read_ledger
+from flotta_storage.core.rows import encode_row
+from flotta_storage.cross_shard import index_compares
+from flotta_storage.cross_shard.home_commands import decide_payloads
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
+from flotta_storage.deletion.clear_command import ClearKind, clear_payload
+from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.indexes.build_commands import build_payload, define_payload
+from flotta_storage.indexes.catalog import IndexSpec, SecondRules
+from flotta_storage.txns.txn_command import TxnKind, txn_payload
+
+BY_ROOM = IndexSpec(1, "by_room", False, (("room", 1, b""),), SecondRules())
+NAMES = [b"k%d" % number for number in range(8)]
+A, B, C, _ = [key for key in NAMES if shard_index(key, 2) == 1]
+FOREIGN = next(key for key in NAMES if shard_index(key, 2) == 0)
+
+
+def booking(key, room, ttl_ms=0):
+    return Txn(success=[{"put": {"key": key, "value": json.dumps({"room": room}).encode(), "ttl_ms": ttl_ms}}])
+
+
+def blue(*rows):
+    return pb.IndexCompare(index_id=1, start=b"s:blue#", end=b"s:blue$", digest=digest_of_rows(rows))
+
+
+class Shard:
+    """The second of two shards, which still stores a blue booking of the first."""
+
+    def __init__(self):
+        self.now_ms = 1_700_000_000_000
+        self._numbers = itertools.count()
+        foreign = (keys.data_key(FOREIGN), encode_row(1, 1, 1, 0, b'{"room": "blue"}'))
+        rows = [*new_shard_rows("t1-1", "t1", 1, 2, has_timed_ids=True), foreign]
+        self.machine = Machine.create(SimEngine(), "g", new_registry(), members=Members((1 << 32 | 1,)), rows=rows)
+        self.apply(define_payload(1, [BY_ROOM]), build_payload(0, 1))
+
+    def apply(self, *payloads):
+        numbered = enumerate(payloads, self.machine.applied_index() + 1)
+        return list(self.machine.apply_many([LogEntry(at, 2, EntryKind.NORMAL, data) for at, data in numbered]))
+
+    def write(self, txn):
+        return self.apply(txn_payload(self.now_ms, 1, A, "", txn.SerializeToString()))[0]
+
+    def book(self, key, room="blue", ttl_ms=0):
+        return key, self.write(booking(key, room, ttl_ms)).revision
+
+    def payload(self, step, *queries, txn=None):
+        fields = {"attempt": {"id": b"%016d" % next(self._numbers)}, "epoch": 1, "txn": txn, "queries": queries}
+        encoders, message = (prepare_payloads, pb.Prepare) if step == "prepare" else (decide_payloads, pb.Decide)
+        return encoders[3 if queries else 2](self.now_ms, message(**fields).SerializeToString())
+
+    def check(self, step, *queries, txn=None):
+        return summary(self.apply(self.payload(step, *queries, txn=txn))[0])
+
+    def abort_all(self):
+        for part in read_ledger(self.machine.view()).parts:
+            self.apply(finish_payload(self.now_ms, pb.Finish(attempt_id=part.attempt_id).SerializeToString()))
+
+
+def summary(result):
+    if not isinstance(result, Verdict):
+        return result.kind.name.lower()
+    if result.is_locked:
+        return "locked"
+    return {Verdict.PREPARED: "holds", Verdict.COMMITTED: "holds", Verdict.CONFLICT: "conflict"}[result.kind]
+
+
+@pytest.fixture
+def shard():
+    return Shard()
+
+
+@pytest.fixture(params=["prepare", "decide"])
+def step(request):
+    return request.param
+
+
+def test_a_compare_sees_only_live_valid_rows_of_its_shard_and_range(shard, step):
+    row = shard.book(A)
+    shard.book(B, ttl_ms=5)
+    shard.book(C, room=7)
+    shard.now_ms += 5
+    assert [shard.check(step, query) for query in (blue(), blue((A, row[1] + 1)))] == ["conflict"] * 2
+    assert shard.check(step, blue(row), blue()) == "conflict"
+    assert shard.check(step, blue(row)) == "holds"
+
+
+def test_entries_of_one_batch_see_each_other(shard):
+    payloads = [shard.payload("decide", blue(), txn=booking(key, "blue")) for key in (A, B)]
+    assert list(map(summary, shard.apply(*payloads))) == ["holds", "conflict"]
+
+
+@pytest.mark.parametrize(
+    ("written", "expected"),
+    [
+        (booking(B, "blue"), "locked"),
+        (booking(A, "red"), "locked"),
+        (Txn(success=[{"delete": {"key": A}}]), "locked"),
+        (booking(B, "red"), "holds"),
+        (Txn(compares=[{"key": A}]), "holds"),
+    ],
+    ids=["moves in", "moves out", "deletes", "elsewhere", "only reads"],
+)
+def test_only_an_open_part_that_changes_the_range_is_a_lock(shard, step, written, expected):
+    row = shard.book(A)
+    assert shard.check("prepare", txn=written) == "holds"
+    assert shard.check(step, blue(row)) == expected
+
+
+def test_a_prepare_blocks_all_writes_but_no_read_and_a_decide_blocks_nothing(shard):
+    assert shard.check("decide", blue()) == "holds"
+    assert not read_ledger(shard.machine.view()).parts
+    assert shard.check("prepare", blue()) == shard.check("prepare", blue()) == "holds"
+    assert shard.write(booking(A, "red")).kind is TxnKind.LOCKED
+    assert shard.apply(clear_payload(shard.now_ms, 1, b"x", b"y"))[0].kind is ClearKind.LOCKED
+    assert [shard.check(step, txn=booking(A, "red")) for step in ("prepare", "decide")] == ["locked"] * 2
+    assert shard.write(Txn(success=[{"get": {"key": A}}])).kind is TxnKind.DONE
+    shard.abort_all()
+    assert shard.write(booking(A, "red")).kind is TxnKind.DONE
+
+
+def test_a_found_row_is_not_seen_to_expire_before_the_decision(shard, step):
+    row = shard.book(A, ttl_ms=5)
+    shard.book(B, "red", ttl_ms=5)
+    assert shard.check("prepare", blue(row)) == "holds"
+    shard.now_ms += 5
+    assert shard.apply(expire_payload(shard.now_ms))[0].swept == 1, "only the red one"
+    assert writers_of(shard.machine.view(), [A], shard.now_ms) != [0]
+    assert shard.check(step, blue()) == "locked"
+    shard.abort_all()
+    assert shard.check(step, blue()) == "holds"
+
+
+def test_a_missing_or_incomplete_index_is_a_conflict(shard, step):
+    shard.apply(define_payload(2, []))
+    assert shard.check(step, blue()) == "conflict"
+    shard.apply(define_payload(3, [BY_ROOM]))
+    assert shard.check(step, blue()) == "conflict"
+    shard.apply(build_payload(0, 1))
+    assert shard.check(step, blue()) == "holds"
+
+
+@pytest.mark.parametrize(("limit", "value"), [("ROWS_MAX", 1), ("READ_BYTES_MAX", 90)])
+def test_too_much_to_read_is_refused(shard, step, monkeypatch, limit, value):
+    monkeypatch.setattr(index_compares, limit, value)
+    first = shard.book(A)
+    assert shard.check("decide", blue(first)) == "holds"
+    second = shard.book(B)
+    assert shard.check(step, blue(first, second)) == "refused"
