@@ -247,9 +247,19 @@ class AsyncTransaction(Generic[V]):
 
     def index(self, name: str) -> AsyncTransactionIndex[V]:
         """Return a secondary index of the table, whose queries are part of this transaction. This is a preview."""
-        from flotta._async.transactions.txn_indexes import AsyncTransactionIndex  # most programs have none
+        from flotta._async.transactions.txn_indexes import AsyncTransactionIndex, QueryingRun  # most programs have none
 
-        return AsyncTransactionIndex(self, self._calls.of_table(self._calls.table, self._values), name)
+        run = QueryingRun(
+            table=self._table,
+            accesses=self._state,
+            lock=self._lock,
+            snapshot=self._state.snapshot,
+            open_calls=self._open_calls,
+            check_open=self._check_open,
+            new_attempts=self._new_attempts,
+            decoded=self._decoded,
+        )
+        return AsyncTransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)
 
     def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit

@@ -6,7 +6,9 @@ Invariant: a query is on record before its rows are decoded, so an error about t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Generic, NamedTuple
 
 from flotta_cluster.features import Feature
 from flotta_cluster.requests.query_checks import QUERIED_ROWS_MAX, QUERIES_MAX
@@ -20,18 +22,30 @@ from flotta._core.indexes.index_fields import index_name
 from flotta._core.indexes.index_queries import only_entry, query_of
 from flotta._core.messages import scan_request, sizes
 from flotta._core.retries import nothing_written
+from flotta._core.transactions.txn_accesses import RunAccesses
 from flotta._core.transactions.txn_queries import index_read
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.indexes import IndexPager
-from flotta._sync.open_calls import tracked_read
+from flotta._sync.open_calls import OpenCalls, tracked_read
 from flotta._sync.scans import Scan
+from flotta._sync.transactions.snapshot_reads import SnapshotReads
 from flotta.errors import InvalidArgumentError
 from flotta.models import Entry, V
 
-if TYPE_CHECKING:
-    from flotta._sync.transactions.transact import Transaction
-
 _OLDER_GATEWAY = f"a gateway runs a release without {Feature.TRANSACTION_QUERIES.label}: upgrade it first"
+
+
+class QueryingRun(NamedTuple):
+    """What queries need of a transaction's run, as seen from one table."""
+
+    table: str
+    accesses: RunAccesses
+    lock: AbstractContextManager[Any]  # for `accesses`
+    snapshot: SnapshotReads
+    open_calls: OpenCalls
+    check_open: Callable[[], None]
+    new_attempts: Callable[[], Attempts]
+    decoded: Callable[[Entry], Entry[Any]]
 
 
 class TransactionIndex(Generic[V]):
@@ -42,10 +56,10 @@ class TransactionIndex(Generic[V]):
     raise InvalidArgumentError. Other errors and warnings are as for `Index`.
     """
 
-    def __init__(self, transaction: Transaction[V], calls: Calls, name: str) -> None:
-        self._transaction = transaction
+    def __init__(self, run: QueryingRun, calls: Calls, name: str) -> None:
+        self._run = run
         self._calls = calls
-        self._open_calls = transaction._open_calls
+        self._open_calls = run.open_calls
         self.name = index_name(name)
 
     @tracked_read
@@ -64,7 +78,7 @@ class TransactionIndex(Generic[V]):
         query.scan.reverse = bool(reverse)
         query.wants_position = limit > 0
         entries = self._read(query, limit)
-        return [self._transaction._decoded(entry) for entry in entries]
+        return [self._run.decoded(entry) for entry in entries]
 
     @tracked_read
     def count(self, *values: object, start: object = None, end: object = None, prefix: str | None = None) -> int:
@@ -79,29 +93,29 @@ class TransactionIndex(Generic[V]):
         query = query_of(self._calls.table, self.name, values)
         query.all_fields = True
         entry = only_entry(query, self._read(query, 2))
-        return None if entry is None else self._transaction._decoded(entry)
+        return None if entry is None else self._run.decoded(entry)
 
     def _read(self, query: QueryRequest, limit: int) -> list[Entry]:
         """The undecoded entries."""
-        transaction = self._transaction
-        state = transaction._state
-        with state.lock:
-            transaction._check_open()
-            if state.tables[transaction._table].has_indexed_writes():
+        run = self._run
+        table = run.accesses.tables[run.table]
+        with run.lock:
+            run.check_open()
+            if table.has_indexed_writes():
                 raise InvalidArgumentError(
-                    f"index {self.name} was queried after a write to table {transaction._table}, which the query would "
+                    f"index {self.name} was queried after a write to table {run.table}, which the query would "
                     "not see: make all queries of a table before the transaction writes to it"
                 )
         reader = _QueryReader(self._calls, query, limit)
-        entries = state.snapshot.read(self._calls, reader.read)
+        entries = run.snapshot.read(self._calls, reader.read)
         if entries is None:
             with nothing_written():
-                entries = reader.read(None, transaction._new_attempts())
+                entries = reader.read(None, run.new_attempts())
         read = reader.index_read(entries)
-        with state.lock:
-            transaction._check_open()
-            _check_limits([*state.queries(), read])
-            state.tables[transaction._table].queries.append(read)
+        with run.lock:
+            run.check_open()
+            _check_limits([*run.accesses.queries(), read])
+            table.queries.append(read)
         return entries
 
 
