@@ -34,7 +34,7 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
         return HttpRequest(path, {"params": {"table": table, "name": "mail", "state": "dead", "job": DEAD_JOB}})
     if path in ("/console/redrive-jobs", "/console/purge-jobs", "/console/purge-dead-jobs"):
         table = await cluster.table_with_dead_job("mail")
-        await cluster.execute(cluster.shard(table), kind="PUT", key=QueueKeys("mail").ready("1" * 32), value=b"")
+        await cluster.execute(table, kind="PUT", key=QueueKeys("mail").ready("1" * 32), value=b"")
         form = {"data": {"typed": "mail"}} if method == "POST" else {}
         return HttpRequest(path, {"params": {"table": table, "name": "mail"}, **form})
     if path.startswith("/console/") and "<" not in path:
