@@ -187,6 +187,10 @@ def test_viewer_sees_and_changes_only_what_the_token_permits(cluster, client):
         refused = web.post(f"purge-jobs{query}", data={"typed": "mail"})
         assert refused.status_code == 403 and alert_of(refused.text).endswith("Nothing was changed.")
         assert "shop.mail" in web.get(f"queues{query}").text
+        reader = stack.enter_context(Client(cluster.endpoints()["gateway"], token=token, timeout_ms=60_000))
+        with pytest.raises(PermissionDeniedError):
+            reader.queue("mail", table=table).pause()
+        assert not reader.queue("mail", table=table).stats().paused
 
         credential("revoke", "job-reader", "--table", table)
         wait_until(lambda: web.get(f"queues{query}").status_code == 403)
@@ -202,13 +206,28 @@ def is_refused(table):
     return False
 
 
+def test_queue_shows_its_limits_and_is_paused_and_resumed(client, signed_in):
+    queue = client.queue("limited", table=TABLE)
+    queue.limit(rate="5/10m", running=1_200)
+    queue.put(b"ann")
+    page = signed_in.get(address("queues", "limited")).text
+    assert all(text in page for text in ("At most 5/10m", "At most 1,200 running", "no consumer", "Pause queue"))
+    page = signed_in.post(address("pause-queue", "limited"), follow_redirects=True).text
+    assert queue.stats().paused and "Resume queue" in page and "no consumer" not in page
+    assert ">paused</span>" in signed_in.get("queues", params={"name": "limited"}).text
+    page = signed_in.post(address("resume-queue", "limited"), follow_redirects=True).text
+    assert (queue.stats().paused, queue.stats().running_max, "Pause queue" in page) == (False, 1_200, True)
+
+
 def test_read_only_table_offers_no_change(client, signed_in):
     fill_every_place(client, "frozen", 1)
     client.set_table_options(TABLE, read_only=True)
     try:
         wait_until(lambda: "is read-only" in signed_in.get(address("queues", "frozen", state="dead")).text)
         assert "Redrive" not in signed_in.get(address("queues", "frozen", state="dead")).text
-        refused = signed_in.post(address("redrive-jobs", "frozen"))
-        assert refused.status_code == 412 and "is read-only" in refused.text
+        assert "Pause queue" not in signed_in.get(address("queues", "frozen")).text
+        for page in ("redrive-jobs", "pause-queue"):
+            refused = signed_in.post(address(page, "frozen"))
+            assert refused.status_code == 412 and "is read-only" in refused.text
     finally:
         client.set_table_options(TABLE, read_only=False)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.queues.limits import LimitKeys
 from matrix_cluster import DEAD_JOB, NOT_HERE, ROW, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
 
@@ -32,6 +33,12 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
     if path in ("/admin/queues", "/console/queues", "/console/redrive-job"):
         table = await cluster.table_with_dead_job("mail")
         return HttpRequest(path, {"params": {"table": table, "name": "mail", "state": "dead", "job": DEAD_JOB}})
+    if path in ("/console/pause-queue", "/console/resume-queue"):
+        table = await cluster.table_with_dead_job("mail")
+        name = cluster.unique()
+        if path == "/console/resume-queue":
+            await cluster.execute(cluster.shard(table), kind="PUT", key=LimitKeys(QueueKeys(name)).paused, value=b"")
+        return HttpRequest(path, {"params": {"table": table, "name": name}})
     if path in ("/console/redrive-jobs", "/console/purge-jobs", "/console/purge-dead-jobs"):
         table = await cluster.table_with_dead_job("mail")
         await cluster.execute(table, kind="PUT", key=QueueKeys("mail").ready("1" * 32), value=b"")

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+from flotta_cluster.queues.limits import HasLimits, JobRate
 from flotta_cluster.text_format import byte_size, count, duration
 from markupsafe import Markup, escape
+
+
+def job_rate(queue: HasLimits) -> str:
+    return str(JobRate(queue.rate_jobs, queue.rate_ms))
 
 
 def number(value: float) -> str:
@@ -50,6 +55,7 @@ FILTERS = {
     "size": byte_size,
     "moment": moment,
     "duration": duration,
+    "job_rate": job_rate,
     "count": count,
     "figure": figure,
     "prose": prose,

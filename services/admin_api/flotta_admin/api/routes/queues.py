@@ -13,9 +13,9 @@ from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from flotta_admin.api.routes import BAD_REQUEST, COORDINATOR, REFUSALS, UNKNOWN
 from flotta_admin.api.routes.tables import TEXT_CHARS_MAX
 from flotta_admin.cluster.queues.all_tables import list_all_tables, list_one_table
+from flotta_admin.cluster.queues.limits import change_limits
 from flotta_admin.context import Context
 from flotta_admin.models.queues import QueuePage, QueueSettings, QueueSettingsRequest, QueueSummary
-from flotta_admin.operations.queue_limits import change_limits
 
 Table = Annotated[str, Query(max_length=TEXT_CHARS_MAX, description="The table that has the queues.")]
 Name = Annotated[str, Query(max_length=TEXT_CHARS_MAX, description="The queue's name.")]

@@ -1,4 +1,4 @@
-"""The forms that change jobs: redrive one, and redrive or purge all after a confirmation.
+"""The forms that change a queue: pause or resume it, redrive one job, and redrive or purge all after a confirmation.
 
 Gateways authorise each step by the viewer's token.
 """
@@ -12,10 +12,12 @@ from fastapi import APIRouter
 from flotta.models import JobState
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed, Timeout
 from flotta_cluster.queue_rows import JOB_ID
+from flotta_cluster.queues.limits import LimitChange
 from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from starlette.responses import Response
 
 from flotta_admin.cluster.queues.job_changes import BulkChange, BulkResult, redrive_job
+from flotta_admin.cluster.queues.limits import change_limits
 from flotta_admin.cluster.queues.markers import OpenQueue, check_queue_name, open_queue
 from flotta_admin.console.forms import same_text
 from flotta_admin.console.key_display import link, sentence
@@ -87,6 +89,17 @@ async def why_read_only(parts: ConsoleContext, table: str) -> str:
 def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     for action in _ACTIONS:
         _add_bulk_routes(routes, parts, action)
+
+    @routes.post("/pause-queue")
+    async def pause(visit: SignedIn, table: str, name: str) -> Response:
+        await change_limits(parts.context.keys, visit.viewer.token, table, name, LimitChange(paused=True))
+        notice = "The queue is paused. Jobs that consumers have already taken still run."
+        return visit.redirect(link("queues", table=table, name=name), notice)
+
+    @routes.post("/resume-queue")
+    async def resume(visit: SignedIn, table: str, name: str) -> Response:
+        await change_limits(parts.context.keys, visit.viewer.token, table, name, LimitChange(paused=False))
+        return visit.redirect(link("queues", table=table, name=name), "The queue is no longer paused.")
 
     @routes.post("/redrive-job")
     async def redrive_one(visit: SignedIn, table: str, name: str, job: str) -> Response:

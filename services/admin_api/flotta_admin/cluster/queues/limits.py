@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.features import Feature
-from flotta_cluster.queue_rows import QueueKeys, queue_name_fault
+from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.limits import LimitChange, fence_txn, limit_txn
 
 from flotta_admin.cluster.key_client import KeyClient
+from flotta_admin.cluster.queues.markers import check_queue_name
 
 
 async def change_limits(client: KeyClient, token: str, table: str, name: str, change: LimitChange) -> None:
-    if fault := queue_name_fault(name):
-        raise InvalidArgument(f"name {fault}")
+    check_queue_name(name)
     shard = await client.queue_shard(token, table, name)
     if table not in await client.queue_tables(token):
         raise InvalidArgument(f"table {table} has no tags, so it cannot hold queues")
