@@ -25,12 +25,13 @@ from worlds.commits.queries.sdk import ADDRESS
 from worlds.commits.queries.serial_search import Operation, check_serializable
 from worlds.commits.site import CommitSite
 
-NAMES = {"left": (b"{l}1", b"{l}2", b"{la}1", b"{lb}1"), "right": (b"{r}1", b"{r}2", b"{ra}1", b"{rb}1")}
+# With two shards, each has two keys of a table.
+NAMES = {"left": (b"{l}1", b"{l}2", b"{la}1", b"{lc}1"), "right": (b"{r}1", b"{r}2", b"{ra}1", b"{rc}1")}
 KEYS = tuple((table, name) for table, names in NAMES.items() for name in names)
 ROOMS = ("a", "b")
 DAYS = (1, 2, 3)
 GUESTS = ("ann", "bob", "cy")
-TTLS_MS = (15, 40, 120)
+TTLS_MS = (25, 50, 100)
 TIMEOUTS_MS = (100, 1_000, 1_000, 3_000)
 FOLLOW_S_MAX = 0.05
 PATIENT_MS = 5_000
@@ -61,7 +62,7 @@ class QueryClients:
                 elif self._rng.random() < mix.bookings:
                     await self._book(client)
                 else:
-                    await self._transact(client)
+                    await self._transact(client, *self._draw_transaction())
 
     async def read_all(self) -> None:
         async with AsyncClient(ADDRESS, timeout_ms=PATIENT_MS) as client:
@@ -120,11 +121,13 @@ class QueryClients:
             call = table.put(key[1], value, ttl_ms=ttl_ms)
         self._count("writes_beside_queries", await self._record(call, lambda: operation))
 
-    def _draw_put(self, operation: Operation, key: Key) -> tuple[str, int]:
-        """Add it to the operation, and return its value and TTL."""
+    def _draw_put(self, operation: Operation, key: Key, into: Query | None = None) -> tuple[str, int]:
+        """Add it to the operation, and return its value and TTL. The row matches `into`, if that is possible."""
         rng = self._rng
         guests = tuple(rng.sample(GUESTS, rng.randrange(3)))
-        row = Row(operation.name, rng.choice(ROOMS), rng.choice(DAYS), guests)
+        rows = [Row(operation.name, room, day, guests) for room in ROOMS for day in DAYS]
+        matching = [row for row in rows if into is not None and into.result({key: row})]
+        row = rng.choice(matching or rows)
         ttl_ms = rng.choice(TTLS_MS) if rng.random() < self._mix.expiring else 0
         if ttl_ms:
             row = row._replace(expires_us=(operation.began_us // US_PER_MS + ttl_ms) * US_PER_MS)
@@ -150,8 +153,10 @@ class QueryClients:
         if await self._record(client.table(table).transact(book), lambda: runs[-1]):
             self._count("rooms_booked", len(runs[-1].writes))
 
-    async def _transact(self, client: AsyncClient) -> None:
-        reads, written = self._draw_transaction()
+    async def _transact(
+        self, client: AsyncClient, reads: Sequence[Read], written: Sequence[Key], into: Query | None = None
+    ) -> None:
+        """`reads` begin with a query, if there are any. `into`: as for `_draw_put`."""
         deleted = [key for key in written[1:] if self._rng.random() < self._mix.deletes]  # a put shows the outcome
         runs = [self._begin()]
         followers: list[asyncio.Task[None]] = []
@@ -166,24 +171,40 @@ class QueryClients:
                     run.writes[key] = None
                     t.table(key[0]).delete(key[1])
                 else:
-                    value, ttl_ms = self._draw_put(run, key)
+                    value, ttl_ms = self._draw_put(run, key, into)
                     t.table(key[0]).put(key[1], value, ttl_ms=ttl_ms)
-            if reads and written and self._rng.random() < self._mix.followed:
+            if not (reads and written):
+                return
+            if len(runs) == 2 and self._rng.random() < self._mix.overtaken:
+                await self._overtake(client, reads[0], written[0])
+            elif self._rng.random() < self._mix.followed:
                 followers.append(asyncio.create_task(self._follow(client, reads[0], written[0])))
 
-        call = client.table(self._rng.choice(list(NAMES))).transact(function, timeout_ms=self._rng.choice(TIMEOUTS_MS))
+        first_table = self._rng.choice(list(NAMES)) if reads else written[0][0]
+        call = client.table(first_table).transact(function, timeout_ms=self._rng.choice(TIMEOUTS_MS))
         if await self._record(call, lambda: runs[-1]):
             self._count_commit(reads, written, conflicts=len(runs) - 2)
         await asyncio.gather(*followers)
 
     async def _follow(self, client: AsyncClient, query: Query, written: Key) -> None:
-        """See a change to the queried table, and then the row that a slow commit has yet to write."""
         await asyncio.sleep(self._rng.random() * FOLLOW_S_MAX)
+        await self._overtake(client, query, written)
+        if self._mix.expiring:
+            await asyncio.sleep(FOLLOW_S_MAX)
+            await self._overtake(client, query, written)
+
+    async def _overtake(self, client: AsyncClient, query: Query, written: Key) -> None:
+        """Make or see a change to the table that a transaction has queried, and then read a row that it has yet to
+        write. If the change matters to its query, no serial order has a place for that transaction."""
+        rng = self._rng
         keys = [key for key in KEYS if key[0] == query.table and key != written]
-        if self._rng.random() < self._mix.expiring:
+        if rng.random() < self._mix.expiring:
             await asyncio.gather(*(self._get(client, key) for key in keys))
+        elif rng.random() < self._mix.across:
+            deciding = rng.choice([key for key in KEYS if key[0] != query.table and key != written])
+            await self._transact(client, [], [deciding, rng.choice(keys)], into=query)
         else:
-            await self._write_plainly(client, self._rng.choice(keys))
+            await asyncio.gather(*(self._write_plainly(client, key) for key in rng.sample(keys, 2)))
         await self._get(client, written)
 
     def _count_commit(self, reads: Sequence[Read], written: Sequence[Key], conflicts: int) -> None:

@@ -32,13 +32,16 @@ class QueryMix(NamedTuple):
     unqueried: float = 0.15  # of transactions
     read_only: float = 0.15  # of transactions
     elsewhere: float = 0.5  # of transactions: they write only to another table than they query
-    followed: float = 0.1  # of transactions: an observer reads their tables while they commit
+    overtaken: float = 0.1  # of transactions: other requests come between their first queries and their commit
+    followed: float = 0.1  # of transactions: such requests come during their commit
+    across: float = 0.3  # of the writes among such requests: another table decides them
     limited: float = 0.3  # of queries
     deletes: float = 0.25  # of writes
     expiring: float = 0  # of puts
     indexes: Sequence[str] = (BY_ROOM, BY_ROOM, BY_TAG, BY_GUEST)
     shard_counts: Sequence[int] = (1, 1, 2, 2)  # of a table at first
     rebuild_every_s: float = 0
+    clients: int = 6
 
 
 def draw_query_focus(seed: int, rng: Random) -> Focus[QueryMix]:
@@ -54,19 +57,20 @@ def draw_query_focus(seed: int, rng: Random) -> Focus[QueryMix]:
         ask_after_ms=rng.choice((5, 30, 150)),
         forget_every_ms=rng.choice((10, 100)),
     )
+    # With few rivals, most transactions commit at their first attempt.
+    calm = QueryMix(plain_writes=0, observers=0, bookings=0, unqueried=0, read_only=0, indexes=(BY_ROOM,), clients=3)
+    overtaken = calm._replace(overtaken=1, followed=0, shard_counts=(1, 1, 2))
+    overtaken_by_parts = overtaken._replace(across=1, limited=0, elsewhere=0, shard_counts=(1,), clients=2)
     # The shard that decides has the written row, and the table's other shard only holds the range.
-    followed = QueryMix(observers=0, bookings=0, unqueried=0, read_only=0, elsewhere=0, limited=0, followed=1)
-    followed = followed._replace(indexes=(BY_ROOM,), shard_counts=(2,))
+    followed = calm._replace(overtaken=0, followed=1, elsewhere=0, limited=0, shard_counts=(2,))
     choices = (
         swarm,
         Focus("bookings", QueryMix(plain_writes=0.2, observers=0, bookings=1, deletes=1)),
-        Focus("locks", followed._replace(plain_writes=0), late=DECIDES, ask_after_ms=400),
+        Focus("locks", followed, late=DECIDES, ask_after_ms=400),
         Focus("expiry", followed._replace(plain_writes=0.5, deletes=0, expiring=1), late=DECIDES, ask_after_ms=400),
-        Focus(
-            "pending entries", QueryMix(plain_writes=0.05, unqueried=0.4, elsewhere=0), late=(FINISH,), ask_after_ms=400
-        ),
-        Focus("limits", QueryMix(plain_writes=0.4, observers=0.1, unqueried=0, limited=1), log_s=0.003),
-        Focus("rebuilds", QueryMix(indexes=(BY_ROOM,), rebuild_every_s=0.08), late=PREPARES + DECIDES, late_maps=0.3),
+        Focus("pending entries", overtaken_by_parts, late=(FINISH,), ask_after_ms=400),
+        Focus("limits", overtaken._replace(limited=1, indexes=(BY_ROOM, BY_TAG, BY_GUEST))),
+        Focus("rebuilds", overtaken._replace(rebuild_every_s=0.08), late=PREPARES + DECIDES, late_maps=0.3),
         Focus("reshaping", QueryMix(expiring=0.1), reshape_every_s=0.05, late_maps=0.3),
         Focus(
             "readers", QueryMix(plain_writes=0.4, observers=0, read_only=0.7, expiring=0.2), late=(READ_TXN, OPEN_VIEW)

@@ -27,7 +27,6 @@ from worlds.commits.site import CommitSite
 FAULTS_S = 0.8
 SETTLE_S = 20
 PROGRESS_S = 60
-CLIENTS = 6
 THINK_S = 0.02
 
 
@@ -52,7 +51,7 @@ class QueryWorld(CommitSite):
         self.shards = shards = IndexedShards(self, focus.mix.shard_counts)
         await asyncio.gather(*map(shards.create_indexes, NAMES))
         self.start_gateways()
-        work: list[Coroutine[Any, Any, None]] = [clients.loop(THINK_S) for _ in range(CLIENTS)]
+        work: list[Coroutine[Any, Any, None]] = [clients.loop(THINK_S) for _ in range(focus.mix.clients)]
         if focus.reshape_every_s:
             work += [shards.reshape(shard, focus.reshape_every_s) for shard in shards.all]
         if focus.mix.rebuild_every_s:
