@@ -82,7 +82,7 @@ def _check_page(entries: Sequence[object]) -> None:
         raise SystemExit(f"error: a page has {len(entries)} rows instead of {PAGE_ROWS}")
 
 
-async def _alternate(target: Flotta, workloads: Mapping[str, Work], callers: int, given: Namespace) -> Rounds:
+async def alternate(target: Flotta, workloads: Mapping[str, Work], callers: int, given: Namespace) -> Rounds:
     rounds: Rounds = {name: [] for name in workloads}
     for work in workloads.values():
         await load(target, work, callers, given.seconds / 4)  # warm-up
@@ -95,13 +95,13 @@ async def _alternate(target: Flotta, workloads: Mapping[str, Work], callers: int
     return rounds
 
 
-def _print_ratio(rounds: Rounds, name: str, base: str, metric: str) -> None:
+def print_ratio(rounds: Rounds, name: str, base: str, metric: str) -> None:
     ratios = [getattr(a, metric) / getattr(b, metric) for a, b in zip(rounds[name], rounds[base], strict=True)]
     print(f"{name} ÷ {base}, {metric}: {spread(ratios).text()}", flush=True)
 
 
 async def _build_under_load(target: Flotta, orders: Orders, given: Namespace) -> None:
-    (results,) = (await _alternate(target, {"puts before the build": orders.put}, CALLERS, given)).values()
+    (results,) = (await alternate(target, {"puts before the build": orders.put}, CALLERS, given)).values()
     build = asyncio.create_task(orders.table.create_index(INDEX, FIELDS))
     began_s, puts = time.perf_counter(), 0
 
@@ -133,9 +133,9 @@ async def _measure(target: Flotta, given: Namespace) -> None:
         await small.table.create_index(INDEX, FIELDS)
         large, _ = await asyncio.gather(create("large", given.rows), asyncio.sleep(given.settle_seconds))
         puts = {"indexed puts": small.put, "plain puts": plain.put, "by hand": manual.put_with_manual_entry}
-        rounds = await _alternate(target, puts, CALLERS, given)
-        _print_ratio(rounds, "indexed puts", "plain puts", "rate")
-        _print_ratio(rounds, "indexed puts", "by hand", "rate")
+        rounds = await alternate(target, puts, CALLERS, given)
+        print_ratio(rounds, "indexed puts", "plain puts", "rate")
+        print_ratio(rounds, "indexed puts", "by hand", "rate")
 
         await _build_under_load(target, large, given)
         # `small` now has many tombstones for each entry, which would slow its pages and flatter the ratio.
@@ -143,9 +143,9 @@ async def _measure(target: Flotta, given: Namespace) -> None:
         await fresh.table.create_index(INDEX, FIELDS)
         of_large, of_small = (f"index page of {orders.rows:,} rows" for orders in (large, fresh))
         pages = {of_large: large.page_by_index, of_small: fresh.page_by_index, "page by key": large.page_by_key}
-        rounds = await _alternate(target, pages, 1, given)
-        _print_ratio(rounds, of_large, of_small, "p50_ms")
-        _print_ratio(rounds, of_large, "page by key", "cpu_us")
+        rounds = await alternate(target, pages, 1, given)
+        print_ratio(rounds, of_large, of_small, "p50_ms")
+        print_ratio(rounds, of_large, "page by key", "cpu_us")
 
 
 def main(words: Sequence[str]) -> None:
