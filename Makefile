@@ -27,7 +27,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
-	nightly network-test indexes-test public-data-test queues-test applications-test
+	nightly network-test indexes-test bookings-test public-data-test queues-test applications-test
 
 ##@ Every day
 
@@ -195,6 +195,7 @@ mixed-releases: build ## test a cluster that mixes this release with the built c
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_queue_limits.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_groups.py $(OTHER)
+	$(PYTHON) tests/releases/mixed_queries.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
 
 mixed-full-disk: build ## test full disks in such a cluster (two minutes; needs root)
@@ -210,7 +211,7 @@ sim: build ## run a simulator: WORLD=commits SEEDS=200; SEED=k replays a seed, P
 
 nightly: ## run simulators, planted bugs, fuzzing and long tests (hours); ONLY=sim,soak selects parts; see docs/nightly.md
 	@exec python3 scripts/nightly.py --only "$(ONLY)" $(SEEDS:%=--seeds %) $(PLANTED:%=--planted %) $(MINUTES:%=--minutes %) \
-		$(FUZZ_SECONDS:%=--fuzz-seconds %) $(SIM_BASE:%=--base %) $(if $(OTHER),--other "$(OTHER)")
+		$(FUZZ_SECONDS:%=--fuzz-seconds %) $(RACES:%=--races %) $(SIM_BASE:%=--base %) $(if $(OTHER),--other "$(OTHER)")
 
 bank: build ## check bank transfers while nodes are killed, paused and wiped; MINUTES=5
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_bank.py
@@ -226,6 +227,9 @@ growth: build ## fill a table until it has split twice and spread to six nodes, 
 
 indexes-test: build ## compare indexes with SQLite, and race for a unique value, while leaders are killed; MINUTES=5
 	INDEXES_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/indexes_under_faults.py
+
+bookings-test: build ## race for rooms with queries in transactions, while leaders are killed and the table splits; RACES=100000
+	BOOKINGS_RACES=$(or $(RACES),100000) $(PYTHON) -m pytest -q -s tests/robustness/booking_races.py
 
 public-data-test: build ## load public data sets as they ship and as pandas saves them, and compare index queries with SQLite
 	$(PYTHON) -m pytest -q -s tests/robustness/public_data.py

@@ -71,6 +71,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     keep_files = "PYTEST_ADDOPTS=--basetemp=build/nightly"
     bank = f"{keep_files}-bank BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
     indexes = f"{keep_files}-indexes INDEXES_SEED={base} make indexes-test MINUTES={minutes}"
+    bookings = f"{keep_files}-bookings BOOKINGS_SEED={base} make bookings-test RACES={options.races}"
     public_data = f"{keep_files}-public-data PUBLIC_DATA_SEED={base} make public-data-test"
     queues = f"{keep_files}-queues QUEUES_SEED={base} make queues-test"
     frameworks = f"make test-frameworks SEEDS={seeds} SIM_BASE={base}"
@@ -88,6 +89,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("indexes", indexes, 15 + 2 * minutes, r"equal to SQLite: .*|\d+ failovers"),
+        Part("bookings", bookings, 25 + options.races / 500, r"\d+ races, each .*|\d+ clients for one room.*"),
         Part("public-data", public_data, 60, r"^flights-.* equal SQLite's|^\d+ passed"),
         Part("queues", queues, 35, r"\d+ jobs took effect once.*|a job of ten leases ran once"),
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),
@@ -280,6 +282,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("--planted", type=positive, default=5, help="planted bugs per simulator")
     parser.add_argument("--minutes", type=positive, default=20, help="length of the bank and of the soak")
     parser.add_argument("--fuzz-seconds", type=positive, default=60, help="per fuzz target")
+    parser.add_argument("--races", type=positive, default=100_000, help="for a room, in the part `bookings`")
     parser.add_argument("--base", type=positive, default=time.time_ns() // 10**6 % 2**40, help="the first seed")
     parser.add_argument("--other", type=built_checkout, help="the other release (default: built from git history)")
     parser.add_argument("--build-other-release", action="store_true", help=f"only build {OTHER_RELEASE}")
