@@ -44,10 +44,9 @@ SIMULATOR = Simulator(
         "writes_beside_queries": "writes beside queries",
         "batched_proposals": "batched proposals",
         "indexes_rebuilt": "indexes rebuilt",
-        "queries_without_index": "queries without index",
         "query_races": "races for a range",
         "queries_outlasting_puts": "queries among puts",
         "queries_under_lasting_faults": "queries under faults",
     },
-    ("cross_shard_checked", "query_operations_checked"),
+    ("cross_shard_checked", "query_operations_checked", "queries_without_index"),
 )
