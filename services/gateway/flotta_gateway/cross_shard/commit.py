@@ -89,7 +89,7 @@ _REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a re
 _CHANGING: Final = "nothing was written: the shards of the transaction are being changed, or wait for another shard"
 
 
-class _Turn(enum.Enum):
+class _CommitTurn(enum.Enum):
     """What a request that has met a lock gets for queueing."""
 
     GRANTED = enum.auto()
@@ -183,12 +183,12 @@ class _Commit:
             needs_locks = not needs_no_locks(self._request)
             if needs_locks and not await self._wait_until_up(parts):
                 continue
-            turn = await self._take_turn(parts, retries) if has_met_lock else _Turn.GRANTED
-            if turn is _Turn.LOST:
+            turn = await self._take_turn(parts, retries) if has_met_lock else _CommitTurn.GRANTED
+            if turn is _CommitTurn.LOST:
                 continue
-            self._reserved = parts if self._ticket and turn is _Turn.GRANTED else ()
+            self._reserved = parts if self._ticket and turn is _CommitTurn.GRANTED else ()
             began_ms = self._gateway.clock.monotonic_ms()
-            if turn is _Turn.OUTDATED:
+            if turn is _CommitTurn.OUTDATED:
                 verdict = await self._attempt(parts[:1], map_version, is_outdated=True)
             elif needs_locks:
                 verdict = await self._attempt(parts, map_version)
@@ -254,18 +254,18 @@ class _Commit:
             retries += 1
         return self._response(Verdict(kind=Verdict.COMMITTED), parts)
 
-    async def _take_turn(self, parts: Sequence[ShardPart], retries: int) -> _Turn:
+    async def _take_turn(self, parts: Sequence[ShardPart], retries: int) -> _CommitTurn:
         """Of those who queue for one range of an index, all but the first are outdated when their turn comes. They find
         that out at the first queried shard."""
         queried_groups = [part.group for part in parts if part.queries]
         if len(queried_groups) > 1:
             if not await self._queue([part for part in parts if part.group <= min(queried_groups)], retries):
-                return _Turn.LOST
+                return _CommitTurn.LOST
             until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + self._hold_ms)
             if self._has_queued and await has_outdated_query(self._gateway.scanner, self._request, until_ms):
                 self.release()
-                return _Turn.OUTDATED
-        return _Turn.GRANTED if await self._queue(parts, retries) else _Turn.LOST
+                return _CommitTurn.OUTDATED
+        return _CommitTurn.GRANTED if await self._queue(parts, retries) else _CommitTurn.LOST
 
     async def _queue(self, parts: Sequence[ShardPart], retries: int) -> bool:
         """Reserve the keys of all parts. Returns False, after a backoff, if that has to begin again."""

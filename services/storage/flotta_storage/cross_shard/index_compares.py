@@ -33,7 +33,7 @@ ExpiryTimes = dict[bytes, int]
 """By key, of the rows with a TTL that the queries have found."""
 
 
-class _Entry(NamedTuple):
+class _QueriedEntry(NamedTuple):
     place: int  # of its query
     spec: IndexSpec
     entry: bytes
@@ -86,7 +86,9 @@ def _complete_index(view: View, query: IndexCompare) -> IndexSpec | None:
     return index.spec
 
 
-def _entries(view: View, state: ShardState, queries: Sequence[IndexCompare], prefix: bytes = b"") -> Iterator[_Entry]:
+def _entries(
+    view: View, state: ShardState, queries: Sequence[IndexCompare], prefix: bytes = b""
+) -> Iterator[_QueriedEntry]:
     """The entries in the ranges, without those of queues. Around a split or merge, a shard also stores entries of rows
     that it does not own."""
     for place, query in enumerate(queries):
@@ -99,4 +101,4 @@ def _entries(view: View, state: ShardState, queries: Sequence[IndexCompare], pre
             entry = stored_key[len(prefix) :]
             key = spec.key_of(entry)
             if state.owns(key) and not (skips_queues and key.startswith(QUEUE_PREFIX)):
-                yield _Entry(place, spec, entry, key)
+                yield _QueriedEntry(place, spec, entry, key)

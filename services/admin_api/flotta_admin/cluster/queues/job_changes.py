@@ -24,7 +24,7 @@ _Pages = AsyncIterator[MarkerPage]
 _TxnBuilder = Callable[[list[MarkedJob]], Awaitable[Txn]]
 
 
-class BulkResult(NamedTuple):
+class BulkProgress(NamedTuple):
     changed: int  # jobs
     is_finished: bool
     error: ServiceError | None = None  # that stopped it; after a Timeout, one more step may have been applied
@@ -42,19 +42,19 @@ class BulkChange:
         self._is_late = is_late
         self._changed = 0
 
-    async def redrive(self) -> BulkResult:
+    async def redrive(self) -> BulkProgress:
         return await self._run(_dead_pages(self._queue), ("dead",), partial(_redrive_txn, self._queue))
 
-    async def purge_dead(self) -> BulkResult:
+    async def purge_dead(self) -> BulkProgress:
         return await self._run(_dead_pages(self._queue), ("dead",), self._cancel_txn)
 
-    async def purge_queued(self) -> BulkResult:
+    async def purge_queued(self) -> BulkProgress:
         keys = self._queue.keys
         ranges = [self._queue.blocked_pages()]
         ranges += [self._queue.pages(with_prefix(prefix)) for prefix in (keys.held(), keys.waiting(), keys.ready())]
         return await self._run(ranges, ("ready", "delayed", "blocked"), self._cancel_txn)
 
-    async def _run(self, ranges: list[_Pages], states: tuple[JobState, ...], build: _TxnBuilder) -> BulkResult:
+    async def _run(self, ranges: list[_Pages], states: tuple[JobState, ...], build: _TxnBuilder) -> BulkProgress:
         try:
             for pages in ranges:
                 async for page in pages:
@@ -62,10 +62,10 @@ class BulkChange:
                     if page.has_more:
                         self._check_time()
         except _OutOfTime:
-            return BulkResult(self._changed, is_finished=False)
+            return BulkProgress(self._changed, is_finished=False)
         except ServiceError as error:
-            return BulkResult(self._changed, is_finished=False, error=error)
-        return BulkResult(self._changed, is_finished=True)
+            return BulkProgress(self._changed, is_finished=False, error=error)
+        return BulkProgress(self._changed, is_finished=True)
 
     async def _change(self, jobs: list[MarkedJob], build: _TxnBuilder) -> None:
         """Only the shard knows the sizes of the bodies, so smaller steps follow its refusal."""

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from flotta.models import JobState
 from flotta_cluster.ranges import after_prefix
 
-from flotta_admin.cluster.queues.markers import PAGE_ROWS, KeyRange, MarkedJob, MarkerPage, OpenQueue, with_prefix
+from flotta_admin.cluster.queues.markers import PAGE_ROWS, MarkedJob, MarkerPage, MarkerRange, OpenQueue, with_prefix
 
 SEARCHED_MAX: Final = 10_000  # markers of one range, because an open page searches every two seconds
 
@@ -66,7 +66,7 @@ def _sources(queue: OpenQueue, state: JobState, after: bytes) -> list[_Source]:
     first_later = keys.waiting(due_ms=queue.now_ms + 1)
 
     def in_order(start: bytes, end: bytes) -> _Source:
-        return _Source(queue.pages(KeyRange(start, end)), is_sorted=True)
+        return _Source(queue.pages(MarkerRange(start, end)), is_sorted=True)
 
     def by_id(prefix: bytes) -> _Source:
         return in_order(prefix + after, after_prefix(prefix))
@@ -83,5 +83,5 @@ def _sources(queue: OpenQueue, state: JobState, after: bytes) -> list[_Source]:
         start = keys.waiting() + after
         return [heads, in_order(start, first_timed), in_order(max(start, first_later), after_prefix(keys.waiting()))]
     untimed_prefix = keys.waiting("0").removesuffix(b"0")
-    due = _Source(queue.pages(KeyRange(first_timed, first_later)), is_sorted=False)
+    due = _Source(queue.pages(MarkerRange(first_timed, first_later)), is_sorted=False)
     return [heads, held, by_id(untimed_prefix), due, by_id(keys.ready())]

@@ -27,7 +27,7 @@ from flotta_admin.cluster.key_client import KeyClient
 PAGE_ROWS: Final = 500
 
 
-class KeyRange(NamedTuple):
+class MarkerRange(NamedTuple):
     start: bytes
     end: bytes
 
@@ -55,7 +55,7 @@ class OpenQueue:
     keys: QueueKeys
     now_ms: int
 
-    async def pages(self, markers: KeyRange) -> AsyncIterator[MarkerPage]:
+    async def pages(self, markers: MarkerRange) -> AsyncIterator[MarkerPage]:
         """For any range of markers but the blocked ones."""
         async for rows, has_more in self._scan(markers, _key_after):
             held = [row.key for row in rows if row.key.startswith(self.keys.held())]
@@ -65,7 +65,7 @@ class OpenQueue:
     async def blocked_pages(self, after: bytes = b"", *, for_heads: bool = False) -> AsyncIterator[MarkerPage]:
         """`after`: a key without the prefix of blocked markers. With `for_heads`, a long group costs one page."""
         keys = self.keys
-        markers = KeyRange(keys.blocked() + after, after_prefix(keys.blocked()))
+        markers = MarkerRange(keys.blocked() + after, after_prefix(keys.blocked()))
         held_ids: set[str] | None = None
         async for rows, has_more in self._scan(markers, self._key_after_group if for_heads else _key_after):
             if held_ids is None:
@@ -89,7 +89,7 @@ class OpenQueue:
         return await self.client.commit(self.token, self.table, txn)
 
     async def _scan(
-        self, markers: KeyRange, key_after: Callable[[bytes], bytes]
+        self, markers: MarkerRange, key_after: Callable[[bytes], bytes]
     ) -> AsyncIterator[tuple[list[KeyValue], bool]]:
         """Pages of rows that have a job id, each with whether more follow."""
         start = markers.start
@@ -145,8 +145,8 @@ def check_queue_name(name: str) -> None:
         raise InvalidArgument(f"queue {fault}")
 
 
-def with_prefix(prefix: bytes) -> KeyRange:
-    return KeyRange(prefix, after_prefix(prefix))
+def with_prefix(prefix: bytes) -> MarkerRange:
+    return MarkerRange(prefix, after_prefix(prefix))
 
 
 def _key_after(key: bytes) -> bytes:

@@ -16,7 +16,7 @@ from flotta_cluster.queues.limits import LimitChange
 from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from starlette.responses import Response
 
-from flotta_admin.cluster.queues.job_changes import BulkChange, BulkResult, redrive_job
+from flotta_admin.cluster.queues.job_changes import BulkChange, BulkProgress, redrive_job
 from flotta_admin.cluster.queues.limits import change_limits
 from flotta_admin.cluster.queues.markers import OpenQueue, check_queue_name, open_queue
 from flotta_admin.console.forms import same_text
@@ -35,7 +35,7 @@ class _Action(NamedTuple):
     states: tuple[JobState, ...]
     effect: str
     loses_jobs: bool
-    run: Callable[[BulkChange], Awaitable[BulkResult]]
+    run: Callable[[BulkChange], Awaitable[BulkProgress]]
 
 
 _ACTIONS: Final = (
@@ -167,7 +167,7 @@ async def _check_writable(parts: ConsoleContext, table: str) -> None:
         raise PreconditionFailed(reason)
 
 
-def _describe_unfinished(action: _Action, result: BulkResult) -> str:
+def _describe_unfinished(action: _Action, result: BulkProgress) -> str:
     done = f"{_jobs(result.changed)} {action.past_tense}"
     if result.error is None:
         return f"Not finished: {done} in {CHANGE_MS // 1000} s. Confirm again to continue."
