@@ -63,7 +63,7 @@ async def _commit(
             break
         if attempt > 1:
             keys = pb.Txn(success=[pb.Step(delete=pb.DeleteStep(key=key)) for key in rows])
-            await reservation.take({calls.table: keys}, (), 0)
+            await reservation.take({calls.table: keys}, (), {}, 0)
         gets = [pb.Step(get=pb.GetStep(key=key)) for key in rows]
         if attempt and failure_only_reads:  # only under contention, because both then share one size limit
             gets += txn.failure
