@@ -10,10 +10,11 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from flotta import AsyncClient, Client
+from flotta import AsyncClient, AsyncJob, AsyncTransaction, Client, Job, Transaction
 
 FOLDER = Path(os.environ["WORKER_FOLDER"])
 TABLE = os.environ["WORKER_TABLE"]
@@ -38,54 +39,54 @@ limited = client.queue("limited", Work, table=TABLE, backoff_ms=1)
 tasks = async_client.queue("tasks", Work, table=TABLE, backoff_ms=1)
 
 
-def note(name, pid):
+def note(name: str, pid: int) -> None:
     (FOLDER / f"{name}.new").write_text(str(pid))
     (FOLDER / f"{name}.new").replace(FOLDER / name)
 
 
-def wait_for(name):
+def wait_for(name: str) -> None:
     while not (FOLDER / name).exists():
         time.sleep(0.01)
 
 
-def hold_gil(seconds):
+def hold_gil(seconds: int) -> None:
     if sys.platform == "win32":
         ctypes.PyDLL("kernel32").Sleep(seconds * 1000)
     else:
         ctypes.PyDLL(None).sleep(seconds)
 
 
-def count(job):
-    def increment(t):
+def count(job: Job[Work]) -> None:
+    def increment(t: Transaction[bytes]) -> None:
         t.increment(job.value.name)
         t.ack(job)
 
     results.transact(increment)
 
 
-def fail(job):
+def fail(job: Job[Work]) -> None:
     raise ValueError(job.value.text)
 
 
-def crash(job):
+def crash(job: Job[Work]) -> None:
     if job.value.text:
         wait_for(job.value.text)
     os._exit(3)
 
 
-def block_renewals(job):
+def block_renewals(job: Job[Work]) -> None:
     hold_gil(int(job.value.text))
     assert job.is_held
     count(job)
 
 
-def start_subprocess_and_hang(job):
+def start_subprocess_and_hang(job: Job[Work]) -> None:
     with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(300)"]) as process:
         note("subprocess", process.pid)
         hold_gil(300)
 
 
-def use_child_processes(job):
+def use_child_processes(job: Job[Work]) -> None:
     child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(300,))
     child.start()
     while child.exitcode is None:
@@ -97,7 +98,7 @@ def use_child_processes(job):
     count(job)
 
 
-ACTIONS = {
+ACTIONS: dict[str, Callable[[Job[Work]], object]] = {
     "pass": lambda job: None,
     "count": count,
     "fail": fail,
@@ -117,7 +118,7 @@ ACTIONS = {
 
 @threads.handler(concurrency=2, lease_ms=LEASE_MS)
 @limited.handler(run_ms_max=RUN_MS_MAX, lease_ms=LEASE_MS)
-def run_in_thread(job):
+def run_in_thread(job: Job[Work]) -> object:
     if job.value.action == "quick":
         return None
     note(f"{job.value.name}-{job.attempt}", os.getpid())
@@ -125,8 +126,8 @@ def run_in_thread(job):
 
 
 @tasks.handler(concurrency=2, run_ms_max=int(os.environ.get("WORKER_TASK_MS", "0")), lease_ms=LEASE_MS)
-async def run_in_task(job):
-    async def increment(t):
+async def run_in_task(job: AsyncJob[Work]) -> None:
+    async def increment(t: AsyncTransaction[bytes]) -> None:
         await t.increment(job.value.name)
         t.ack(job)
 

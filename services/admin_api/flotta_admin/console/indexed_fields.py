@@ -27,7 +27,7 @@ class ShownField(NamedTuple):
     time_ms: int = 0  # instead of a text
 
 
-class _JsonNumber(str):
+class _ShownNumber(str):
     """With its digits as they are stored, which a float would round."""
 
 
@@ -44,7 +44,7 @@ def _parse(value: bytes) -> object:
     if len(value) > PARSED_BYTES_MAX:
         return _Unreadable("too large to show")
     try:
-        return json.loads(value.decode(), parse_int=_JsonNumber, parse_float=_JsonNumber, parse_constant=_JsonNumber)
+        return json.loads(value.decode(), parse_int=_ShownNumber, parse_float=_ShownNumber, parse_constant=_ShownNumber)
     except (ValueError, RecursionError):
         return _Unreadable("not JSON")
 
@@ -93,7 +93,7 @@ def _text_of(member: object) -> str:
 
 
 def _item_text(item: object) -> str:
-    if isinstance(item, _JsonNumber):
+    if isinstance(item, _ShownNumber):
         return item
     if isinstance(item, dict):
         return "{…}"
