@@ -5,6 +5,7 @@ import json
 
 import pytest
 from flotta_cluster.hashing import shard_index
+from flotta_cluster.requests.query_checks import QUERIED_ROWS_MAX
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
@@ -158,9 +159,27 @@ def test_a_missing_or_incomplete_index_is_a_conflict(shard, step):
     assert shard.check(step, blue()) == "holds"
 
 
-@pytest.mark.parametrize(("limit", "value"), [("ROWS_MAX", 1), ("READ_BYTES_MAX", 90)])
-def test_too_much_to_read_is_refused(shard, step, monkeypatch, limit, value):
-    monkeypatch.setattr(index_compares, limit, value)
+def test_a_range_that_has_outgrown_the_row_limit_is_a_conflict(shard, step, monkeypatch):
+    assert index_compares.ROWS_MAX >= QUERIED_ROWS_MAX, "or a valid request would conflict in every run"
+    monkeypatch.setattr(index_compares, "ROWS_MAX", 1)
+    first = shard.book(A)
+    assert shard.check("decide", blue(first)) == "holds"
+    shard.book(B)
+    assert shard.check(step, blue(first)) == "conflict"
+
+
+def test_too_many_expired_rows_are_a_conflict_until_they_are_deleted(shard, step, monkeypatch):
+    monkeypatch.setattr(index_compares, "ROWS_MAX", 1)
+    shard.book(A, ttl_ms=5)
+    shard.book(B, ttl_ms=5)
+    shard.now_ms += 5
+    assert shard.check(step, blue()) == "conflict"
+    shard.apply(expire_payload(shard.now_ms))
+    assert shard.check(step, blue()) == "holds"
+
+
+def test_too_much_to_read_is_refused(shard, step, monkeypatch):
+    monkeypatch.setattr(index_compares, "READ_BYTES_MAX", 90)
     first = shard.book(A)
     assert shard.check("decide", blue(first)) == "holds"
     second = shard.book(B)

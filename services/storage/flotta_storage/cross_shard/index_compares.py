@@ -45,7 +45,7 @@ def query_blocker(view: View, state: ShardState, ledger: Ledger, queries: Sequen
     if not ledger.parts:
         return 0
     pending = islice(_entries(view, state, queries, keys.PENDING_ENTRY_PREFIX), 1)
-    present = islice(_entries(view, state, queries), ROWS_MAX)  # with more, the compares are refused
+    present = islice(_entries(view, state, queries), ROWS_MAX)  # with more, the compares fail
     votes = writers_of(view, [entry.key for entry in (*pending, *present)], now_ms)
     return next(filter(None, votes), 0)
 
@@ -53,17 +53,20 @@ def query_blocker(view: View, state: ShardState, ledger: Ledger, queries: Sequen
 def compare_queries(
     view: View, state: ShardState, command: Command, queries: Sequence[IndexCompare]
 ) -> ExpiryTimes | Verdict | TxnOutcome:
-    """The expiry times if all compares hold. Otherwise a conflict, or the refusal of ranges that are too long."""
+    """The expiry times if all compares hold. Otherwise a conflict, or the refusal of rows that are too large."""
     if any(_complete_index(view, query) is None for query in queries):
         return Verdict(kind=Verdict.CONFLICT)
     live_rows: list[list[tuple[bytes, int]]] = [[] for _ in queries]
     expiry_ms: ExpiryTimes = {}
     read_bytes = 0
     for count, (place, spec, entry, key) in enumerate(_entries(view, state, queries), 1):
+        if count > ROWS_MAX:
+            # No request lists so many rows. The ranges have grown, or their expired rows are about to be deleted.
+            return Verdict(kind=Verdict.CONFLICT)
         row_key = keys.data_key(key)
         row = view.get(row_key)
         read_bytes += len(row or b"")
-        if count > ROWS_MAX or read_bytes > READ_BYTES_MAX:
+        if read_bytes > READ_BYTES_MAX:
             return TxnOutcome(TxnKind.REFUSED, command.revision, bytes((StepFailure.TOO_MUCH_READ,)))
         if row is None or not encoder_of(spec).has_entry(row_key, row, entry):
             continue  # an entry outlives a row that was replaced while it was corrupt
