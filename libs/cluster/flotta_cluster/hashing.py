@@ -44,6 +44,11 @@ def tag_of(key: bytes) -> bytes:
     return key[begin:end] if end > begin else key
 
 
+def key_with_tag(tag: bytes) -> bytes:
+    """A key without a tag counts as its own, and only such a tag can have a closing brace."""
+    return tag if b"}" in tag else b"{" + tag + b"}"
+
+
 def is_within_one_tag(low: bytes, high: bytes) -> bool:
     """Whether `low` has a tag, and all keys in [low, high) have it, too. An empty `high` means that the range has no
     end."""

@@ -19,6 +19,7 @@ from flotta import (
     InvalidArgumentError,
     NoIndexError,
 )
+from flotta._sync.commits import cross_shard
 from whole_cluster import running_in_thread
 
 NAMES = (f"table-{number}" for number in itertools.count())
@@ -367,6 +368,21 @@ def test_a_tag_confines_a_query_to_its_shard_and_jobs_may_precede_it(client):
     assert queue.stats().ready == 2
 
 
+def test_a_tag_confines_the_lookup_of_the_deciding_table_to_its_shard(client, monkeypatch):
+    hotels = new_table(client, ["$tag", "room"], shards=4, tags=True)
+    asked_keys = []
+    table_id = cross_shard._table_id
+
+    def record_key(calls, table, key, attempts):
+        asked_keys.append(key)
+        return table_id(calls, table, key, attempts)
+
+    monkeypatch.setattr(cross_shard, "_table_id", record_key)
+    client.transact(lambda t: t.put("rooms", str(t.table(hotels).index("by_room").count("ritz"))))
+    assert client.get("rooms").value == b"0"
+    assert asked_keys == [b"{ritz}"]
+
+
 def test_a_duplicate_from_an_outdated_query_is_a_conflict(client, bookings):
     guests = new_table(client, ("room",), unique=True)
     runs = []
@@ -397,6 +413,25 @@ def test_an_unprotected_query_warns_once(address, bookings):
     (warning,) = caught
     assert (warning.category, warning.filename, warning.message.index) == (IndexWarning, __file__, "by_room")
     assert "Use t.index('by_room')" in str(warning.message)
+
+
+def test_an_error_filter_stops_every_unprotected_query(address, bookings):
+    with Client(address) as own, warnings.catch_warnings(action="error", category=IndexWarning):
+        table = own.table(name_of(bookings), Booking)
+        for _ in range(2):
+            with pytest.raises(IndexWarning, match="not through it"):
+                table.transact(lambda _: table.index("by_room").count("blue"))
+
+
+@pytest.mark.filterwarnings("ignore::flotta.IndexWarning")
+@pytest.mark.parametrize(
+    ("bounds", "counts"), [({}, [0, 1]), ({"start": 0}, [0])], ids=["valid field", "invalid field"]
+)
+def test_an_invalid_row_is_a_conflict_only_where_a_query_finds_it(client, bookings, bounds, counts):
+    def put_invalid_row():
+        client.table(name_of(bookings)).put("invalid", json.dumps({"room": "blue", "day": "today"}))
+
+    assert results_of_runs(bookings, lambda t: t.index("by_room").count("blue", **bounds), put_invalid_row) == counts
 
 
 def test_async_tasks_race_and_only_those_of_the_function_are_warned(address, bookings):

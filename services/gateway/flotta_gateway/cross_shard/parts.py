@@ -9,7 +9,7 @@ from hashlib import blake2b
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, PreconditionFailed
-from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag, key_with_tag
 from flotta_cluster.requests.query_checks import check_index_reads
 from flotta_cluster.requests.request_checks import RequestLimits, check_context, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
@@ -197,15 +197,10 @@ def reserved_txn(request: CrossShardRequest, part: ShardPart) -> Txn:
 def _queried_key(table: CrossShardRequest.Table) -> bytes:
     """A key in a shard that the first query covers, by every map. That shard decides, and so needs no lock."""
     if tag := table.queries[0].tag:
-        return _key_with_tag(tag)
+        return key_with_tag(tag)
     for step in table.txn.success:
         return step.put.key or step.delete.key
     return _ANY_KEY
-
-
-def _key_with_tag(tag: bytes) -> bytes:
-    """A key without a tag counts as its own, and only such a tag can have a closing brace."""
-    return tag if b"}" in tag else b"{" + tag + b"}"
 
 
 def _index_compares(name: str, routes: TableRoutes, query: IndexRead) -> Iterator[tuple[Route | None, IndexCompare]]:
@@ -217,7 +212,7 @@ def _index_compares(name: str, routes: TableRoutes, query: IndexRead) -> Iterato
     rows = sorted(zip(query.keys, query.versions, strict=True))
     digests: Iterable[tuple[Route | None, bytes]]
     if query.tag:
-        digests = [(routes.route_of(_key_with_tag(query.tag)), digest_of_rows(rows))]
+        digests = [(routes.route_of(key_with_tag(query.tag)), digest_of_rows(rows))]
     elif routes.num_shards > SHARDS_MAX:
         raise InvalidArgument(
             f"a query covers all {routes.num_shards} shards of table {name}, and a transaction can have {SHARDS_MAX}: "

@@ -114,7 +114,7 @@ async def _across_shards(
     if writes and len(tables) > 1:
         if not options.idempotency_key:
             tables.sort(key=home_rank)
-        home_key = options.idempotency_key.encode() or any_key(tables[0].txn)
+        home_key = options.idempotency_key.encode() or any_key(tables[0])
         home_id = await _table_id(calls, tables[0], home_key, attempts)
         retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
     try:

@@ -73,12 +73,12 @@ def warn_unprotected(connections: object, table: str, index: str) -> None:
     warned = indexes_of(connections).unprotected
     if (table, index) in warned or len(warned) >= _ENTRIES_MAX:
         return
-    warned.add((table, index))
     message = (
         f"index {index} of {table} was queried inside a transaction, but not through it. The transaction can commit "
         f"although the result has changed. Use t.index({index!r}), where t is the argument of the function"
     )
     warn(IndexWarning(message, index=index))
+    warned.add((table, index))  # last, so that a filter that raises the warning stops every such query
 
 
 def warn(warning: IndexWarning) -> None:

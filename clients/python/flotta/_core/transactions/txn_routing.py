@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.hashing import has_tags, is_within_one_tag, table_key_hash, table_of
+from flotta_cluster.hashing import has_tags, is_within_one_tag, key_with_tag, table_key_hash, table_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
@@ -25,9 +25,12 @@ def home_rank(table: pb.CrossShardRequest.Table) -> tuple[bool, ...]:
     return not table.queries, not begins_with_written_key(table.txn), not table.txn.success
 
 
-def any_key(txn: pb.Txn) -> bytes:
-    """A valid key, if possible one that the transaction writes: it needs that key's shard anyway."""
-    return step_key(txn.success[0]) if txn.success else b"!"
+def any_key(table: pb.CrossShardRequest.Table) -> bytes:
+    """A valid key in a shard that the transaction needs anyway. The table has a step or a query."""
+    if table.txn.success:
+        return step_key(table.txn.success[0])
+    tag = table.queries[0].tag
+    return key_with_tag(tag) if tag else b"!"  # a query without a tag needs all shards
 
 
 def step_key(step: pb.Step) -> bytes:
