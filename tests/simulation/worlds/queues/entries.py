@@ -88,6 +88,9 @@ class EntryObserver:
             for key, row in merged.items()
             if key in known and row != known[key] and (row.value, row.version) == known[key][:2]
         }
+        for job in checker.state.jobs.values():
+            if job.key in moved:
+                checker.records[job.body].due_ms -= max(0, job.row.update_ms - moved[job.key].update_ms)
         if moved:
             kept = {key: row for key, row in known.items() if key in merged or not row.expire_ms}
             checker.state = QueueState(kept | moved, now_ms, checker.state.locked)
