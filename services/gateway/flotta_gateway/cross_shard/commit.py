@@ -83,6 +83,7 @@ from flotta_gateway.permissions import Usage
 
 FINISH_MS: Final = 1_000  # after that, the shards ask the home
 RENEW_EVERY_MS: Final = 250
+FIRST_RECOUNT_S: Final = 0.1  # of a request that queues with a query; each further pause is twice as long
 EXTRA_MS_PER_ITEM: Final = 5  # a step may take this much longer for each compare, write and KiB of its transaction
 FENCES_MAX: Final = 10_000
 _REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a retry of the decide would get the same
@@ -255,17 +256,40 @@ class _Commit:
         return self._response(Verdict(kind=Verdict.COMMITTED), parts)
 
     async def _take_turn(self, parts: Sequence[ShardPart], retries: int) -> _CommitTurn:
-        """Of those who queue for one range of an index, all but the first are outdated when their turn comes. They find
-        that out at the first queried shard."""
+        """Of those who queue for one range of an index, all but the first are outdated once that one has committed.
+        They find that out while they wait at the first queried shard."""
         queried_groups = [part.group for part in parts if part.queries]
         if len(queried_groups) > 1:
-            if not await self._queue([part for part in parts if part.group <= min(queried_groups)], retries):
-                return _CommitTurn.LOST
-            until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + self._hold_ms)
-            if self._has_queued and await has_outdated_query(self._gateway.scanner, self._request, until_ms):
+            first_parts = [part for part in parts if part.group <= min(queried_groups)]
+            turn = await self._queue_unless_outdated(first_parts, retries)
+            if turn is _CommitTurn.OUTDATED:
                 self.release()
-                return _CommitTurn.OUTDATED
+            if turn is not _CommitTurn.GRANTED:
+                return turn
         return _CommitTurn.GRANTED if await self._queue(parts, retries) else _CommitTurn.LOST
+
+    async def _queue_unless_outdated(self, parts: Sequence[ShardPart], retries: int) -> _CommitTurn:
+        """A crowd that recounted only at its turn would leave the queue one by one."""
+        queueing = asyncio.create_task(self._queue(parts, retries))
+        try:
+            pause_s = FIRST_RECOUNT_S
+            while not queueing.done():
+                await asyncio.wait([queueing], timeout=pause_s)
+                if not queueing.done() and await self._is_outdated():
+                    return _CommitTurn.OUTDATED
+                pause_s *= 2
+        finally:
+            queueing.cancel()
+            await asyncio.gather(queueing, return_exceptions=True)  # its error matters only below
+        if not queueing.result():
+            return _CommitTurn.LOST
+        if self._has_queued and await self._is_outdated():
+            return _CommitTurn.OUTDATED
+        return _CommitTurn.GRANTED
+
+    async def _is_outdated(self) -> bool:
+        until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + self._hold_ms)
+        return await has_outdated_query(self._gateway.scanner, self._request, until_ms)
 
     async def _queue(self, parts: Sequence[ShardPart], retries: int) -> bool:
         """Reserve the keys of all parts. Returns False, after a backoff, if that has to begin again."""
