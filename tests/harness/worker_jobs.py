@@ -5,6 +5,7 @@ WORKER_FOLDER gets a file `NAME-ATTEMPT` with the process id when a job starts. 
 
 import asyncio
 import ctypes
+import logging
 import multiprocessing
 import os
 import subprocess
@@ -37,6 +38,16 @@ results = client.table(TABLE)
 threads = client.queue("threads", Work, table=TABLE, backoff_ms=1)
 limited = client.queue("limited", Work, table=TABLE, backoff_ms=1)
 tasks = async_client.queue("tasks", Work, table=TABLE, backoff_ms=1)
+
+
+def reject_job_lines(record: logging.LogRecord) -> bool:
+    if " attempt " in record.getMessage():
+        raise RuntimeError("there is no request")
+    return True
+
+
+if os.environ.get("WORKER_BROKEN_FILTER"):
+    logging.getLogger("flotta.worker").addFilter(reject_job_lines)
 
 
 def note(name: str, pid: int) -> None:
@@ -125,6 +136,10 @@ def run_in_thread(job: Job[Work]) -> object:
     return ACTIONS[job.value.action](job)
 
 
+async def exit_in_task() -> None:
+    sys.exit(2)
+
+
 @tasks.handler(concurrency=2, run_ms_max=int(os.environ.get("WORKER_TASK_MS", "0")), lease_ms=LEASE_MS)
 async def run_in_task(job: AsyncJob[Work]) -> None:
     async def increment(t: AsyncTransaction[bytes]) -> None:
@@ -139,6 +154,8 @@ async def run_in_task(job: AsyncJob[Work]) -> None:
             job.bury().close()
         case "cancel":
             raise asyncio.CancelledError
+        case "exit":
+            await asyncio.create_task(exit_in_task())
         case "hang":
             await asyncio.sleep(300)
         case "block":

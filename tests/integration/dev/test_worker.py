@@ -60,6 +60,18 @@ def test_each_outcome_is_stored_and_logged_once(site):
     assert not [line for line in log.splitlines() if line.startswith(("forged", "line"))]
 
 
+def test_exit_in_a_subtask_and_a_broken_log_filter_affect_no_other_job(site):
+    exiting = site.put("exit", "exiting", queue="tasks")
+    for name in ("second", "third"):
+        site.put("count", name, queue="tasks")
+    site.put("pass")
+    site.burst(WORKER_BROKEN_FILTER="1")
+    assert site.dead("tasks") == {exiting: "SystemExit: 2"}
+    assert (site.count("second"), site.count("third")) == (1, 1)
+    assert (site.queue().peek(), site.dead()) == ([], {})
+    assert site.log().count("RuntimeError: there is no request") == 4
+
+
 def test_job_that_holds_the_gil_keeps_its_lease(site):
     site.put("gil", text="4")
     site.burst("--queue", "threads", WORKER_LEASE_MS="3000")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import traceback
 
 from flotta_cluster.queue_rows import ERROR_BYTES_MAX
 from flotta_cluster.queue_txns import FINISHED, NextMarker
@@ -61,4 +62,7 @@ def log_job(
     line = f"{queue.name} {hold.id} attempt {attempt} {outcome} after {seconds:.3f} s"
     if reason:
         line += f": {reason[:ERROR_BYTES_MAX]}"
-    LOG.log(level, "%s", single_line(line.encode(errors="backslashreplace")), exc_info=error)
+    try:
+        LOG.log(level, "%s", single_line(line.encode(errors="backslashreplace")), exc_info=error)
+    except Exception:  # `logging` lets the errors of the application's filters through, and the job must be settled
+        traceback.print_exc()

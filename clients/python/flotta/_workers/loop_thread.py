@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Future
+from contextlib import suppress
 from threading import Thread
 from typing import Any, TypeVar
 
@@ -40,4 +41,7 @@ class LoopThread:
 
     def _run(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._stopped.wait())
+            while not self._stopped.is_set():
+                # asyncio stops its loop if any task raises these. They are also raised where that task is awaited.
+                with suppress(SystemExit, KeyboardInterrupt):
+                    runner.run(self._stopped.wait())
