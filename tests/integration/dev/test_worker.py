@@ -132,6 +132,19 @@ def test_process_is_recycled_while_its_long_job_continues(site):
     assert (site.queue().peek(), site.dead()) == ([], {})
 
 
+def test_burst_waits_for_a_rate_but_not_for_a_pause(site):
+    for queue in ("threads", "tasks"):
+        site.queue(queue).limit(rate="1/500ms")
+        for _ in range(3):
+            site.put("count", queue, queue=queue)
+    paused = site.put("pass", queue="limited")
+    site.queue("limited").pause()
+    site.burst()
+    assert (site.count("threads"), site.count("tasks")) == (3, 3)
+    assert site.queue("limited").get(paused).state == "ready"
+    assert site.log().count("queue 'limited' is paused") == 1
+
+
 def test_example_of_the_manual(site, capfd):
     page = (Path(__file__).parents[3] / "docs" / "workers.md").read_text()
     blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL))

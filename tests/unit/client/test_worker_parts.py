@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 from flotta import AsyncClient, Client, InvalidArgumentError, cli
 from flotta._core.queues import handlers
-from flotta._workers import loading
+from flotta._workers import WorkerOptions, feeds, loading
 from flotta._workers.prefetch import AHEAD_MAX, Prefetch
 
 ADDRESS = "unix:/no/such/socket"  # nothing here connects
@@ -103,3 +103,14 @@ def test_slow_job_ends_prefetching():
     running = prefetch_after(0, 100)
     running.note_stall()
     assert (finished.jobs_ahead(8), running.jobs_ahead(8)) == (0, 0)
+
+
+@pytest.mark.parametrize(("last_take", "prefetches"), [(1, False), (2, True)])
+def test_busy_worker_takes_no_job_from_a_queue_that_may_be_limited(last_take, prefetches, monkeypatch):
+    consumer = mock.Mock()
+    monkeypatch.setattr(feeds, "BackgroundConsumer", lambda *_: consumer)
+    monkeypatch.setattr(feeds, "Prefetch", lambda: prefetch_after(0, last_take))
+    feed = feeds.QueueFeed(0, mock.Mock(), WorkerOptions(list), mock.Mock(), mock.Mock())
+    feed.start(mock.Mock())
+    feed.take_if_needed(free_slots=0)
+    assert consumer.take.called == prefetches

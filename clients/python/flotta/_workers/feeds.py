@@ -78,19 +78,19 @@ class QueueFeed:
     def take_if_needed(self, free_slots: int) -> None:
         if self._is_taking or self._is_stopped or len(self._decisions) >= DECISIONS_MAX:
             return
+        if not free_slots and not self._prefetch.gets_batches:
+            return
         # Without a supervisor that outlives a crash, prefetched jobs would spend an attempt for it.
         ahead = 0 if self._options.in_process else self._prefetch.jobs_ahead(free_slots + self._running)
         count = min(free_slots + ahead - len(self._waiting), TAKE_JOBS_MAX)
         if count <= 0 or len(self._waiting) > ahead // 2:
             return
-        if self._options.burst:
-            wait_s = 0.0
-        elif ahead:
-            wait_s = PREFETCH_POLL_S
-        else:
-            wait_s = math.inf
         self._is_taking = True
-        self._consumer.take(count, wait_s, partial(self._on_jobs, now_s()), self._on_take_error)
+        on_jobs = partial(self._on_jobs, now_s())
+        if self._options.burst:
+            self._consumer.take_ready(count, on_jobs, self._on_take_error)
+        else:
+            self._consumer.take(count, PREFETCH_POLL_S if ahead else math.inf, on_jobs, self._on_take_error)
 
     def next_job(self) -> Any | None:
         """The caller must `start` or `postpone` it."""

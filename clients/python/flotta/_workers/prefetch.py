@@ -18,6 +18,11 @@ class Prefetch:
         self._mean_run_s: float | None = None
         self._last_take = 0
 
+    @property
+    def gets_batches(self) -> bool:
+        """Never for a queue with a limit, whose takes return one job. There, a released job has used up the rate."""
+        return self._last_take > 1
+
     def note_take(self, count: int) -> None:
         self._last_take = count
 
