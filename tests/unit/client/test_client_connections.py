@@ -5,6 +5,7 @@ import os
 
 import flotta
 import pytest
+import uvloop
 from fake_cluster import FakeCluster
 from fake_gateway import FakeGateway
 from fake_node import TOKEN
@@ -47,6 +48,23 @@ def test_one_client_serves_two_event_loops(gateway):
 
     assert [asyncio.run(enter("3")), asyncio.run(enter("4"))] == [b"3", b"4"]
     assert len(client._calls.connections._by_owner) <= 1, "connections of loops that are over are kept"
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_sockets_of_closed_loops_do_not_wait_for_the_garbage_collector(gateway, new_loop):
+    """`async_to_sync` makes a loop for each call."""
+    client = AsyncClient(gateway.address, timeout_ms=20_000)
+    connections = []
+
+    async def use():
+        await client.put("k", "v")
+        (pool,) = client._calls.connections.here()._channels._pools.values()
+        connections.extend(pool.connections)
+
+    for _ in range(3):
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(use())
+    assert [connection._wire.socket.fileno() >= 0 for connection in connections] == [False, False, True]
 
 
 def test_one_smart_client_serves_two_event_loops(cluster):

@@ -123,6 +123,11 @@ class AsyncChannels:
         for pool in list(self._pools.values()):
             if pool.dialing is not None:
                 pool.dialing.done.set()
+        self.close_sockets()
+
+    def close_sockets(self) -> None:
+        """The part of `close` that also works after the owner is gone."""
+        for pool in list(self._pools.values()):
             for connection in pool.connections.copy():
                 connection.close(CLOSED)
 

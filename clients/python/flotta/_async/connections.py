@@ -65,7 +65,8 @@ class AsyncConnections:
             if self._closed:
                 raise UnavailableError(CLOSED)
             for other in [other for other in self._by_owner.copy() if is_gone(other)]:
-                self._by_owner.pop(other, None)
+                if (abandoned := self._by_owner.pop(other, None)) is not None:
+                    abandoned.close_sockets()  # a closed loop is in a reference cycle, which may be collected late
             found = self._by_owner.setdefault(owner, self._make())
         return found
 

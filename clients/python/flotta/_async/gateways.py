@@ -68,6 +68,7 @@ class AsyncGateways:
         self._channels = AsyncChannels(tls)
         self.rest = self._channels.rest
         self.close = self._channels.close
+        self.close_sockets = self._channels.close_sockets
         self._address = addresses[0]
         self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf

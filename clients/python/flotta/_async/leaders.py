@@ -158,6 +158,7 @@ class AsyncLeaders:
         self._metadata = ((TOKEN_HEADER, internal_token), CHECKS) if internal_token else ()
         self._channels = AsyncChannels(tls)
         self.rest = self._channels.rest
+        self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty

@@ -159,6 +159,7 @@ class Leaders:
         self._metadata = ((TOKEN_HEADER, internal_token), CHECKS) if internal_token else ()
         self._channels = Channels(tls)
         self.rest = self._channels.rest
+        self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
