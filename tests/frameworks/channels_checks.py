@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import time
 import unittest
 import uuid
 from unittest import mock
@@ -33,13 +34,15 @@ class BlockingChecks(unittest.TestCase):
         pages.run_examples("channels.md", URL)
 
     def test_layer_without_url_follows_the_default_cache(self):
-        def layer_of_site(key_prefix):
-            cache = {"LOCATION": f"{URL}/app?timeout_ms=30000", "KEY_PREFIX": key_prefix}
+        url = f"{URL}/app?timeout_ms=30000"
+
+        def layer_of_site(location, key_prefix):
+            cache = {"LOCATION": location, "KEY_PREFIX": key_prefix}
             with override_settings(CACHES={"default": cache}):
                 return ChannelLayer()
 
-        asyncio.run(layer_of_site("other-").send("inbox", {"site": "other"}))
-        asyncio.run(layer_of_site("shop-").send("inbox", {"site": "shop"}))
+        asyncio.run(layer_of_site(url, "other-").send("inbox", {"site": "other"}))
+        asyncio.run(layer_of_site([url], "shop-").send("inbox", {"site": "shop"}))
         self.assertEqual(asyncio.run(new_layer("shop-asgi").receive("inbox")), {"site": "shop"})
         self.assertRaisesRegex(flotta.InvalidArgumentError, "no url in its CONFIG", ChannelLayer)
 
@@ -47,6 +50,7 @@ class BlockingChecks(unittest.TestCase):
         layer = new_layer()
         for call in (layer.send("a}b", {}), layer.send("a", "text"), layer.group_add("a!", "b"), layer.receive("")):
             self.assertRaises(TypeError, asyncio.run, call)
+        self.assertEqual((layer.ChannelFull, layer.MessageTooLarge), (ChannelFull, MessageTooLarge))
         self.assertRaises(MessageTooLarge, asyncio.run, layer.send("a", {"data": bytes(8 << 20)}))
         self.assertRaisesRegex(flotta.InvalidArgumentError, "expiry must be above 0", new_layer, expiry=0)
 
@@ -114,6 +118,37 @@ class AsyncChecks(unittest.IsolatedAsyncioTestCase):
         patch.start()
         with self.assertLogs("flotta.contrib.channels"):
             self.assertEqual(await layer.receive("jobs"), {"n": 1})
+
+    async def test_finished_channels_leave_no_reader(self):
+        layer = new_layer()
+        for channel in ("reply", await layer.new_channel("x" * 33)):  # the longest prefix of channels_redis
+            await layer.send(channel, {})
+            await layer.receive(channel)
+        with self.assertRaises(TimeoutError):
+            await asyncio.wait_for(layer.receive("silent"), 0.05)
+        self.assertEqual(layer._readers, {})
+
+    async def test_woken_receiver_keeps_its_reader(self):
+        layer = new_layer()
+        channel = await layer.new_channel()
+        receivers = [asyncio.create_task(layer.receive(channel)) for _ in range(2)]
+        await layer.send(channel, {"n": 1})
+        await asyncio.wait(receivers, return_when=asyncio.FIRST_COMPLETED)
+        self.assertEqual(len(layer._readers), 1)  # a second reader would deliver the same rows
+        await layer.send(channel, {"n": 2})
+        self.assertCountEqual(await asyncio.gather(*receivers), [{"n": 1}, {"n": 2}])
+
+    async def test_fast_clock_gives_a_warning(self):
+        layer = new_layer("clock")
+        await layer.send("jobs", {"n": 1})
+        await new_layer("clock", expiry=3600).send("jobs", {"n": 2})
+        fast_clock = mock.Mock(wraps=time, time=lambda: time.time() + 120)
+        with (
+            mock.patch("flotta.contrib._channel_reader.time", fast_clock),
+            self.assertLogs("flotta.contrib.channels") as logs,
+        ):
+            self.assertEqual(await layer.receive("jobs"), {"n": 2})
+        self.assertIn("check this machine's clock", logs.output[0])
 
     async def test_receive_raises_a_permanent_error(self):
         denied = flotta.PermissionDeniedError("denied")

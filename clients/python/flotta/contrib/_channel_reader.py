@@ -40,13 +40,22 @@ class ChannelReader:
         self._buffers: dict[str, deque[BufferedMessage]] = {}
         self._waiters: dict[str, list[asyncio.Future[None]]] = {}
         self._task: asyncio.Task[None] | None = None
+        self._receivers = 0  # includes those that were woken, and may wait again
         self._is_claiming = False
         self._next_sweep = 0.0
 
     async def receive(self, channel: str) -> bytes:
-        while (body := self._pop(channel)) is None:
-            await self._wait(channel)
-        return body
+        self._receivers += 1
+        try:
+            while (body := self._pop(channel)) is None:
+                await self._wait(channel)
+            return body
+        finally:
+            self._receivers -= 1
+
+    def is_idle(self) -> bool:
+        """Whether a new reader could replace this one without losing a message."""
+        return not self._receivers and not self._is_claiming and not any(self._buffers.values())
 
     def clear(self) -> None:
         self._buffers.clear()
@@ -155,6 +164,8 @@ class ChannelReader:
 
     def _deliver(self, rows: list[Entry[bytes]]) -> None:
         self._sweep()
+        if expired := sum(row.expire_time_ms / 1000 <= time.time() for row in rows):
+            logger.warning("%d messages expired as they arrived; if this repeats, check this machine's clock", expired)
         for row in rows:
             channels, body = msgpack.unpackb(row.value)
             message = BufferedMessage(body, row.expire_time_ms / 1000)

@@ -45,6 +45,8 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
     """
 
     extensions = ("groups", "flush")
+    ChannelFull = ChannelFull  # the specification makes both errors attributes of a layer
+    MessageTooLarge = MessageTooLarge
 
     def __init__(
         self,
@@ -62,18 +64,19 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
         self.channel_capacity = self.compile_capacities(channel_capacity or {})
         self.group_expiry = group_expiry
         if url is None:  # a packaged application may have a setting for the layer's class, but none for its CONFIG
-            cache = _default_cache_settings()
-            url = cache["LOCATION"]
-            prefix = cache.get("KEY_PREFIX", "") + prefix
+            cache = settings.CACHES.get("default", {})
+            url = _cache_url(cache)
+            prefix = f"{cache.get('KEY_PREFIX', '')}{prefix}"
         self._table = shared_table(url, timeout_ms=TIMEOUT_MS)
         self._prefix = f"channels/{quote(prefix)}:"
-        self._id = uuid.uuid4().hex
+        self._id = os.urandom(12).hex()
         self._last_sent_ns = 0
         self._readers: dict[str, ChannelReader] = {}
 
     async def new_channel(self, prefix: str = "specific") -> str:
         # A forked process inherits the id, and must not take its parent's messages.
-        return f"{prefix}.{self._id}-{os.getpid()}!{uuid.uuid4().hex}"
+        # Names are limited to 99 characters, so these are no longer than those of channels_redis.
+        return f"{prefix}.{self._id}{os.getpid():08x}!{uuid.uuid4().hex}"
 
     async def send(self, channel: str, message: dict[str, Any]) -> None:
         self.require_valid_channel_name(channel)
@@ -87,7 +90,12 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
         if name not in self._readers:
             prefix = self._messages_prefix(channel)
             self._readers[name] = ChannelReader(self._table, prefix, self.get_capacity, is_shared="!" not in name)
-        body = await self._readers[name].receive(channel)
+        reader = self._readers[name]
+        try:
+            body = await reader.receive(channel)
+        finally:
+            if reader.is_idle():  # an application may use a new name for each reply
+                del self._readers[name]
         message: dict[str, Any] = msgpack.unpackb(body, strict_map_key=False)
         return message
 
@@ -122,7 +130,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
 
     async def flush(self) -> None:
         await self._table.arun(lambda table: table.delete_range(self._prefix, count=False))
-        for reader in self._readers.values():
+        for reader in list(self._readers.values()):
             reader.clear()
 
     async def _store(self, channels: list[str], body: bytes) -> bool:
@@ -148,14 +156,15 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
         return self._group_prefix(group) + channel
 
 
-def _default_cache_settings() -> Mapping[str, Any]:
-    cache: Mapping[str, Any] = settings.CACHES.get("default", {})
+def _cache_url(cache: Mapping[str, Any]) -> str:
     location = cache.get("LOCATION")
+    if isinstance(location, list | tuple) and len(location) == 1:
+        location = location[0]
     if not isinstance(location, str) or not location.startswith(("flotta://", "flottas://")):
         raise InvalidArgumentError(
             "the channel layer has no url in its CONFIG, and the default cache's LOCATION is not a flotta:// URL"
         )
-    return cache
+    return location
 
 
 def _pack(message: object) -> bytes:
