@@ -81,6 +81,16 @@ class Checks(unittest.TestCase):
         for name, value in refused.items():
             self.assertRaisesRegex(InvalidArgumentError, name, new_cache, **{name: value})
 
+    def test_key_prefix_can_be_a_function(self):
+        site = "first"
+        cache = flask_caching.Cache(flask.Flask(__name__), config=SETTINGS | {"CACHE_KEY_PREFIX": lambda: site})
+        cache.set("key", 1)
+        site = "second"
+        self.assertTrue(cache.add("key", 2))
+        cache.clear()
+        self.assertIsNone(cache.get("key"))
+        self.assertEqual(FlottaCache(TABLE_URL, key_prefix="first").get("key"), 1)
+
     def test_flask_memoizes_and_keeps_sessions(self):
         app = flask.Flask(__name__)
         app.config.update(SETTINGS)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 from typing import Any
 
 import flotta
 import pytest
+from flotta.contrib.cachelib import FlottaCache
 from flotta_proto.flotta.sizes_pb2 import ReadSizesRequest
 from flotta_proto.flotta.sizes_pb2_grpc import SizesStub
 from flotta_runtime.process import disk_watch
@@ -63,6 +65,35 @@ async def test_tables_are_created_and_dropped_on_nearly_full_disks(
 
 async def has_room(cluster: WholeCluster) -> bool:
     return "disk-nearly-full" not in (await cluster.web.get("/admin/nodes")).text
+
+
+async def test_cache_can_be_read_and_cleared_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    free = [50 * GIB]
+    monkeypatch.setattr(disk_watch, "LOOK_MS", 100)
+    monkeypatch.setattr(disk_watch, "disk_space_of", lambda folder, reserve: DiskSpace(free[0], 100 * GIB, reserve))
+
+    def use_full_cache(cache: FlottaCache) -> None:
+        with pytest.raises(flotta.RateLimitedError, match="the disk is nearly full"):
+            cache.set("a", 3)
+        assert cache.delete("b")
+        assert cache.get_many("a", "b") == [1, None]
+        cache.clear()
+        assert cache.get("a") is None
+
+    async with running(tmp_path, nodes=1, backup_dir=None, of_nodes={"heartbeat_ms": 100}) as cluster:
+        await cluster.create(1, 1)
+        cache = FlottaCache(f"flotta://127.0.0.1:{cluster.gateway.port}/app?timeout_ms=20000")
+        await asyncio.to_thread(cache.set_many, {"a": 1, "b": 2}, timeout=0)
+        free[0] = GIB // 4
+
+        async def is_full() -> bool:
+            return not await has_room(cluster)
+
+        await until(is_full)
+        await asyncio.to_thread(use_full_cache, cache)
+        free[0] = 50 * GIB
+        await until(lambda: has_room(cluster))
+        assert await asyncio.to_thread(cache.add, "a", 4)
 
 
 async def test_neighbour_learns_of_reservations_and_restore_avoids_full_node(

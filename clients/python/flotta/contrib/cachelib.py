@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import pickle
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
@@ -35,6 +36,7 @@ class _Serializer(RedisSerializer):
 class FlottaCache(BaseCache):
     """Preview. The path of `url` names the table. Caches with different values of `key_prefix` share no keys.
 
+    As with cachelib's Redis backend, `key_prefix` can be a function, which is called for each key.
     cachelib's `ignore_delete_many_errors` has no effect: a failed call always raises a FlottaError.
     """
 
@@ -44,12 +46,12 @@ class FlottaCache(BaseCache):
         self,
         url: str,
         default_timeout: int | timedelta = 300,
-        key_prefix: str | None = "",
+        key_prefix: str | Callable[[], str] | None = "",
         ignore_delete_many_errors: bool = True,
     ) -> None:
         super().__init__(_seconds(default_timeout))
         self._table = shared_table(url)
-        self._prefix = f"cachelib/{quote(key_prefix or '')}:"
+        self.key_prefix = key_prefix or ""
 
     def get(self, key: str) -> Any:
         return self._decode(self._table.run(lambda table: table.get(self._key(key))))
@@ -94,7 +96,7 @@ class FlottaCache(BaseCache):
         return list(keys)
 
     def clear(self) -> bool:
-        self._table.run(lambda table: table.delete_range(self._prefix, count=False))
+        self._table.run(lambda table: table.delete_range(self._row_prefix(), count=False))
         return True
 
     def inc(self, key: str, delta: int = 1) -> int:
@@ -104,8 +106,12 @@ class FlottaCache(BaseCache):
     def dec(self, key: str, delta: int = 1) -> int:
         return self.inc(key, -delta)
 
+    def _row_prefix(self) -> str:
+        prefix = self.key_prefix() if callable(self.key_prefix) else self.key_prefix
+        return f"cachelib/{quote(prefix)}:"
+
     def _key(self, key: str) -> bytes:
-        return fit_key(f"{self._prefix}{key}")
+        return fit_key(f"{self._row_prefix()}{key}")
 
     def _decode(self, entry: Entry[bytes] | None) -> Any:
         return None if entry is None else self.serializer.loads(entry.value)
