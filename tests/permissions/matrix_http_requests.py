@@ -37,7 +37,7 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
         table = await cluster.table_with_dead_job("mail")
         name = cluster.unique()
         if path == "/console/resume-queue":
-            await cluster.execute(cluster.shard(table), kind="PUT", key=LimitKeys(QueueKeys(name)).paused, value=b"")
+            await cluster.execute(table, kind="PUT", key=LimitKeys(QueueKeys(name)).paused, value=b"")
         return HttpRequest(path, {"params": {"table": table, "name": name}})
     if path in ("/console/redrive-jobs", "/console/purge-jobs", "/console/purge-dead-jobs"):
         table = await cluster.table_with_dead_job("mail")
