@@ -147,7 +147,7 @@ async def job_take(target, count, size):
     return "as stated"
 
 
-@check("rate limit (preview)", gap="the limit is stored, but not reached")
+@check("rate limit", gap="the limit is stored, but not reached")
 async def queue_rate(target, jobs, days):
     queue = target.client.queue("rate")
     await queue.limit(rate=f"{jobs}/{days}d")
@@ -159,7 +159,7 @@ async def queue_rate(target, jobs, days):
     return "as stated"
 
 
-@check("running limit (preview)")
+@check("running limit")
 async def queue_running(target, jobs):
     queue = target.client.queue("running")
     with refused(jobs):

@@ -1,4 +1,4 @@
-"""Preview: a cachelib backend, which serves Flask-Caching and Flask-Session. docs/flask.md has the settings.
+"""A cachelib backend, which serves Flask-Caching and Flask-Session. docs/flask.md has the settings.
 
 A row's key is `cachelib/<quoted key_prefix>:<key>`. Integers are stored as digits, so that the cluster can add to them.
 """
@@ -34,7 +34,7 @@ class _Serializer(RedisSerializer):
 
 
 class FlottaCache(BaseCache):
-    """Preview. The path of `url` names the table. Caches with different values of `key_prefix` share no keys.
+    """The path of `url` names the table. Caches with different values of `key_prefix` share no keys.
 
     As with cachelib's Redis backend, `key_prefix` can be a function, which is called for each key.
     cachelib's `ignore_delete_many_errors` has no effect: a failed call always raises a FlottaError.

@@ -1,4 +1,4 @@
-"""Preview: a channel layer for Django Channels. docs/channels.md has the settings.
+"""A channel layer for Django Channels. docs/channels.md has the settings.
 
 | key after `channels/<quoted prefix>:` | value |
 |---|---|
@@ -39,7 +39,7 @@ CONCURRENT_SENDS_MAX = 64
 
 
 class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no type hints
-    """Preview. The path of `url` names the table. The other arguments mean what they do in channels_redis.
+    """The path of `url` names the table. The other arguments mean what they do in channels_redis.
 
     Without `url`, the layer uses the table of Django's default cache, and puts its `KEY_PREFIX` before `prefix`.
     """

@@ -156,7 +156,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     # The additions of django-redis.
 
     def ttl(self, key: Any, version: int | None = None) -> int | None:
-        """Preview. The seconds until the key expires: 0 if it is missing, and None if it never expires."""
+        """The seconds until the key expires: 0 if it is missing, and None if it never expires."""
         name = self._key(key, version)
         entry = self._run(lambda table: table.get(name, head_only=True))
         if entry is None:
@@ -166,13 +166,13 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         return max(0, round(entry.expire_time_ms / 1000 - time.time()))
 
     def expire(self, key: Any, timeout: Any, version: int | None = None) -> bool:
-        """Preview. Like `touch`, but also takes a timedelta."""
+        """Like `touch`, but also takes a timedelta."""
         if isinstance(timeout, timedelta):
             timeout = timeout.total_seconds()
         return self.touch(key, timeout, version)
 
     def persist(self, key: Any, version: int | None = None) -> bool:
-        """Preview. Remove the key's TTL. Returns whether it had one."""
+        """Remove the key's TTL. Returns whether it had one."""
         name = self._key(key, version)
 
         def remove_ttl(t: Transaction[bytes]) -> bool:
@@ -185,7 +185,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         return bool(self._run(lambda table: table.transact(remove_ttl)))
 
     def keys(self, search: str, version: int | None = None) -> list[str]:
-        """Preview. The keys that match a Redis glob pattern."""
+        """The keys that match a Redis glob pattern."""
         glob = Glob(search.encode(errors="surrogatepass"))
         head = self._key_head(version, self.key_prefix)
         names = self._run(lambda table: list(_scan_matches(table, head, glob))) or []
@@ -196,7 +196,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     def delete_pattern(
         self, pattern: str, version: int | None = None, prefix: str | None = None, itersize: int | None = None
     ) -> int:
-        """Preview. Delete the keys that match a Redis glob pattern, and return their number. `itersize` is ignored."""
+        """Delete the keys that match a Redis glob pattern, and return their number. `itersize` is ignored."""
         glob = Glob(pattern.encode(errors="surrogatepass"))
         head = self._key_head(version, self.key_prefix if prefix is None else prefix)
 
@@ -219,7 +219,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         blocking_timeout: float | None = None,
         thread_local: bool = True,
     ) -> CacheLock:
-        """Preview. A lock that expires `timeout` seconds after it is acquired. IGNORE_EXCEPTIONS does not apply."""
+        """A lock that expires `timeout` seconds after it is acquired. IGNORE_EXCEPTIONS does not apply."""
         return CacheLock(
             self._table,
             self._key(key, version),

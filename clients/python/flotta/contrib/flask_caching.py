@@ -1,4 +1,4 @@
-"""Preview: the `CACHE_TYPE` for Flask-Caching. docs/flask.md has the settings.
+"""The `CACHE_TYPE` for Flask-Caching. docs/flask.md has the settings.
 
 This is a module of its own because Flask-Caching 2.5 passes no settings to a path that contains "cachelib".
 """
@@ -20,7 +20,7 @@ _OPTIONS_OF_FLASK_CACHING = ("default_timeout", "ignore_delete_many_errors")
 def create_cache(
     app: object, config: Mapping[str, Any], args: Sequence[object], options: Mapping[str, Any]
 ) -> FlottaCache:
-    """Preview. Flask-Caching calls it. It reads `CACHE_FLOTTA_URL`, `CACHE_KEY_PREFIX` and `CACHE_DEFAULT_TIMEOUT`."""
+    """Flask-Caching calls it. It reads `CACHE_FLOTTA_URL`, `CACHE_KEY_PREFIX` and `CACHE_DEFAULT_TIMEOUT`."""
     url = config.get("CACHE_FLOTTA_URL")
     if not url:
         raise InvalidArgumentError("CACHE_FLOTTA_URL is not set; give it a URL such as flotta://localhost:7000/cache")

@@ -246,7 +246,7 @@ class AsyncTransaction(Generic[V]):
         return [self._decoded(entry) for entry in (ordered[:limit] if limit else ordered)]
 
     def index(self, name: str) -> AsyncTransactionIndex[V]:
-        """Return a secondary index of the table, whose queries are part of this transaction. This is a preview."""
+        """Return a secondary index of the table, whose queries are part of this transaction."""
         from flotta._async.transactions.txn_indexes import AsyncTransactionIndex, QueryingRun  # most programs have none
 
         run = QueryingRun(

@@ -63,7 +63,7 @@ class Consumer(Generic[V]):
     `ack`, `retry`, `release` and `bury` settle many jobs in few commits, and return those that were no longer held.
     After an error from them, the consumer keeps trying in the background.
 
-    `running_max` is the queue's running limit when the consumer last got jobs, or 0 if it had none. Preview.
+    `running_max` is the queue's running limit when the consumer last got jobs, or 0 if it had none.
     """
 
     def __init__(

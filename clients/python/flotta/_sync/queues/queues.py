@@ -118,11 +118,11 @@ class Queue(Generic[V]):
 
     def pause(self, *, timeout_ms: Duration | None = None) -> None:
         """Hand out no more jobs until `resume`. The queue still accepts jobs, and those that consumers have already
-        taken still run. Preview."""
+        taken still run."""
         change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=True)
 
     def resume(self, *, timeout_ms: Duration | None = None) -> None:
-        """End a pause. The limits stay. Preview."""
+        """End a pause. The limits stay."""
         change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=False)
 
     def limit(
@@ -132,7 +132,7 @@ class Queue(Generic[V]):
         running: int | EllipsisType | None = ...,
         timeout_ms: Duration | None = None,
     ) -> None:
-        """Limit all consumers together. None removes a limit, and one that you omit stays as it is. Preview.
+        """Limit all consumers together. None removes a limit, and one that you omit stays as it is.
 
         `rate` is the most jobs that they get in any period, such as "10/s", "100/m", "5/10s", "500/h" or "1000/d".
         `running` is the most that they hold at once. With either limit, each take returns one job.
@@ -221,7 +221,7 @@ class Queue(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> bool:
         """Have the cluster add a job with this value at each tick of `cron`, in the IANA time `zone`. This replaces the
-        schedule of that name. Returns False, and writes nothing, if it is already the same. *Preview.*
+        schedule of that name. Returns False, and writes nothing, if it is already the same.
 
         After an outage, the ticks of the last `catch_up_ms` get their jobs. If there are none, the latest tick does.
         """

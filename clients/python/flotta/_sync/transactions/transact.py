@@ -243,7 +243,7 @@ class Transaction(Generic[V]):
         return [self._decoded(entry) for entry in (ordered[:limit] if limit else ordered)]
 
     def index(self, name: str) -> TransactionIndex[V]:
-        """Return a secondary index of the table, whose queries are part of this transaction. This is a preview."""
+        """Return a secondary index of the table, whose queries are part of this transaction."""
         from flotta._sync.transactions.txn_indexes import QueryingRun, TransactionIndex  # most programs have none
 
         run = QueryingRun(

@@ -44,7 +44,7 @@ def schedule(
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Add a job at each tick of a cron expression (preview).
+    """Add a job at each tick of a cron expression.
 
     Replaces the schedule of that name, unless it is the same. Creates the table if it is missing.
 
@@ -68,7 +68,7 @@ def schedules(
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """List the schedules of a queue (preview).
+    """List the schedules of a queue.
 
     --json prints a line for each, with its whole body.
 
@@ -93,7 +93,7 @@ def unschedule(
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Remove a schedule, but not its jobs (preview).
+    """Remove a schedule, but not its jobs.
 
     Examples:
         flotta queue unschedule mail digest

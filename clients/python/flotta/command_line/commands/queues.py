@@ -119,7 +119,7 @@ def put(
     priority: Annotated[int, Option("--priority", metavar="N", help="From -100 to 100; higher runs first.")] = 0,
     dedup: Annotated[str, Option("--dedup", metavar="KEY", help="Only if no waiting job has this key.")] = "",
     job_group: Annotated[
-        str, Option("--group", metavar="NAME", help="Run it after the earlier jobs of this group (preview).")
+        str, Option("--group", metavar="NAME", help="Run it after the earlier jobs of this group.")
     ] = "",
     table: Table = DEFAULT_QUEUE_TABLE,
     gateway: Gateway = None,
@@ -267,7 +267,7 @@ def purge(
 def pause(
     name: Name, table: OwnTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
 ) -> None:
-    """Hand out no more jobs until `resume` (preview).
+    """Hand out no more jobs until `resume`.
 
     The queue still accepts jobs, and those that consumers have already taken still run.
 
@@ -284,7 +284,7 @@ def pause(
 def resume(
     name: Name, table: OwnTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
 ) -> None:
-    """End the pause of a queue (preview).
+    """End the pause of a queue.
 
     Examples:
         flotta queue resume mail
@@ -307,7 +307,7 @@ def limit_(
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Limit all consumers of a queue together (preview).
+    """Limit all consumers of a queue together.
 
     A limit that you omit stays as it is. With either limit, each take returns one job.
 

@@ -16,7 +16,7 @@ class GroupedTask(Task):  # type: ignore[misc]  # Django has no type hints
 
 def with_group(task: Task, group: str) -> Task:
     """Return a copy of the task, whose calls run one at a time and in order with all others of this group in its queue.
-    Other backends, such as those of tests, ignore the group. Preview."""
+    Other backends, such as those of tests, ignore the group."""
     if not isinstance(task, Task):
         raise InvalidTask(f"task is of type {type(task).__name__}; it must be a function marked with @task")
     if not _is_valid(group):

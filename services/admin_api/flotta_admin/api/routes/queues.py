@@ -55,7 +55,7 @@ def router(context: Context) -> APIRouter:
     async def set_queue_limits(
         request: Request, body: QueueSettingsRequest, name: Name, table: Table = DEFAULT_QUEUE_TABLE
     ) -> QueueSettings:
-        """Pause, resume or limit a queue (preview). The caller also needs write permission on the table; the admin key
+        """Pause, resume or limit a queue. The caller also needs write permission on the table; the admin key
         has the permissions of a client without a token."""
         token = _token_of(request)
         await change_limits(context.keys, token, table, name, parse_change(**body.model_dump(exclude_unset=True)))
