@@ -83,7 +83,7 @@ from flotta_gateway.permissions import Usage
 
 FINISH_MS: Final = 1_000  # after that, the shards ask the home
 RENEW_EVERY_MS: Final = 250
-FIRST_RECOUNT_S: Final = 0.1  # of a request that queues with a query; each further pause is twice as long
+FIRST_RECOUNT_MS: Final = 100  # of a request that queues with a query; each further pause is twice as long
 EXTRA_MS_PER_ITEM: Final = 5  # a step may take this much longer for each compare, write and KiB of its transaction
 FENCES_MAX: Final = 10_000
 _REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a retry of the decide would get the same
@@ -272,23 +272,23 @@ class _Commit:
         """A crowd that recounted only at its turn would leave the queue one by one."""
         queueing = asyncio.create_task(self._queue(parts, retries))
         try:
-            pause_s = FIRST_RECOUNT_S
+            pause_ms = FIRST_RECOUNT_MS
             while not queueing.done():
-                await asyncio.wait([queueing], timeout=pause_s)
-                if not queueing.done() and await self._is_outdated():
+                await asyncio.wait([queueing], timeout=pause_ms / 1000)
+                if not queueing.done() and await self._is_outdated(max(pause_ms, self._hold_ms)):
                     return _CommitTurn.OUTDATED
-                pause_s *= 2
+                pause_ms *= 2
         finally:
             queueing.cancel()
             await asyncio.gather(queueing, return_exceptions=True)  # its error matters only below
         if not queueing.result():
             return _CommitTurn.LOST
-        if self._has_queued and await self._is_outdated():
+        if self._has_queued and await self._is_outdated(self._hold_ms):
             return _CommitTurn.OUTDATED
         return _CommitTurn.GRANTED
 
-    async def _is_outdated(self) -> bool:
-        until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + self._hold_ms)
+    async def _is_outdated(self, timeout_ms: int) -> bool:
+        until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + timeout_ms)
         return await has_outdated_query(self._gateway.scanner, self._request, until_ms)
 
     async def _queue(self, parts: Sequence[ShardPart], retries: int) -> bool:
