@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix: # a job may run for six hours at most
-        only: [sim, planted, fuzz platforms frameworks counts, bank growth limits network mixed soak, indexes public queues]
+        only: [sim, planted, fuzz platforms frameworks counts, bank growth limits network mixed soak, indexes public queues, bookings applications]
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     steps:
