@@ -38,7 +38,7 @@ from worlds.queues.front import CallFaults, QueueFront
 from worlds.queues.lasting_faults import QueueLiveness
 from worlds.queues.ready_scenarios import READY_SCENARIOS, ReadyScenarios
 from worlds.queues.scenarios import SCENARIOS, QueueScenarios
-from worlds.queues.workload import BUSY_QUEUES, QUEUE_TABLE, QueueWorkload
+from worlds.queues.workload import BUSY_QUEUES, QUEUE_TABLE, TABLES, QueueWorkload
 from worlds.sdk.process import ClientProcess, simulated_sdk
 from worlds.sdk.tcp import PathProfile
 
@@ -118,11 +118,14 @@ class QueueWorld:
             shards = self._rng.choice((1, 2, 2))
             await client.create_table(QUEUE_TABLE, shards=shards, replicas=3, tags=True, timeout_ms=30_000)
             await self._run_with_faults(client)
+        power_cuts = self._transcript.counts["power_cuts"]
         await self._wait("jobs", lambda: [key for queue in workload.checkers.values() for key in queue.unfinished()])
         workload.stop_consumers()
         await self._wait("the workers", lambda: len(self._workers))
         cluster.nemesis.disarm_native_failpoints()
         await self._wait("the cluster", lambda: shards_unsettled(cluster))
+        if self._transcript.counts["power_cuts"] > power_cuts:  # by failpoints that were still armed
+            await self._replace_dead_links()
         if has_clock_jumps(cluster.world.seed):
             await asyncio.sleep(CLOCKS_SETTLE_S)
         self._waits_for = "the last phase"
@@ -131,6 +134,15 @@ class QueueWorld:
         else:
             await self._run_scenarios()
         self._waits_for = ""
+
+    async def _replace_dead_links(self) -> None:
+        """A gateway notices an idle link to a host that lost power only when it uses it. With the SDK's default
+        timeout that delays a call, but the scenarios have a shorter one."""
+        for front in self._fronts:
+            async with AsyncClient(front.address) as client:
+                for table in TABLES:
+                    await client.table(table).count()
+                    await client.table(table).delete_range(prefix="absent/")
 
     async def _run_scenarios(self) -> None:
         cluster = self._cluster
