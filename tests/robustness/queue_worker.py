@@ -13,6 +13,7 @@ from functools import partial
 from flotta import Client, LeaseLostError
 
 LEASE_MS = 2_000
+BATCH_JOBS = int(os.environ.get("QUEUES_BATCH", "1"))  # finished in one commit, which makes large runs quicker
 TIMEOUT_MS = 60_000  # outlasts every fault, so each commit has a known outcome
 
 
@@ -48,6 +49,28 @@ def work(client, name):
             report("stale acknowledgement")
 
 
+def complete_all(jobs, t):
+    for table in {job.value["table"] for job in jobs}:
+        t.table(table).get_many([job.value["key"] for job in jobs if job.value["table"] == table])  # one request
+    for job in jobs:
+        complete(job, t)
+
+
+def work_in_batches(client, name):
+    consumer = client.queue(name, dict).consume(lease_ms=LEASE_MS)
+    while True:
+        jobs = consumer.take(BATCH_JOBS)
+        for job in jobs:
+            report("first delivery" if job.attempt == 1 else "redelivery")
+            time.sleep(job.value.get("work_s", 0))
+        try:
+            client.transact(partial(complete_all, jobs))
+        except LeaseLostError:
+            report("stale acknowledgement")
+            consumer.close()  # releases the jobs that it still holds
+            consumer = client.queue(name, dict).consume(lease_ms=LEASE_MS)
+
+
 def exit_on_error(failure):
     traceback.print_exception(failure.exc_value)
     os._exit(1)
@@ -57,5 +80,6 @@ if __name__ == "__main__":
     threading.excepthook = exit_on_error
     shared = Client(sys.argv[1], timeout_ms=TIMEOUT_MS)
     for queue_name in sys.argv[2:]:
-        threading.Thread(target=work, args=(shared, queue_name), daemon=True).start()
+        target = work if BATCH_JOBS == 1 else work_in_batches
+        threading.Thread(target=target, args=(shared, queue_name), daemon=True).start()
     sys.stdin.read()  # ends with the test's process

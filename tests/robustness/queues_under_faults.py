@@ -18,7 +18,7 @@ import queue_worker
 from flotta import AsyncClient
 from flotta._core.queues.queue_state import SharedQueueState
 from process_cluster import QUICK_PLANS, check_agrees, operation_ends, running, until
-from queue_worker import LEASE_MS, TIMEOUT_MS
+from queue_worker import BATCH_JOBS, LEASE_MS, TIMEOUT_MS
 
 JOBS = int(os.environ.get("QUEUES_JOBS", "20000"))
 GROUP_JOBS = int(os.environ.get("QUEUES_GROUP_JOBS", "20000"))
@@ -28,7 +28,7 @@ SETTINGS = {**QUICK_PLANS, "FLOTTA_COORDINATOR_DISK_PERCENT_MAX": "95"}  # whate
 QUEUES = ("mail", "invoices", "images", "reports")
 SHARD_COUNTS = (2, 4, 1, 2)  # after each round of faults
 WORKERS = 3
-JOBS_PER_ORDER = 10
+JOBS_PER_ORDER = max(10, BATCH_JOBS)
 DRAIN_S = 120 + max(JOBS, GROUP_JOBS) // 25
 
 pytestmark = pytest.mark.timeout(600 + DRAIN_S)
@@ -171,7 +171,7 @@ async def test_each_effect_happens_once_through_kills_and_splits(tmp_path):
 
 
 def grouped_jobs(random):
-    """Each commit has one job for each of ten groups, and the next commit has their next jobs."""
+    """Each commit has one job for each of several groups, and the next commit has their next jobs."""
     jobs = []
     for first in range(0, GROUP_JOBS // JOBS_PER_GROUP, JOBS_PER_ORDER):
         groups = [(random.choice(QUEUES), random.choice(("queues", "default"))) for _ in range(JOBS_PER_ORDER)]
