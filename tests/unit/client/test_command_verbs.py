@@ -15,7 +15,7 @@ from flotta.command_line.support import Exit
 from typer.testing import CliRunner
 
 UNREACHABLE = "127.0.0.1:1"
-BY_THEMSELVES = {"dev"}  # it is the cluster
+BY_THEMSELVES = {"dev", "worker"}  # servers: one is the cluster, and the other connects with the application's client
 ENDLESS = {"watch-map"}
 INPUTS = {"load": '{"key": "k", "value": "v"}\n', "txn": '{"then": [{"get": "k"}]}'}
 """On standard input."""
