@@ -58,6 +58,8 @@ PLACES_BY_KIND = {
     "queue-stalled": _WAITING_QUEUES,
     "queue-behind": _WAITING_QUEUES,
     "queue-dead-jobs": Place("queues?having=dead", "Queues with dead jobs"),
+    "queue-paused": Place("queues", "Queues"),
+    "schedules-stopped": Place("queues", "Queues"),
     "no-coordinator-leads": _PROCESSES,
 }
 """Kinds whose subject is empty, has no page, or is only the process that reports them."""

@@ -68,7 +68,9 @@ LIMITS_HINT: Final = "`flotta queue stats QUEUE` shows the limits"
 
 @group.command("list")
 def list_(table: AnyTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False) -> None:
-    """List the queues that have jobs, consumers, limits or schedules.
+    """List the queues that are in use.
+
+    A queue is listed if it has jobs, consumers, limits or schedules.
 
     Examples:
         flotta queue list --table celery
