@@ -151,7 +151,7 @@ async def job_take(target, count, size):
 async def queue_rate(target, jobs, days):
     queue = target.client.queue("rate")
     await queue.limit(rate=f"{jobs}/{days}d")
-    for limit, rate in ((jobs, f"{jobs + 1}/s"), (days, f"1/{days + 1}d")):
+    for limit, rate in ((jobs, f"{jobs + 1}/s"), (f"to {days}d", f"1/{days + 1}d")):
         with refused(limit):
             await queue.limit(rate=rate)
     await queue.put("job")
