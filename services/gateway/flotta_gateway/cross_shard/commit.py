@@ -270,7 +270,14 @@ class _Commit:
 
     async def _queue_unless_outdated(self, parts: Sequence[ShardPart], retries: int) -> _CommitTurn:
         """A crowd that recounted only at its turn would leave the queue one by one."""
-        queueing = asyncio.create_task(self._queue(parts, retries))
+
+        async def queue() -> bool | ServiceError | RequestFailed:
+            try:
+                return await self._queue(parts, retries)
+            except (ServiceError, RequestFailed) as error:
+                return error  # raised below, unless the request is outdated anyway
+
+        queueing = asyncio.create_task(queue())
         try:
             pause_ms = FIRST_RECOUNT_MS
             while not queueing.done():
@@ -280,8 +287,11 @@ class _Commit:
                 pause_ms *= 2
         finally:
             queueing.cancel()
-            await asyncio.gather(queueing, return_exceptions=True)  # its error matters only below
-        if not queueing.result():
+            await asyncio.wait([queueing])
+        outcome = queueing.result()
+        if isinstance(outcome, Exception):
+            raise outcome
+        if not outcome:
             return _CommitTurn.LOST
         if self._has_queued and await self._is_outdated(self._hold_ms):
             return _CommitTurn.OUTDATED
