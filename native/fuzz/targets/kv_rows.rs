@@ -49,7 +49,7 @@ fn read_by_get(row: &[u8]) -> Option<Option<Vec<u8>>> {
 fn read_by_scan(row: &[u8]) -> Option<Option<Vec<u8>>> {
     let wanted = Wanted { group_ms: NOW_MS, wall_ms: None, keys_only: false, count_only: false };
     let room = Capacity { rows: 1, bytes: None, is_empty: true };
-    let taken = scan::take([(&b"dk"[..], row)].into_iter(), 1, &[], wanted, room)?;
+    let taken = scan::take([(&b"dk"[..], row)].into_iter(), 1, &[], &[], wanted, room)?;
     let Some(entry) = bytes_of(&taken.block, 3).next() else { return Some(None) };
     assert_eq!(armada_value(entry).as_deref(), Some(&row[ROW_HEAD..]));
     Some(Some(rebuild_row(entry, 2)))
