@@ -6,6 +6,7 @@ import re
 
 import pytest
 from console_browser import Console
+from flotta import Client
 
 pytestmark = pytest.mark.system
 
@@ -16,8 +17,9 @@ def test_home_page_shows_problems_and_refreshes_itself(console: Console) -> None
     verdict.wait_for()
     assert page.get_by_role("cell", name=re.compile(r"127\.0\.0\.1:\d+")).first.is_visible()
 
-    tables = page.get_by_role("listitem").get_by_role("link", name=re.compile("Tables"))
-    before = int(tables.inner_text().split()[0])
+    with Client(console.run.endpoints()["gateway"], timeout_ms=60_000) as client:
+        before = len(client.tables())  # the page may still count a table that another test has just dropped
+    page.get_by_role("link", name=re.compile(rf"^{before} Table")).wait_for()
     assert console.run.cli("table", "create", "cluster-page").returncode == 0
     try:
         page.get_by_role("link", name=re.compile(rf"^{before + 1} Tables")).wait_for()

@@ -97,15 +97,16 @@ def test_worker_replaces_processes_and_leaves_none_behind(windows, cluster):
     with worker_site(cluster.endpoints()["gateway"], windows.folder) as site:
         windows.environ |= {"WORKER_FOLDER": f"Z:{site.folder}", "WORKER_TABLE": site.table}
         crashing = site.put("crash")
-        hanging = site.put("hang", queue="limited")
+        hanging = site.put("hang", "hanging", queue="limited")
         windows.run("-m", "flotta", "worker", "worker_jobs", "--burst", "--queue", "threads")
         assert site.dead() == {crashing: "its process exited with code 3"}
-        site.put("count", queue="tasks")
-        site.put("gil", text="0")
+        site.put("count", "task", queue="tasks")  # jobs that start together need names of their own for their files
+        site.put("gil", "thread", text="0")
         with windows.start("-m", "flotta", "worker", "worker_jobs") as worker:
             try:
-                wait_until(lambda: site.dead("limited") == {hanging: "it ran longer than 1000 ms"}, timeout_s=200)
-                wait_until(lambda: site.count("job") == 2)
+                dead = wait_until(lambda: site.dead("limited"), "the hanging job is dead", timeout_s=200)
+                assert dead == {hanging: "it ran longer than 1000 ms"}
+                wait_until(lambda: site.count("task") == site.count("thread") == 1)
                 (site.folder / "subprocess").unlink(missing_ok=True)
                 site.put("hang", "orphan")
                 tree = [site.wait_for_pid("orphan-1"), site.wait_for_pid("subprocess")]

@@ -341,7 +341,8 @@ async def test_mirror_follows_a_recent_split_before_a_planned_move(
     await rome.client.create_table("orders", replicas=1)
     await begin(rome, paris)
     await until(same(rome, paris, "orders"))
-    monkeypatch.setattr(mirrors_module, "ROUND_MS", 3_600_000)  # the promotion mostly comes before the next look
+    # The promotion mostly comes before the next look. Otherwise the mirror's own split needs further rounds.
+    monkeypatch.setattr(mirrors_module, "ROUND_MS", 10_000)
     await rome.order("/admin/tables/orders/shards", num_shards=3)
     await rome.client.table("orders").put_many({f"k{number}": b"v" for number in range(50)})
 
