@@ -1,4 +1,4 @@
-"""What a command passes to the worker, and the error that it gets back."""
+"""The worker's options, and its error class."""
 
 from __future__ import annotations
 

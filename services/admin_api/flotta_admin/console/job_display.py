@@ -1,4 +1,4 @@
-"""What the console shows of a job's body and error. Pure.
+"""The task name and the shortened error of a job. Pure.
 
 Bodies are untrusted. Only the JSON envelope is read: arguments are never decoded, and nothing is imported or unpickled.
 """

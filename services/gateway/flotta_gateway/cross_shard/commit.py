@@ -91,7 +91,7 @@ _CHANGING: Final = "nothing was written: the shards of the transaction are being
 
 
 class _CommitTurn(enum.Enum):
-    """What a request that has met a lock gets for queueing."""
+    """The result of queueing, for a request that has met a lock."""
 
     GRANTED = enum.auto()
     LOST = enum.auto()  # it has to begin again
@@ -256,7 +256,7 @@ class _Commit:
         return self._response(Verdict(kind=Verdict.COMMITTED), parts)
 
     async def _take_turn(self, parts: Sequence[ShardPart], retries: int) -> _CommitTurn:
-        """Of those who queue for one range of an index, all but the first are outdated once that one has committed.
+        """Requests that queue for one range of an index are outdated once the first of them has committed.
         They find that out while they wait at the first queried shard."""
         queried_groups = [part.group for part in parts if part.queries]
         if len(queried_groups) > 1:

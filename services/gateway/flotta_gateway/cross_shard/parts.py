@@ -184,7 +184,7 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
 
 
 def reserved_txn(request: CrossShardRequest, part: ShardPart) -> Txn:
-    """What a part reserves besides its queries. Transactions that query and write one table all conflict, but each in
+    """The keys that a part reserves. Transactions that query and write one table all conflict, but each in
     other shards. So they also reserve a common key, and queue at the first shard while they hold nothing."""
     writes_table = any(table.name == part.table and table.txn.success for table in request.tables)
     if not part.queries or not writes_table:

@@ -61,7 +61,7 @@ class ShortGroups:
 
 
 class GroupChecks:
-    """It must be told of every change to the queue's rows."""
+    """The caller must report every change to the queue's rows."""
 
     def __init__(self) -> None:
         self.has_groups = False  # a job of the queue has had a group; known from the first call of `begin_plan`

@@ -81,7 +81,7 @@ class GroupPlan:
                 checks.postpone(name, locked.vote)
 
     def membership(self, job_id: str) -> Membership | None:
-        """None if the job has no group. Its marker cannot tell, because older clients drop that field."""
+        """None if the job has no group. Its marker is not reliable, because older clients drop that field."""
         if job_id in self._promoted:
             return self._promoted[job_id]
         place = self._get(self._keys.place(job_id))

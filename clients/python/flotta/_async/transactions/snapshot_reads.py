@@ -84,7 +84,7 @@ class AsyncSnapshotReads:
     async def read(
         self, calls: AsyncCalls, read_entries: Callable[[pb.Snapshot, Attempts], Awaitable[Entries]]
     ) -> list[Entry] | None:
-        """What the function reads from the snapshot of the table. None: read it from the live table."""
+        """The entries that the function reads from the snapshot. None: read them from the live table."""
         if self.is_consistent and (snapshot := self._snapshots.get(calls.table or DEFAULT_TABLE)) is not None:
             expired_ms = max(part.expired_ms for part in snapshot.parts)
             with suppress(FlottaError):

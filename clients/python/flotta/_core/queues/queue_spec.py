@@ -59,7 +59,7 @@ class QueueSpec:
         self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
 
     def without_type(self) -> QueueSpec:
-        """The same queue, with values that stay bytes."""
+        """A copy of this spec whose values stay bytes."""
         untyped = copy.copy(self)
         untyped._values = None
         return untyped

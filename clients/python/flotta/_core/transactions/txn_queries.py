@@ -1,4 +1,4 @@
-"""What the commit of a transaction says about one of its index queries. Pure."""
+"""The range and rows of an index query, for its transaction's commit. Pure."""
 
 from __future__ import annotations
 

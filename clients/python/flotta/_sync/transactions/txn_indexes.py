@@ -36,7 +36,7 @@ _OLDER_GATEWAY = f"a gateway runs a release without {Feature.TRANSACTION_QUERIES
 
 
 class QueryingRun(NamedTuple):
-    """What queries need of a transaction's run, as seen from one table."""
+    """The parts of a transaction's run that queries need, as seen from one table."""
 
     table: str
     accesses: RunAccesses

@@ -45,7 +45,7 @@ class ShownJob(NamedTuple):
 
 @dataclass
 class _Listing:
-    """What both pages show. `longer`: tables with more queues than are listed. `following`: the next page's link."""
+    """The queues of a page. `longer`: tables with more queues than are listed. `following`: the next page's link."""
 
     table: str
     name: str
