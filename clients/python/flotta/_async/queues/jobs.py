@@ -28,6 +28,7 @@ class AsyncJob(Generic[V]):
     counts from 1 to `attempts_max`. `token` is a fencing token: it is greater than that of every earlier delivery.
     `is_recovered` is True if the job's last consumer lost its lease, perhaps because this job crashed it.
     `tick_ms` is the time for which a schedule has added the job, in milliseconds since 1970, and otherwise 0.
+    `queue` is the name of its queue.
 
     `async with job` acknowledges the job when the block ends. If the block raises an Exception, that is logged and
     suppressed, and the job is retried with backoff. After an interrupt or a cancellation, which propagates, the job is
@@ -45,6 +46,7 @@ class AsyncJob(Generic[V]):
         self._hold = hold
         self._open_calls: OpenCalls = {}
         self.id = hold.id
+        self.queue = keeper.queue.name
         self.token = hold.version
         self.priority = priority_of(hold.id)
         self.group = hold.marker.group

@@ -1,0 +1,73 @@
+"""Treats Django's connections around a job as Django does around a request, if the application has loaded Django.
+
+The request signals are not sent, because their other receivers expect a request.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from flotta._hooks.async_blocks import RunOnLoop
+from flotta._hooks.calls import await_with_hooks, call_with_hooks
+
+_LOG = logging.getLogger("flotta.worker")
+
+
+def call_as_request(handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
+    """`call_with_hooks`, as under WSGI: the thread keeps its connections for `CONN_MAX_AGE`, unless they break."""
+    if _is_django_loaded():
+        _call_or_log(_refresh_databases)
+    try:
+        call_with_hooks(handler, job, run)
+    finally:
+        if _is_django_loaded():
+            _call_or_log(_refresh_databases, _close_caches)
+
+
+async def await_as_request(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
+    """`await_with_hooks`, as under ASGI: each job runs its queries in a new thread, so it closes no connection that
+    another job uses. The thread ends with the job, so its connections cannot be kept."""
+    if not _is_django_loaded():
+        await await_with_hooks(handler, job)
+        return
+    from asgiref.sync import ThreadSensitiveContext, sync_to_async
+    from django.db import connections
+
+    async with ThreadSensitiveContext():
+        try:
+            await await_with_hooks(handler, job)
+        finally:
+            await sync_to_async(_call_or_log)(connections.close_all, _close_caches)
+
+
+def _is_django_loaded() -> bool:
+    if "django.db" not in sys.modules:
+        return False
+    from django.conf import settings
+
+    return bool(settings.configured)
+
+
+def _refresh_databases() -> None:
+    from django.db import close_old_connections, reset_queries
+
+    reset_queries()
+    close_old_connections()
+
+
+def _close_caches() -> None:
+    from django.core.cache import close_caches
+
+    close_caches()
+
+
+def _call_or_log(*steps: Callable[[], object]) -> None:
+    """A job that has done its work must not run again because a connection failed to close."""
+    for step in steps:
+        try:
+            step()
+        except Exception:
+            _LOG.exception("cannot close a connection of Django")

@@ -1,0 +1,62 @@
+"""Decorators for code that a worker runs besides its handlers. Each takes a `def` or an `async def`, and leaves it
+unchanged. Hooks apply to all queues."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any, TypeVar
+
+from flotta._hooks.registry import HOOKS, check_parameters, check_plain_hook
+from flotta.errors import InvalidArgumentError
+from flotta.models import JobInfo
+
+__all__ = ["around_job", "on_dead", "on_start", "on_stop"]
+
+_ProcessHook = TypeVar("_ProcessHook", bound=Callable[[], object])
+_JobHook = TypeVar("_JobHook", bound=Callable[[Any], object])
+_DeadHook = TypeVar("_DeadHook", bound=Callable[[str, JobInfo[Any]], object])
+
+
+def on_start(function: _ProcessHook) -> _ProcessHook:
+    """Call `function()` in each process that runs jobs, before its first job. If it raises, the process takes none."""
+    check_plain_hook("on_start", function)
+    HOOKS.start.append(function)
+    return function
+
+
+def on_stop(function: _ProcessHook) -> _ProcessHook:
+    """Call `function()` after a process's last job, unless the process is killed. The last one registered runs
+    first."""
+    check_plain_hook("on_stop", function)
+    HOOKS.stop.append(function)
+    return function
+
+
+def around_job(function: _JobHook) -> _JobHook:
+    """Run each handler inside `with function(job)`. The function yields once, or returns a context manager; either may
+    be asynchronous, whatever the handler is. The first one registered is the outermost.
+
+    If the hook raises an exception, the job is retried. If it suppresses the handler's, the job is acknowledged.
+    """
+    check_parameters("around_job", function, "job")
+    hook: Callable[[Any], Any] = function
+    if inspect.iscoroutinefunction(hook):
+        raise InvalidArgumentError("an around_job hook that is an `async def` must yield once")
+    if inspect.isgeneratorfunction(hook):
+        hook = contextmanager(hook)
+    elif inspect.isasyncgenfunction(hook):
+        hook = asynccontextmanager(hook)
+    HOOKS.around_job.append(hook)
+    return function
+
+
+def on_dead(function: _DeadHook) -> _DeadHook:
+    """Call `function(queue, job)`, with the queue's name and a JobInfo, after this worker has made a job dead.
+
+    A job whose lease ends during its last attempt is made dead by the cluster, and fires no hook.
+    """
+    check_plain_hook("on_dead", function, "queue", "job")
+    HOOKS.dead.append(function)
+    return function
