@@ -209,6 +209,8 @@ class IndexEncoder:
         """An encoder with the second extraction. `list_at`: the place of the list field."""
     def entries(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[bytes]:
         """The prefix and each position of each (stored key, stored value) pair. Skips absent rows and non-data keys."""
+    def entries_of_value(self, key: bytes, value: bytes, create_ms: int, update_ms: int) -> list[bytes]:
+        """Like `entries`, for one row as clients see it."""
     def row_keys_of(self, entry_rows: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
         """The stored key of the row that each (entry, value) pair of this index belongs to."""
     def match_rows(

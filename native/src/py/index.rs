@@ -1,7 +1,7 @@
 //! `IndexEncoder`: the entries of rows in a secondary index.
 
 use crate::kv::index::{Encoder, SecondEncoder, INVALID};
-use crate::kv::stored::{data_key, user_key};
+use crate::kv::stored::{data_key, user_key, Head};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -52,6 +52,13 @@ impl IndexEncoder {
                 entries.push(PyBytes::new(py, entry));
             });
         }
+        entries
+    }
+
+    fn entries_of_value(&self, key: &[u8], value: &[u8], create_ms: u64, update_ms: u64) -> Vec<Vec<u8>> {
+        let row = Head { version: 0, create_ms, update_ms, expire_ms: 0 }.row(value);
+        let mut entries = Vec::new();
+        self.visit_entries(&mut self.prefix.clone(), &data_key(key), &row, |entry| entries.push(entry.to_vec()));
         entries
     }
 
