@@ -450,7 +450,7 @@ def test_async_tasks_race_and_only_those_of_the_function_are_warned(address, boo
             async def forget_await(t):
                 t.index("by_room").count("blue").close()
 
-            with pytest.raises(InvalidArgumentError, match=r"count\(\) was not awaited"):
+            with pytest.warns(RuntimeWarning, match=r"count\(\) was not awaited"):
                 await table.transact(forget_await)
             with pytest.warns(IndexWarning, match="not through it"):
                 await table.transact(lambda _: index.count("blue"))

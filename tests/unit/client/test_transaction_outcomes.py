@@ -61,7 +61,7 @@ async def test_a_read_that_outlives_the_function_returns_nothing_unchecked(read)
     async def function(t):
         tasks.append(asyncio.create_task(read(t)))
 
-    with pytest.raises(InvalidArgumentError, match="is still running"):
+    with pytest.warns(RuntimeWarning, match="is still running"):
         await async_table(send).transact(function)
     (task,) = tasks
     may_answer.set()
@@ -69,12 +69,13 @@ async def test_a_read_that_outlives_the_function_returns_nothing_unchecked(read)
         await task
 
 
-def test_a_negative_limit_is_refused():
+@pytest.mark.parametrize("option", ["limit", "offset"])
+def test_a_negative_limit_or_offset_is_refused(option):
     def function(t):
         t.put("a", "1")
-        return t.scan(limit=-1)
+        return t.scan(**{option: -1})
 
-    with pytest.raises(InvalidArgumentError, match="limit"):
+    with pytest.raises(InvalidArgumentError, match=option):
         blocking_table(FakeShard(b="2").answer).transact(function)
 
 

@@ -11,15 +11,18 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+import pytest
 from fake_shard import FakeShard, async_table, blocking_table
 from flotta import AlreadyExistsError, InvalidArgumentError
 from flotta_proto.flotta.txn_pb2 import CommitRequest
 
 KEYS = [b"a", b"b", b"c", b"d", b"e", b"f"]
 ERRORS = (ValueError, AlreadyExistsError)
-UNFINISHED = "is still running"  # in the error for a function that returns during one of its reads
 CLIENTS = 3
 TRANSACTIONS = 5
+
+# Some functions return during one of their reads.
+pytestmark = pytest.mark.filterwarnings("ignore:.*is still running:RuntimeWarning")
 
 
 @dataclass(frozen=True)
@@ -41,16 +44,17 @@ class Scan:
     low: bytes
     limit: int
     reverse: bool
+    offset: int
 
     def start(self, t):
-        return t.scan(start=self.low, limit=self.limit, reverse=self.reverse)
+        return t.scan(start=self.low, limit=self.limit, reverse=self.reverse, offset=self.offset)
 
     def shown(self, entries):
         return [(entry.key, entry.value) for entry in entries]
 
     def expected(self, rows):
         living = [(key, value) for key, value in rows.items() if value is not None and key >= self.low]
-        return sorted(living, reverse=self.reverse)[: self.limit or None]
+        return sorted(living, reverse=self.reverse)[self.offset :][: self.limit or None]
 
 
 @dataclass
@@ -103,7 +107,7 @@ class History:
 def random_read(rng):
     if rng.random() < 0.7:
         return Get(rng.choice(KEYS[:4]))
-    return Scan(rng.choice(KEYS), rng.randrange(3), rng.random() < 0.5)
+    return Scan(rng.choice(KEYS), rng.randrange(3), rng.random() < 0.5, rng.choice((0, 0, 1, 2)))
 
 
 def filled_shard():
@@ -141,7 +145,7 @@ async def transaction_with_tasks(shard, rng):
             raise rng.choice(ERRORS)("no")
 
     (outcome,) = await asyncio.gather(async_table(send).transact(function), return_exceptions=True)
-    assert outcome is None or isinstance(outcome, ERRORS) or UNFINISHED in str(outcome), outcome
+    assert outcome is None or isinstance(outcome, ERRORS), outcome
     await asyncio.gather(*(task for run in history.runs for task in run.pending))
     history.check(raised=outcome is not None)
     return len(history.runs)
@@ -174,9 +178,7 @@ def transaction_with_threads(shard, rng, pool):
 
     try:
         blocking_table(send).transact(function)
-    except (*ERRORS, InvalidArgumentError) as error:
-        if not isinstance(error, ERRORS) and UNFINISHED not in str(error):
-            raise
+    except ERRORS:
         raised = True
     for run in history.runs:
         for future in run.pending:

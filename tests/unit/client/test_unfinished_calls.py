@@ -1,4 +1,4 @@
-"""A transaction commits only after all of its calls have finished."""
+"""A transaction commits only after all of its writes have finished, and warns about unfinished reads."""
 
 import asyncio
 import inspect
@@ -79,17 +79,10 @@ async def garbage_collected(t, call, _tasks):
 
 
 CANCELLATIONS = [cancelled, cancelled_by_a_sibling, cancelled_and_left]
-MISUSES = [
-    *product(CALLS, [never_awaited, in_a_task, in_a_task_of_a_helper]),
-    *product(WRITES, CANCELLATIONS),
-    ("get", garbage_collected),
-]
+OMISSIONS = [never_awaited, in_a_task, in_a_task_of_a_helper]
 
 
-@pytest.mark.parametrize(("name", "misuse"), MISUSES)
-@pytest.mark.parametrize("commits_itself", [False, True])
-async def test_unfinished_call_prevents_the_commit(name, misuse, commits_itself):
-    shard = SlowShard()
+async def transact_with(shard, name, misuse, commits_itself):
     tasks = []
 
     async def function(t):
@@ -99,12 +92,41 @@ async def test_unfinished_call_prevents_the_commit(name, misuse, commits_itself)
             await asyncio.sleep(0)
             await t.commit()
 
-    with pytest.raises(InvalidArgumentError, match=rf"call of {name}\(\) was not awaited.*; nothing was written$"):
+    try:
         await shard.table.transact(function)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@pytest.mark.parametrize("name", WRITES)
+@pytest.mark.parametrize("misuse", OMISSIONS + CANCELLATIONS)
+@pytest.mark.parametrize("commits_itself", [False, True])
+async def test_unfinished_write_prevents_the_commit(name, misuse, commits_itself):
+    shard = SlowShard()
+    with pytest.raises(InvalidArgumentError, match=rf"call of {name}\(\) was not awaited.*; nothing was written$"):
+        await transact_with(shard, name, misuse, commits_itself)
     assert shard.writes == []
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@pytest.mark.parametrize(("name", "misuse"), [*product(READS, OMISSIONS), ("get", garbage_collected)])
+@pytest.mark.parametrize("commits_itself", [False, True])
+async def test_unfinished_read_warns_once_and_commits(name, misuse, commits_itself):
+    shard = SlowShard()
+    with pytest.warns(RuntimeWarning, match=rf"call of {name}\(\) was not awaited") as caught:
+        await transact_with(shard, name, misuse, commits_itself)
+    assert [warning.filename for warning in caught] == [__file__]
+    assert [step.put.key for step in shard.writes] == [b"other"]
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("commits_itself", [False, True])
+async def test_warning_as_an_error_prevents_the_commit(commits_itself):
+    shard = SlowShard()
+    with pytest.raises(RuntimeWarning):
+        await transact_with(shard, "get", in_a_task, commits_itself)
+    assert shard.writes == []
 
 
 @pytest.mark.parametrize("name", READS)

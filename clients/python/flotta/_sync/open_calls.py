@@ -9,27 +9,37 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import wraps
 from types import MethodType
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
-OpenCalls = dict[object, str]  # the name of each call's method
+
+
+class OpenCall(NamedTuple):
+    name: str  # of its method
+    is_read: bool
+
+
+OpenCalls = dict[object, OpenCall]
 
 
 def tracked(method: F) -> F:
     """List each call in its object's `_open_calls` until it returns or raises an Exception. A call that never starts,
     is cancelled or is interrupted stays listed."""
-    return cast("F", _TrackedMethod(method, Exception))
+    return cast("F", _TrackedMethod(method, is_read=False))
 
 
 def tracked_read(method: F) -> F:
     """Like `tracked`, but a call that is cancelled or interrupted has finished: it had no effect to lose."""
-    return cast("F", _TrackedMethod(method, BaseException))
+    return cast("F", _TrackedMethod(method, is_read=True))
 
 
 class _TrackedMethod:
     """A descriptor, so that the class still shows the plain method to `inspect` and `mock`."""
 
-    def __init__(self, method: Callable[..., Any], finishing_errors: type[BaseException]) -> None:
+    def __init__(self, method: Callable[..., Any], *, is_read: bool) -> None:
+        finishing_errors = BaseException if is_read else Exception
+        open_call = OpenCall(method.__name__, is_read)
+
         @wraps(method)  # Python's warning about a coroutine that never ran then names the method
         def run(owner: Any, call: object, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
             try:
@@ -45,7 +55,7 @@ class _TrackedMethod:
         @wraps(method)
         def begin(owner: Any, /, *arguments: Any, **options: Any) -> Any:
             call = object()
-            owner._open_calls[call] = method.__name__
+            owner._open_calls[call] = open_call
             return run(owner, call, arguments, options)
 
         self.__wrapped__ = method

@@ -20,13 +20,13 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.index_calls import get_status, send_query
 from flotta._core.attempts import Attempts
+from flotta._core.caller_warnings import warn
 from flotta._core.indexes.index_checks import misplaced_field
 from flotta._core.indexes.index_warnings import (
     AuditFinding,
     indexes_of,
     invalid_rows_message,
     misplaced_row_message,
-    warn,
 )
 from flotta._core.messages import raise_unless_ok
 from flotta._core.pages import ScanReply

@@ -1,6 +1,6 @@
 """One run of a `transact` function: its state, and its commit or the check of its reads.
 
-Invariant: the writes of a run are committed at most once, and only if all of its calls have finished.
+Invariant: the writes of a run are committed at most once, and only if all of its calls that write have finished.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from flotta._async.open_calls import OpenCalls
 from flotta._async.transactions.snapshot_reads import AsyncSnapshotReads
 from flotta._async.transactions.turn_queues import AsyncTurn
 from flotta._core.attempts import Attempts
+from flotta._core.caller_warnings import warn
 from flotta._core.messages import entry_in, raise_unless_ok
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.kept_results import NO_RESULT, AlreadyCommitted
@@ -78,7 +79,8 @@ class AsyncFunctionRun(RunAccesses):
         """For the function's own call of `commit`."""
         with self.lock:
             self.check_open()
-            self.check_calls_finished(own_call="commit")
+            self.check_writes_finished(own_call="commit")
+            self.warn_of_open_reads()
             self.closed_by = "its commit"
             self.committed = OutcomeUnknownError(_IN_DOUBT)
 
@@ -96,15 +98,23 @@ class AsyncFunctionRun(RunAccesses):
                 outcome = _IN_DOUBT
             raise InvalidArgumentError(f"a transaction was used after {self.closed_by}; {outcome}")
 
-    def check_calls_finished(self, *, own_call: str = "") -> None:
+    def check_writes_finished(self, *, own_call: str = "") -> None:
         if not self.open_calls:
             return
-        names = list(self.open_calls.values())
+        names = [call.name for call in list(self.open_calls.values()) if not call.is_read]
         if own_call:
             names.remove(own_call)
         if names and not self.closed_by:
             problem = f"the transaction's call of {names[0]}() was not awaited, is still running or was cancelled"
             raise InvalidArgumentError(f"{problem}; {_NOT_WRITTEN}")
+
+    def warn_of_open_reads(self) -> None:
+        """Such a read may be one that was never needed, or belong to a task that was going to write."""
+        if not self.open_calls or self.closed_by:
+            return
+        if names := [call.name for call in list(self.open_calls.values()) if call.is_read]:
+            problem = f"the transaction's call of {names[0]}() was not awaited or is still running"
+            warn(RuntimeWarning(f"{problem}; the commit does not wait for it, or for any write that would follow it"))
 
     def new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""

@@ -6,12 +6,11 @@ lock: a race only repeats a lookup or a warning.
 
 from __future__ import annotations
 
-import sys
-import warnings
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 from weakref import WeakKeyDictionary
 
+from flotta._core.caller_warnings import warn
 from flotta.errors import IndexWarning
 
 _ENTRIES_MAX: Final = 1_024
@@ -41,7 +40,6 @@ class ClientIndexes:
 
 
 _CLIENTS: Final[WeakKeyDictionary[object, ClientIndexes]] = WeakKeyDictionary()
-_REGISTRIES: Final[dict[str, dict[Any, Any]]] = {}  # by file name
 
 
 def indexes_of(connections: object) -> ClientIndexes:
@@ -79,20 +77,3 @@ def warn_unprotected(connections: object, table: str, index: str) -> None:
     )
     warn(IndexWarning(message, index=index))
     warned.add((table, index))  # last, so that a filter that raises the warning stops every such query
-
-
-def warn(warning: IndexWarning) -> None:
-    """Attributes the warning to the program's line that called the SDK.
-
-    Python records each text that it has shown in the caller's module, permanently. These texts have counts and keys,
-    so they go to registries with a bound.
-    """
-    frame = sys._getframe()
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("flotta."):
-        frame = frame.f_back
-    filename = frame.f_code.co_filename
-    registry = _REGISTRIES.setdefault(filename, {})
-    if len(registry) >= _ENTRIES_MAX:
-        registry.clear()
-    module = frame.f_globals.get("__name__", "<string>")
-    warnings.warn_explicit(warning, IndexWarning, filename, frame.f_lineno, module, registry)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from flotta_cluster.queue_rows import QUEUE_PREFIX
@@ -25,6 +25,7 @@ class TableAccesses:
 
     read: dict[bytes, Entry | None] = field(default_factory=dict)
     ranges: list[pb.Compare] = field(default_factory=list)
+    range_rows: dict[bytes, Entry] = field(default_factory=dict)  # stored rows that `ranges` or `queries` validate
     written: dict[bytes, pb.Step] = field(default_factory=dict)
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
     guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
@@ -33,6 +34,17 @@ class TableAccesses:
 
     def has_reads(self) -> bool:
         return bool(self.read or self.ranges or self.queries)
+
+    def keep_range_rows(self, entries: Iterable[Entry]) -> None:
+        """Later reads of these keys need no request, and no compare of their own."""
+        for entry in entries:
+            self.range_rows.setdefault(entry.key, entry)
+
+    def read_range_rows(self, keys: Iterable[bytes]) -> None:
+        """Mark those of the keys as read that a scan or query has returned."""
+        for key in keys:
+            if key in self.range_rows:
+                self.read.setdefault(key, self.range_rows[key])
 
     def has_indexed_writes(self) -> bool:
         """Whether a query could miss one of the writes. Queries never return the rows of queues."""
@@ -46,6 +58,8 @@ class TableAccesses:
             for step in self.written.values():
                 steps.add().CopyFrom(step)
         for key, entry in self.read.items():
+            if entry is not None and entry is self.range_rows.get(key):
+                continue
             compare = compares.add()
             compare.key = key
             compare.target = _VERSION

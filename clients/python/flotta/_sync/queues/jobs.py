@@ -114,8 +114,8 @@ class Job(Generic[V]):
         """Why the job must not be acknowledged although its code has returned; empty if it may be."""
         if self._hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
             return "its transaction did not commit"
-        if self._hold.decision is None and (names := list(self._open_calls.values())):
-            return f"its call of {names[0]}() was not awaited"
+        if self._hold.decision is None and (calls := list(self._open_calls.values())):
+            return f"its call of {calls[0].name}() was not awaited"
         return ""
 
     def _retry_or_log(self, reason: str, delay_ms: int | None) -> None:

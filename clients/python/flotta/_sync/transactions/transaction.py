@@ -18,12 +18,13 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core import arguments
-from flotta._core.messages import get_request, scan_request, sizes
+from flotta._core.messages import get_request, scan_request
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
 from flotta._core.transactions.running_functions import RunningFunction
 from flotta._core.transactions.txn_accesses import TableAccesses, put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
+from flotta._core.transactions.txn_scans import KeyRange, merge_scan, rows_needed
 from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.open_calls import tracked, tracked_read
@@ -59,7 +60,7 @@ class Transaction(Generic[V]):
         self._table = calls.table or DEFAULT_TABLE
         mine = run.tables.setdefault(self._table, TableAccesses())
         self._read = mine.read
-        self._ranges = mine.ranges
+        self._accesses = mine
         self._written = mine.written
 
     @overload
@@ -105,6 +106,10 @@ class Transaction(Generic[V]):
         return self._get_all(names)
 
     def _get_all(self, keys: list[bytes], *, own_writes: bool = True, decode: bool = True) -> list[Entry[Any] | None]:
+        if self._accesses.range_rows:
+            with self._lock:
+                self._run.check_open()
+                self._accesses.read_range_rows(keys)
         snapshot = self._run.snapshot
         cluster = self._calls.cluster
         if (cluster.queues or cluster.hot_keys) and not snapshot.is_consistent and not self._run.reservation.ticket:
@@ -149,36 +154,42 @@ class Transaction(Generic[V]):
 
     @tracked_read
     def scan(
-        self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        limit: int = 0,
+        reverse: bool = False,
+        offset: int = 0,
     ) -> list[Entry[V]]:
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. The scan includes this
-        transaction's earlier writes."""
-        limit, _ = sizes(limit, 0)
+        transaction's earlier writes. The rows that `offset` skips count as read."""
+        needed = rows_needed(limit, offset)
         request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
-        low, high = bounds_of(request.prefix, request.start, request.end)
+        bounds = KeyRange(*bounds_of(request.prefix, request.start, request.end))
         with self._lock:
             self._run.check_open()
-            written = {key: step for key, step in self._written.items() if _is_within(key, low, high)}
-        if high and low >= high:
+            written = {key: step for key, step in self._written.items() if bounds.has(key)}
+        if bounds.is_empty():
             return []
         pager = Pager(self._calls, attempts=self._run.new_attempts())
-        rows_max = limit + len(written) if limit else 0  # rows that this transaction has deleted do not count
+        deletes = sum(step.HasField("delete") for step in written.values())
+        rows_max = needed + deletes if needed else 0
         if (stored := self._run.snapshot.scan(self._calls, request, rows_max)) is None:
             with nothing_written():
                 pages = Scan[bytes](pager, request, rows_max, 0).pages()
                 stored = [entry for page in pages for entry in page.entries]
-        if rows_max and len(stored) == rows_max:
-            low, high = (stored[-1].key, high) if reverse else (low, stored[-1].key + b"\x00")
-        versions = dict(sorted((entry.key, entry.version) for entry in stored))
+        merged = merge_scan(bounds, stored, written, needed, reverse=request.reverse)
+        low, high = merged.covered
+        versions = dict(sorted((entry.key, entry.version) for entry in merged.stored))
         digest = digest_of_rows(versions.items())
         with self._lock:
             self._run.check_open()
-            self._ranges.append(pb.Compare(key=low, range_end=high, target=pb.Compare.ROWS, value=digest))
+            self._accesses.ranges.append(pb.Compare(key=low, range_end=high, target=pb.Compare.ROWS, value=digest))
             self._run.scanned.append(pb.CrossShardRequest.Rows(keys=list(versions), versions=versions.values()))
-        merged: dict[bytes, Entry | None] = {entry.key: entry for entry in stored}
-        merged.update((key, written_entry(step)) for key, step in written.items() if _is_within(key, low, high))
-        ordered = [entry for key in sorted(merged, reverse=reverse) if (entry := merged[key]) is not None]
-        return [self._decoded(entry) for entry in (ordered[:limit] if limit else ordered)]
+            self._accesses.keep_range_rows(merged.stored)
+        return [self._decoded(entry) for entry in merged.entries[offset:]]
 
     def index(self, name: str) -> TransactionIndex[V]:
         """Return a secondary index of the table, whose queries are part of this transaction."""
@@ -343,12 +354,13 @@ class Transaction(Generic[V]):
         running = RunningFunction()
         try:
             result = arguments.finished(returned_by(function, self), self)
-            self._run.check_calls_finished()
+            self._run.check_writes_finished()
             self._prepare()
             if self._run.request_id and self._run.committed is None:
                 self._run.kept_result = encode_result(result)
             with self._lock:
-                self._run.check_calls_finished()  # another task may have begun one meanwhile
+                self._run.check_writes_finished()  # another task may have begun one meanwhile
+                self._run.warn_of_open_reads()
                 self._run.closed_by = self._run.closed_by or _RETURNED
             return result
         finally:
@@ -356,7 +368,3 @@ class Transaction(Generic[V]):
             self._run.took_s = time.monotonic() - began_s
             with self._lock:
                 self._run.closed_by = self._run.closed_by or _RETURNED
-
-
-def _is_within(key: bytes, low: bytes, high: bytes) -> bool:
-    return low <= key and (not high or key < high)

@@ -117,6 +117,8 @@ class TransactionIndex(Generic[V]):
             run.check_open()
             _check_limits([*run.accesses.queries(), read])
             table.queries.append(read)
+            if not query.scan.keys_only:
+                table.keep_range_rows(entries)
         return entries
 
 
