@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from flotta_runtime.tls.tls_files import TlsFiles
 
+from flotta.any_of import AnyOf
 from flotta.changes import Change
 from flotta.errors import (
     AlreadyExistsError,
@@ -100,6 +101,7 @@ if TYPE_CHECKING:
 __path__.append(os.path.join(__path__[0], "_deprecated"))
 __all__ = [
     "AlreadyExistsError",
+    "AnyOf",
     "AsyncClient",
     "AsyncConditional",
     "AsyncConsumer",

@@ -1,8 +1,15 @@
-"""Turns a query into a range of positions. A position is the key parts of a row's fields, then its key. Pure."""
+"""Turns a query into ranges of positions. A position is the key parts of a row's fields, then its key. Pure.
+
+A query with `any_of` has a range for each *head*: a combination of values for its fixed fields. The rest of a position
+is its *tail*. The ranges are merged by tail, and equal tails are one row that matches with several items of a list.
+"""
 
 from __future__ import annotations
 
+import itertools
+import math
 import sys
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
@@ -14,6 +21,7 @@ from flotta_cluster.indexes.definitions import TAG, part_for, type_name
 from flotta_cluster.indexes.values import NULL, PARTS_BYTES_MAX, decode_part, encode_part, encode_tag
 from flotta_cluster.ranges import after_prefix
 
+ANY_OF_MAX: Final = 1_000  # values in a query, or their combinations
 _INVALID: Final = b"!"  # in place of the parts of a row that cannot be indexed
 _AFTER_NULL: Final = b"."
 _SURROGATES: Final = range(0xD800, 0xE000)
@@ -25,32 +33,67 @@ class IndexRange(NamedTuple):
     tag: bytes = b""  # if all rows in the range have this one, and so share a shard
 
 
-def range_of(index: IndexDefinition, query: QueryRequest) -> IndexRange:
+class QueryRanges(NamedTuple):
+    """The positions that begin with one of the heads, and have a tail in [start, end). Without `any_of`, the only head
+    is empty, so tails are whole positions."""
+
+    heads: Mapping[bytes, bytes]  # in order, each with its tag as in `IndexRange`
+    start: bytes
+    end: bytes  # empty: no bound
+
+    def ranges(self) -> list[IndexRange]:
+        """Disjoint, and in order."""
+        return [
+            IndexRange(head + self.start, head + self.end if self.end else after_prefix(head), tag)
+            for head, tag in self.heads.items()
+        ]
+
+    def tail_of(self, position: bytes) -> bytes | None:
+        """The sort key of a position in the query's result. None: it is in none of the ranges."""
+        fixed_fields = next(iter(self.heads), b"").count(b"#")
+        tail = position.split(b"#", fixed_fields)[-1]
+        if position.removesuffix(tail) not in self.heads:
+            return None
+        is_within = self.start <= tail and (not self.end or tail < self.end)
+        return tail if is_within else None
+
+
+def ranges_of(index: IndexDefinition, query: QueryRequest) -> QueryRanges:
     """Raises InvalidArgument for a query that does not fit the index."""
     count = len(query.values)
     has_bound = bool(query.start or query.end or query.prefix)
     if query.invalid:
-        if count or has_bound:
+        if count or has_bound or query.any_of:
             raise InvalidArgument("invalid cannot be combined with values, start, end or prefix")
-        return IndexRange(_INVALID, after_prefix(_INVALID))
+        return QueryRanges({b"": b""}, _INVALID, after_prefix(_INVALID))
     if count + has_bound > len(index.fields) or (query.all_fields and count < len(index.fields)):
         paths = ", ".join(field.path for field in index.fields)
         bound = " and a bound for another" if has_bound else ""
         raise InvalidArgument(f"index {index.name} has the fields ({paths}), but got values for {count}{bound}")
-    fixed = list(zip(index.fields, query.values, strict=False))
-    head = b"".join(_part(field, part, "the value") for field, part in fixed)
-    if len(head) > PARTS_BYTES_MAX:
-        raise InvalidArgument(f"the values take {len(head)} bytes; the limit is {PARTS_BYTES_MAX}")
-    tag = b"".join(_tag(field, part) for field, part in fixed)
-    if not has_bound:
-        return IndexRange(head or NULL, after_prefix(head), tag)
-    field = index.fields[count]
-    if query.prefix:
-        start = head + _open_string(field, query.prefix)
-        return IndexRange(start, after_prefix(start), tag)
-    first = _part(field, query.start, "start") if query.start else _AFTER_NULL
-    end = head + _part(field, query.end, "end") if query.end else after_prefix(head)
-    return IndexRange(head + first, end, tag)
+    heads = _heads(index, query)
+    start, end = _tail_bounds(index.fields[count], query) if has_bound else (b"", b"")
+    merged = QueryRanges(heads, start, end)
+    if query.any_of:
+        return merged
+    (only,) = merged.ranges()
+    return QueryRanges({b"": only.tag}, only.start or NULL, only.end)
+
+
+def range_of(index: IndexDefinition, query: QueryRequest) -> IndexRange:
+    """Like `ranges_of`, for a query without `any_of`."""
+    (only,) = ranges_of(index, query).ranges()
+    return only
+
+
+def check_any_of(query: QueryRequest) -> None:
+    """Raises InvalidArgument for an `any_of` that fits no index."""
+    places = [any_of.field for any_of in query.any_of]
+    if len(set(places)) < len(places) or any(place >= len(query.values) or query.values[place] for place in places):
+        raise InvalidArgument("each field in any_of must be another place in values, which is empty there")
+    count = math.prod(len(any_of.values) or 1 for any_of in query.any_of)
+    if count > ANY_OF_MAX:
+        counted = "values" if len(places) == 1 else "combinations of values"
+        raise InvalidArgument(f"AnyOf has {count} {counted}; the limit is {ANY_OF_MAX}")
 
 
 def set_prefix(query: QueryRequest, prefix: str) -> None:
@@ -64,6 +107,31 @@ def set_prefix(query: QueryRequest, prefix: str) -> None:
     if following in _SURROGATES:
         following = _SURROGATES.stop
     query.end = encode_part("prefix", stem[:-1] + chr(following))
+
+
+def _heads(index: IndexDefinition, query: QueryRequest) -> dict[bytes, bytes]:
+    check_any_of(query)
+    given: list[Sequence[bytes]] = [[part] for part in query.values]
+    for any_of in query.any_of:
+        given[any_of.field] = any_of.values
+    heads = {b"": b""}
+    for field, parts in zip(index.fields, given, strict=False):
+        tags = {_part(field, part, "the value"): _tag(field, part) for part in parts}
+        heads = {head + part: heads[head] or tags[part] for head, part in itertools.product(heads, sorted(tags))}
+    longest = max(map(len, heads), default=0)
+    if longest > PARTS_BYTES_MAX:
+        raise InvalidArgument(f"the values take {longest} bytes; the limit is {PARTS_BYTES_MAX}")
+    return heads
+
+
+def _tail_bounds(field: IndexField, query: QueryRequest) -> tuple[bytes, bytes]:
+    """`field`: the first that the query does not fix."""
+    if query.prefix:
+        start = _open_string(field, query.prefix)
+        return start, after_prefix(start)
+    start = _part(field, query.start, "start") if query.start else _AFTER_NULL
+    end = _part(field, query.end, "end") if query.end else b""
+    return start, end
 
 
 def _open_string(field: IndexField, part: bytes) -> bytes:

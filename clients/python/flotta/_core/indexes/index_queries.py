@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flotta_cluster.indexes.queries import set_prefix
+from flotta_cluster.indexes.queries import ANY_OF_MAX, check_any_of, set_prefix
 from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._core import arguments
 from flotta._core.indexes.index_fields import client_errors, part_of
+from flotta.any_of import AnyOf
 from flotta.errors import DuplicateError, InvalidArgumentError
 from flotta.models import Entry, V
 
@@ -26,7 +27,10 @@ def query_of(
     query.table = table
     query.index = index
     for at, value in enumerate(values):
-        query.values.append(part_of(f"values[{at}]", value))
+        if isinstance(value, AnyOf):
+            _add_any_of(query, value)
+        else:
+            query.values.append(part_of(f"values[{at}]", value))
     if start is not None:
         query.start = part_of("start", start)
     if end is not None:
@@ -39,9 +43,24 @@ def query_of(
     return query
 
 
+def _add_any_of(query: QueryRequest, any_of: AnyOf) -> None:
+    at = len(query.values)
+    parts = set[bytes]()
+    for place, value in enumerate(any_of.values):
+        parts.add(part_of(f"item {place} of the AnyOf in values[{at}]", value))
+        if len(parts) > ANY_OF_MAX:
+            count = len(any_of.values)
+            raise InvalidArgumentError(f"the AnyOf in values[{at}] has {count} values; the limit is {ANY_OF_MAX}")
+    query.values.append(b"")
+    query.any_of.add(field=at, values=sorted(parts))
+    with client_errors():
+        check_any_of(query)
+
+
 def only_entry(query: QueryRequest, entries: Sequence[Entry[V]]) -> Entry[V] | None:
     """The result of a `get`, from the first two entries of its query."""
-    if entries and NULL in query.values:
+    has_null = NULL in query.values or any(NULL in any_of.values for any_of in query.any_of)
+    if entries and has_null:
         raise InvalidArgumentError(f"get cannot look up None in index {query.index}; use scan for rows with a null")
     if len(entries) > 1 and entries[0].key != entries[1].key:
         keys = f"{entries[0].key!r} and {entries[1].key!r}"
