@@ -54,7 +54,7 @@ SDK = Reference(
 `AsyncTransactionIndex`, `AsyncWatch`, `AsyncConditional`, `AsyncLive`, `AsyncQueue`, `AsyncConsumer`, `AsyncJob` and
 `AsyncHeldLock` have the same members as the classes without `Async`.
 Their calls are awaited, and their iterators and context managers are asynchronous.""",
-    modules=("flotta", "flotta.primatomic"),
+    modules=("flotta", "flotta.primatomic", "flotta.hooks", "flotta.testing"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
     hidden=frozenset({"TlsFiles.signature", "HeldLock.left_s"}),
     given=frozenset(

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 import shop
 from fastapi.testclient import TestClient
+from flotta.testing import run_jobs
 
 
 @pytest.fixture
@@ -23,11 +24,11 @@ def test_an_order_is_paid_once(web, flotta_client, monkeypatch):
     assert web.post("/reports/revenue").json() == 120
 
 
-def test_a_payment_enqueues_mail(web, flotta_client):
+def test_a_payment_sends_mail(web, capsys):
     web.put("/orders/7?customer=ann", json={"pear": 3})
     web.post("/orders/7/payment")
-    (job,) = flotta_client.queue("mail", shop.Mail).peek()
-    assert job.value == shop.Mail("ann", "Order 7 is paid.")
+    assert run_jobs(shop.mail) == 1
+    assert capsys.readouterr().out == "To ann: Order 7 is paid.\n"
 
 
 def test_a_retry_places_no_second_order(web):

@@ -42,7 +42,7 @@ def call_with_hooks(handler: Callable[[Any], object], job: object, run: RunOnLoo
 async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     """Call an asynchronous handler in this task."""
     if not HOOKS.around_job:
-        await handler(job)
+        await _await_handler(handler, job)
         return
     async with AsyncExitStack() as stack:
         for hook in HOOKS.around_job:
@@ -53,12 +53,12 @@ async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: obj
                 stack.enter_context(manager)
             else:
                 raise _no_manager_error(hook, manager)
-        await handler(job)
+        await _await_handler(handler, job)
 
 
 def _call_from(index: int, handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
     if index == len(HOOKS.around_job):
-        _refuse_awaitable(handler(job))
+        _call_handler(handler, job)
         return
     hook = HOOKS.around_job[index]
     manager = hook(job)
@@ -70,6 +70,27 @@ def _call_from(index: int, handler: Callable[[Any], object], job: object, run: R
         call_inside(manager, call_rest, run)
     else:
         raise _no_manager_error(hook, manager)
+
+
+def _call_handler(handler: Callable[[Any], object], job: object) -> None:
+    try:
+        _refuse_awaitable(handler(job))
+    except SystemExit as error:
+        if not _is_success(error):
+            raise
+
+
+async def _await_handler(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
+    try:
+        await handler(job)
+    except SystemExit as error:
+        if not _is_success(error):
+            raise
+
+
+def _is_success(error: SystemExit) -> bool:
+    """Hooks must not see such an exit: they would roll back the work of a job that is then acknowledged."""
+    return error.code in (0, None)
 
 
 def _call(hook: Callable[[], object], run: RunOnLoop) -> None:

@@ -1,0 +1,130 @@
+"""The worker of `flotta.testing`: takes one job at a time, and calls its handler in this process.
+
+Like Django's test client, it leaves Django's connections open, because they hold the test's transaction.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import traceback
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import ExitStack
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+
+from flotta._async.queues.queues import AsyncQueue
+from flotta._core import arguments
+from flotta._core.queues.handlers import REGISTERED, JobHandler
+from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks, run_start_hooks, run_stop_hooks
+from flotta._hooks.registry import HOOKS
+from flotta._sync.queues.queues import Queue
+from flotta.errors import InvalidArgumentError
+
+LEASE_MS = 3_600_000  # a debugger stops the renewals
+
+
+class InlineWorker:
+    """`run_on_loop` returns the result of a coroutine, which it runs with the calling thread's context variables."""
+
+    def __init__(
+        self, queues: Sequence[object], limit: int | None, run_on_loop: Callable[[Coroutine[Any, Any, Any]], Any]
+    ) -> None:
+        self._handlers = _select_handlers(queues)
+        self._limit = sys.maxsize if limit is None else arguments.within("limit", limit, 1, sys.maxsize)
+        self._run_on_loop = run_on_loop
+        self._is_cancelled = False
+        self._handler_task: asyncio.Task[Any] | None = None
+
+    def run(self) -> int:
+        run_start_hooks(self._run_on_loop)
+        with ExitStack() as stack:
+            stack.callback(run_stop_hooks, self._run_on_loop)
+            turns = deque((handler, self._open_consumer(handler, stack)) for handler in self._handlers)
+            count = 0
+            empty_takes = 0  # in a row; any job may add jobs to any queue
+            while empty_takes < len(turns) and count < self._limit and not self._is_cancelled:
+                handler, consumer = turns[0]
+                turns.rotate(-1)
+                empty_takes += 1
+                for job in self._request(handler, partial(consumer.take, timeout_ms=0)):
+                    self._run_job(handler, job)
+                    count += 1
+                    empty_takes = 0
+            return count
+
+    def cancel(self) -> None:
+        """Call this in the event loop. A synchronous handler still finishes."""
+        self._is_cancelled = True
+        if self._handler_task is not None:
+            self._handler_task.cancel()
+
+    def _open_consumer(self, handler: JobHandler, stack: ExitStack) -> Any:
+        """It returns bytes, because a typed consumer would only log a DecodeError."""
+        queue = handler.queue
+        consumer = type(queue)(queue._calls, queue._spec.without_type()).consume(lease_ms=LEASE_MS)
+        stack.callback(self._request, handler, consumer.close)
+        return consumer
+
+    def _run_job(self, handler: JobHandler, job: Any) -> None:
+        try:
+            job.value = handler.queue._spec.decode(job.id, job.value)
+            copy_context().run(self._call_handler, handler, job)
+            if reason := job._find_unfinished_work():
+                raise InvalidArgumentError(f"{job!r} failed: {reason}")
+        except BaseException as error:
+            reason = "".join(traceback.format_exception_only(error)).strip()
+            self._settle(handler, job, partial(job.retry, error=reason))
+            raise
+        self._settle(handler, job, job.ack)
+
+    def _call_handler(self, handler: JobHandler, job: Any) -> None:
+        if not handler.runs_in_tasks:
+            call_with_hooks(handler.function, job, self._run_on_loop)
+        elif (error := self._run_on_loop(self._await_handler(handler, job))) is not None:
+            raise error
+
+    async def _await_handler(self, handler: JobHandler, job: Any) -> SystemExit | None:
+        """Returns SystemExit, which would stop the test's loop if it left the task."""
+        if self._is_cancelled:
+            raise asyncio.CancelledError
+        self._handler_task = asyncio.current_task()
+        try:
+            await await_with_hooks(handler.function, job)
+        except SystemExit as error:
+            return error
+        return None
+
+    def _settle(self, handler: JobHandler, job: Any, decide: Callable[[], Any]) -> None:
+        """`decide` has no effect if the handler has settled the job."""
+        self._request(handler, decide)
+        if HOOKS.dead:
+            info = self._request(handler, partial(handler.queue.get, job.id))
+            if info is not None and info.state == "dead":
+                run_dead_hooks(job.queue, info, self._run_on_loop)
+
+    def _request(self, handler: JobHandler, send: Callable[[], Any]) -> Any:
+        """Call a method of either kind of client."""
+
+        async def send_on_loop() -> Any:
+            return await send()
+
+        return self._run_on_loop(send_on_loop()) if handler.has_async_client else send()
+
+
+def _select_handlers(queues: Sequence[object]) -> list[JobHandler]:
+    """A queue's last handler counts, because a test suite may set up its application many times."""
+    handlers = {(handler.queue.table, handler.queue.name): handler for handler in REGISTERED}
+    advice = "import the module that has the @queue.handler()"
+    selected = []
+    for queue in queues:
+        if not isinstance(queue, Queue | AsyncQueue):
+            raise InvalidArgumentError(f"a queue is of type {type(queue).__name__}; pass what client.queue returns")
+        if (queue.table, queue.name) not in handlers:
+            raise InvalidArgumentError(f"queue {queue.name!r} of table {queue.table!r} has no handler; {advice}")
+        selected.append(handlers[queue.table, queue.name])
+    if not handlers:
+        raise InvalidArgumentError(f"no queue has a handler; {advice}")
+    return selected or list(handlers.values())

@@ -1,0 +1,64 @@
+"""Runs the handlers of queues in tests, without a worker."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from contextlib import closing
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any
+
+from flotta._inline_worker import InlineWorker
+from flotta.errors import InvalidArgumentError
+
+if TYPE_CHECKING:
+    from flotta import AsyncQueue, Queue
+
+__all__ = ["run_jobs", "run_jobs_async"]
+
+
+def run_jobs(*queues: Queue[Any] | AsyncQueue[Any], limit: int | None = None) -> int:
+    """Run ready jobs in this thread, one at a time and with all hooks, until none is left or `limit` have run. Returns
+    how many ran. Without `queues`, it serves every queue that has a handler.
+
+    The first exception of a handler or hook is raised, after its job has been retried or made dead as in a worker.
+    `run_ms_max` does not apply, so a debugger can stop in a handler.
+    """
+    if _is_in_event_loop():
+        raise InvalidArgumentError("run_jobs would block the event loop; use `await run_jobs_async()`")
+    # With a factory, the runner leaves the thread's current loop alone, which other tests may use.
+    with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
+        return InlineWorker(queues, limit, lambda work: runner.run(work, context=copy_context())).run()
+
+
+async def run_jobs_async(*queues: Queue[Any] | AsyncQueue[Any], limit: int | None = None) -> int:
+    """Like `run_jobs`, for asynchronous tests. An `async def` runs in the caller's event loop, and a `def` in a
+    thread."""
+    loop = asyncio.get_running_loop()
+
+    def run_on_loop(work: Coroutine[Any, Any, Any]) -> Any:
+        return asyncio.run_coroutine_threadsafe(work, loop).result()
+
+    worker = InlineWorker(queues, limit, run_on_loop)
+
+    def run_in_thread() -> int:
+        try:
+            return worker.run()
+        except StopIteration as error:  # as from an exhausted mock; a future cannot carry it
+            raise RuntimeError("a handler or hook raised StopIteration") from error
+
+    result = loop.run_in_executor(None, copy_context().run, run_in_thread)
+    try:
+        return await asyncio.shield(result)
+    except asyncio.CancelledError:
+        worker.cancel()
+        await result  # the thread needs this loop to give its job back
+        raise
+
+
+def _is_in_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
