@@ -90,6 +90,17 @@ class Checks(unittest.TestCase):
         self.assertRegex(first, "task grouped .* can overlap; set task_acks_late")
         self.assertRegex(second, "task limited .* running limit")
 
+    def test_group_in_a_decorator_is_warned_of(self):
+        @self.app.task(name="decorated", job_group="ann", shared=False)
+        def decorated():
+            pass
+
+        logger = logging.getLogger("flotta.contrib.kombu")
+        with start_worker(self.app, perform_ping_check=False), mock.patch.object(logger, "warning") as warn:
+            decorated.delay()
+            wait_until(lambda: warn.called)
+        self.assertIn("job_group is ignored", warn.call_args.args[0])
+
     def test_higher_priorities_come_first(self):
         for priority in (0, 255, 3):
             self.publish(priority, priority=priority)
@@ -142,8 +153,8 @@ class Checks(unittest.TestCase):
         self.assertEqual({first.payload, self.receive().payload}, {1, 2})
 
     def test_bad_messages_become_dead_letters(self):
-        self.jobs.put(b"\xff")
-        self.jobs.put(b"[]")
+        self.client.queue(self.name, table="broker", attempts_max=1).put_many([b"\xff", b"[]"])
+        with_more_attempts = self.jobs.put(b"{}")
         self.connect(attempts_max=2).Producer().publish("requeued", routing_key=self.name)
         self.publish("rejected")
         queue = Queue(self.name, channel=self.connection.default_channel)
@@ -154,6 +165,7 @@ class Checks(unittest.TestCase):
         queue.get().reject()
         self.assertIsNone(queue.get())
         self.assertEqual(len(self.jobs.dead()), 4)
+        self.assertIn("not a kombu message", self.jobs.get(with_more_attempts).error)
 
     def test_message_that_crashes_its_consumers_dies_alone(self):
         for body in ("poison", "prefetched"):

@@ -228,7 +228,7 @@ def test_take_returns_no_job_whose_lease_is_lost(client, queue, monkeypatch):
 
 @pytest.mark.parametrize("value_bytes_max", [100, 5])
 def test_failure_is_recorded_under_a_small_value_limit(client, value_bytes_max):
-    queue = client.queue("jobs", int, table=next(NAMES), backoff_ms=1)
+    queue = client.queue("jobs", int, table=next(NAMES), attempts_max=5, backoff_ms=1)
     job_id = queue.put(1)
     client.set_table_options(queue.table, value_bytes_max=value_bytes_max)
 
@@ -273,12 +273,31 @@ def test_queue_of_another_client_needs_any_client(address, client, queue):
     assert drain(queue) == [2]
 
 
-def test_undecodable_job_is_buried(client, queue):
-    client.queue(queue.name).put_many(["text", "2"])
-    assert [job.value for job in queue.consume().take(timeout_ms=0)] == [2]
-    (dead,) = queue.dead()
-    assert (dead.value, dead.body) == (None, b"text")
-    assert "does not fit int" in dead.error
+def test_undecodable_job_is_retried_and_holds_its_group(client):
+    queue = client.queue(next(NAMES), int, backoff_ms=600_000)
+    producer = client.queue(queue.name)
+    first, second = producer.put_many(["text", "2"], group="ann")
+    producer.put("3")
+    assert drain(queue) == [3]
+    failed = queue.get(first)
+    assert (failed.state, failed.attempts, queue.get(second).state) == ("delayed", 1, "blocked")
+    assert "does not fit int" in failed.error
+
+
+def test_undecodable_job_is_dead_after_its_attempts(client):
+    queue = client.queue(next(NAMES), int, backoff_ms=0)
+    client.queue(queue.name, attempts_max=3).put_many(["text", "2"], group="ann")
+    assert drain(queue) == [2]
+    assert [(job.value, job.body, job.attempts) for job in queue.dead()] == [(None, b"text", 3)]
+
+
+@pytest.mark.parametrize("option", ["backoff_ms", "backoff_ms_max"])
+def test_producer_with_only_a_backoff_is_warned_once(client, option):
+    queue = client.queue(next(NAMES), **{option: 60_000})
+    with pytest.warns(UserWarning, match="only 5 attempts instead of 25"):
+        queue.put("first")
+    queue.put("second")
+    assert [job.attempts_max for job in queue.peek()] == [5, 5]
 
 
 def test_deduplication_ends_with_the_take_or_its_ttl(queue):

@@ -115,6 +115,10 @@ class JobInbox:
         wake(self._ack_waiter)
         wake(self._take_waiter)
 
+    def retry(self, tag: str, error: str) -> None:
+        self.settle(tag, partial(self.consumer.retry, error=error))
+        wake(self._take_waiter)
+
     def bury(self, tag: str, error: str) -> None:
         self.settle(tag, partial(self.consumer.bury, error=error))
         wake(self._take_waiter)

@@ -6,6 +6,7 @@ Neither holds for a task with a strategy of its own, which can reach the pool wi
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 from weakref import WeakSet
 
@@ -39,6 +40,8 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
     if not isinstance(message, JobMessage):
         return
     _inboxes.add(message.inbox)
+    if not message.has_group and getattr(request.task, "job_group", None):
+        _warn_of_ignored_group(request.name)
     if not request.task.acks_late:
         _warn_of_early_ack(request.name, message)
     if request.task.Strategy != Task.Strategy:  # its start is invisible, so it must count as running
@@ -58,6 +61,12 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
         _guard(request, "on_accepted", GreenletExit)
     else:
         _guard(request, "execute_using_pool", TaskRevokedError)
+
+
+@cache  # once for each registered task
+def _warn_of_ignored_group(task_name: str) -> None:
+    """Celery passes only its own options from a task's decorator to the broker."""
+    logger.warning("task %s has no group: job_group is ignored in its decorator; pass it to apply_async", task_name)
 
 
 def _warn_of_early_ack(task_name: str, message: JobMessage) -> None:

@@ -263,8 +263,8 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 message.is_exhausted = job.attempt > envelope.get("attempts_max", math.inf)
                 has_expired = envelope.get("expires_s", math.inf) < time.time()
             except Exception as error:  # the body can be anything
-                logger.error("job %s is not a kombu message, and is now a dead letter: %r", job.id, error)
-                inbox.bury(tag, f"not a kombu message: {error!r}")
+                logger.error("job %s failed, because it is not a kombu message: %r", job.id, error)
+                inbox.retry(tag, f"not a kombu message: {error!r}")
                 continue
             if no_ack or has_expired:
                 inbox.settle(tag)

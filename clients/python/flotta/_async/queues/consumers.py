@@ -188,7 +188,9 @@ class AsyncConsumer(Generic[V]):
             await self._give_back(jobs)
             left_s = until_s - time.monotonic()
             if poll.error is None:
-                if left_s <= 0 and not poll.jobs:
+                # Without a backoff, undecodable jobs would keep coming.
+                is_overdue = not jobs and left_s <= -self._keeper.calls.timeout_ms / 1000
+                if is_overdue or (left_s <= 0 and not poll.jobs):
                     break
             elif not isinstance(poll.error, CLUSTER_FAILURES):
                 raise poll.error
@@ -202,14 +204,16 @@ class AsyncConsumer(Generic[V]):
         return []
 
     async def _decode(self, jobs: list[AsyncJob[Any]]) -> list[AsyncJob[V]]:
+        """A job that does not fit is retried, because a newer version of the program may understand it."""
         decoded = []
         for job in jobs:
             try:
                 job.value = self._queue.decode(job.id, job.value)
                 decoded.append(job)
             except DecodeError as error:
-                self._keeper.warn("buries a job", error)
-                await self._keeper.settle_or_log([job._hold], partial(self._keeper.buried, str(error)))
+                self._keeper.warn("cannot decode a job", error)
+                job._hold.started_s = now_s()  # so that the attempt counts
+                await self._keeper.settle_or_log([job._hold], partial(self._keeper.retried, str(error), None))
         return decoded
 
     def _check_owner(self) -> None:

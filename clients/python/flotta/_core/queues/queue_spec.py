@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import secrets
+import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -47,16 +48,29 @@ class QueueSpec:
             raise InvalidArgumentError(f"name {fault}")
         self.keys = layout.QueueKeys(self.name)
         self._values = values_of(values)
+        has_own_backoff = backoff_ms is not None or backoff_ms_max is not None
+        self._is_warning_due = has_own_backoff and attempts_max is None
         if attempts_max is None:
-            has_own_backoff = backoff_ms is not None or backoff_ms_max is not None
             attempts_max = ATTEMPTS_WITH_OWN_BACKOFF if has_own_backoff else layout.ATTEMPTS_DEFAULT
         if backoff_ms is None:
             backoff_ms = BACKOFF_MS
         if backoff_ms_max is None:
             backoff_ms_max = BACKOFF_MS_MAX
-        self.attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
+        self._attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
         self._backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
         self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
+
+    @property
+    def attempts_max(self) -> int:
+        """For new jobs. The warning waits until here, because a consumer is right to set only the backoff."""
+        if self._is_warning_due:
+            warnings.warn(
+                f"jobs of queue {self.name!r} get only {self._attempts_max} attempts instead of "
+                f"{layout.ATTEMPTS_DEFAULT}, because client.queue() has a backoff but no attempts_max; pass that too",
+                stacklevel=1,
+            )
+            self._is_warning_due = False
+        return self._attempts_max
 
     def without_type(self) -> QueueSpec:
         """A copy of this spec whose values stay bytes."""
