@@ -2,6 +2,7 @@
 
 import html
 import json
+import os
 import re
 import shlex
 from contextlib import ExitStack
@@ -131,6 +132,43 @@ def test_queues_are_found_in_all_tables(client, command, signed_in, second_table
     found = find_queues(client, None)
     assert "both" in [queue.stats.name for queue in found.queues]
     assert "tables are missing: celery" in command("list", Exit.UNAVAILABLE, table=None)
+
+
+def test_commands_find_the_table_of_their_queue(client, command):
+    job_id = add_dead_job(client, "elsewhere")
+    assert job_id in command("dead elsewhere", table=None)
+    assert command("redrive elsewhere", table=None) == "redrove 1 job\n"
+    assert job_id in command("peek elsewhere", table=None)
+    command("schedule elsewhere digest '0 9 1 1 *' all", table=None)
+    assert [info.name for info in client.queue("elsewhere", table=TABLE).schedules()] == ["digest"]
+    assert "digest" in command("schedules elsewhere", table=None)
+    command("unschedule elsewhere digest", table=None)
+    assert "this queue is in jobs; choose with --table" in command("purge elsewhere", 2, table=None)
+    assert command("purge elsewhere --yes", table=None) == "deleted 0 jobs\n"
+    command(f"cancel elsewhere {job_id}", table=None)
+
+
+@pytest.mark.parametrize(("host", "shown"), [("p" * 63, "p" * 63), ("<b>ö/\x1b", "_b____")])
+def test_command_and_console_list_workers(client, command, signed_in, monkeypatch, host, shown):
+    monkeypatch.setattr("socket.gethostname", lambda: host)
+    queue = client.queue("served", table=TABLE)
+    job_ids = queue.put_many([b""] * 5)
+    rows = client.table(TABLE)
+    nameless_lease = "!q{served}c/" + "a" * 24  # as of release 0.7.0
+    rows.put(nameless_lease, b"", ttl_ms=600_000)
+    with queue.consume() as consumer:
+        jobs = consumer.take(5)
+        nameless, named = map(json.loads, command("workers served --json").splitlines())
+        assert (named["host"], named["pid"], named["running"]) == (shown, os.getpid(), job_ids)
+        assert (nameless["host"], nameless["pid"], nameless["running"]) == ("", 0, [])
+        assert named["started_ms"] == pytest.approx(nameless["started_ms"], abs=600_000)
+        lines = rf"served +unknown +- .* UTC +0 +jobs *\nserved +{shown} +{os.getpid()} .* UTC +5 +jobs"
+        assert re.search(lines, command("workers", table=None))
+        page = signed_in.get("queues", params={"table": TABLE, "name": "served"}).text
+        assert re.search(rf"(?s)>unknown<.*>{shown}<.*>{os.getpid()}<.*>5<.*{job_ids[0]}.*and 2 more", page)
+        consumer.ack(jobs)
+    rows.delete(nameless_lease)
+    assert command("workers served --json") == ""
 
 
 def test_commands_show_redrive_and_purge_dead_jobs(client, command):

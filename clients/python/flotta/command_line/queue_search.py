@@ -48,20 +48,32 @@ def find_queue(client: Client, name: str, table: str | None) -> FoundQueues:
     return found
 
 
-def locate_queue(client: Client, name: str) -> FoundQueues:
+def locate_queue(client: Client, name: str, timeout_ms: int | None = None) -> FoundQueues:
     """The queues with this name. It is quick, because their jobs are hardly counted."""
-    return _search(client, lambda table: read_settings(client, name, table))
+    return _search(client, lambda table: read_settings(client, name, table, timeout_ms), timeout_ms)
 
 
-def read_settings(client: Client, name: str, table: str) -> list[QueueStats]:
+def locate_queues(client: Client, name: str | None, table: str | None) -> FoundQueues:
+    """Like `locate_queue`. None stands for all queues, or all tables."""
+    checked_name = "" if name is None else client.queue(name).name
+
+    def read(table: str) -> list[QueueStats]:
+        return read_queue_stats(client.table(table)._calls, checked_name, None, count_max=1)
+
+    if table is not None:
+        return FoundQueues([TableQueue(table, stats) for stats in read(table)])
+    return _search(client, read)
+
+
+def read_settings(client: Client, name: str, table: str, timeout_ms: int | None = None) -> list[QueueStats]:
     """Nothing if the queue has no jobs, consumers, limits or schedules."""
     queue = client.queue(name, table=table)
-    return read_queue_stats(queue._calls, name, None, count_max=1)
+    return read_queue_stats(queue._calls, name, timeout_ms, count_max=1)
 
 
-def _search(client: Client, read: Callable[[str], list[QueueStats]]) -> FoundQueues:
+def _search(client: Client, read: Callable[[str], list[QueueStats]], timeout_ms: int | None = None) -> FoundQueues:
     found = FoundQueues()
-    for table in client.tables():
+    for table in client.tables(timeout_ms=timeout_ms):
         if not table.tags:
             continue
         try:

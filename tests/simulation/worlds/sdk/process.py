@@ -147,6 +147,7 @@ def simulated_sdk(cluster: ClusterWorld, processes: Sequence[ClientProcess]) -> 
             # Ids decide the length of compressed headers, and so the byte at which a connection is reset.
             patch.object(request_ids, "os", SimpleNamespace(urandom=rng.randbytes, getpid=lambda: 1)),
             patch("secrets.token_hex", lambda size: rng.randbytes(size).hex()),
+            patch("flotta._async.queues.job_keeper.new_lease_name", lambda _: rng.randbytes(12).hex()),
             patch.multiple(lock_heartbeat, gethostname=lambda: "simulated", os=SimpleNamespace(getpid=lambda: 1)),
         ):
             stack.enter_context(replacement)

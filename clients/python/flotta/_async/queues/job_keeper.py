@@ -14,13 +14,16 @@ import logging
 import math
 import os
 import secrets
+import socket
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from flotta_cluster.queue_rows import DELAY_MS_MAX, LEASE_MS_MIN
 from flotta_cluster.queue_txns import NextMarker, failed, move_txn, released, snoozed
+from flotta_cluster.queues.consumer_names import consumer_name
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
@@ -53,6 +56,10 @@ STALL_SHARE = 0.5  # of a lease; a heartbeat that is this late may have lost it
 _LOG = logging.getLogger("flotta")
 
 
+def new_lease_name(started_ms: int) -> str:
+    return consumer_name(secrets.token_hex(8), socket.gethostname(), os.getpid(), started_ms)
+
+
 class AsyncJobKeeper:
     def __init__(self, calls: AsyncCalls, queue: QueueSpec, lease_ms: int, run_ms_max: int) -> None:
         ids = calls.ids or WriteIds()
@@ -61,6 +68,7 @@ class AsyncJobKeeper:
         self._keys = queue.keys
         self._lease_ms = lease_ms
         self._run_ms_max = run_ms_max
+        self._started_ms = int(time.time() * 1000)
         self.lock = threading.RLock()  # for all below; never held during a request
         self.ledger = JobLedger(queue.keys)
         self.lease: ConsumerLease | None = None
@@ -96,7 +104,7 @@ class AsyncJobKeeper:
         elif lease is not None and not lease.is_valid(now_s()):
             await self._renew(lease, None)
         if lease is None or lease.is_lost:
-            lease = await self._register(secrets.token_hex(12))
+            lease = await self._register(new_lease_name(self._started_ms))
         return lease
 
     async def prepare_delivery(self, first: JobHold) -> None:

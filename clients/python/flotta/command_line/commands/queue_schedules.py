@@ -9,7 +9,6 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final
 
-from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
 from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_cluster.times import format_time
 from typer import Argument, Option
@@ -18,7 +17,8 @@ from flotta._core.plain_text import single_line
 from flotta._sync.queues.queues import Queue
 from flotta.command_line import tables
 from flotta.command_line.commands.key_commands import client_of
-from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.commands.keys import Gateway, Json, Timeout
+from flotta.command_line.commands.queue_tables import OwnTable, queue_in_own_table
 from flotta.command_line.support import Exit, as_json, duration_ms, explained, fail, find, gateway_hint, value_bytes
 from flotta.models import ScheduleInfo
 
@@ -39,7 +39,7 @@ def schedule(
     catch_up: Annotated[
         str, Option("--catch-up", metavar="TIME", help="After an outage, run all ticks that are at most this late.")
     ] = f"{CATCH_UP_MS_DEFAULT // 1000}s",
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -63,7 +63,7 @@ def schedule(
 
 def schedules(
     queue: QueueName,
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -88,7 +88,7 @@ def schedules(
 def unschedule(
     queue: QueueName,
     name: ScheduleName,
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -105,10 +105,10 @@ def unschedule(
 
 
 @contextmanager
-def _open_queue(name: str, table: str, gateway: str | None, timeout: str) -> Iterator[Queue[bytes]]:
+def _open_queue(name: str, table: str | None, gateway: str | None, timeout: str) -> Iterator[Queue[bytes]]:
     where = find(gateway=gateway)
     with explained(gateway_hint(where), SCHEDULES_HINT), client_of(where, timeout) as client:
-        yield client.queue(name, table=table)
+        yield queue_in_own_table(client, name, table)
 
 
 def _print_schedules(listed: Sequence[ScheduleInfo[bytes]]) -> None:

@@ -18,13 +18,20 @@ from typer import Argument, Option
 from flotta._core.plain_text import printable, single_line
 from flotta._sync.client import Client
 from flotta.command_line import tables
-from flotta.command_line.commands import queue_schedules
+from flotta.command_line.commands import queue_schedules, queue_workers
 from flotta.command_line.commands.key_commands import client_of
-from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.commands.keys import Gateway, Json, Timeout
+from flotta.command_line.commands.queue_tables import (
+    AnyTable,
+    DefaultTable,
+    OwnTable,
+    fail_if_incomplete,
+    queue_in_default_table,
+    queue_in_own_table,
+)
 from flotta.command_line.commands.tables import is_terminal
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.queue_search import (
-    FoundQueues,
     TableQueue,
     find_queue,
     find_queues,
@@ -54,12 +61,6 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="QUEUE", help="Queue name.")]
-AnyTable = Annotated[
-    str | None, Option("--table", metavar="NAME", help="Table to use. Default: all that you may read.")
-]
-OwnTable = Annotated[
-    str | None, Option("--table", metavar="NAME", help="Table to use. Default: the one that has the queue.")
-]
 Limit = Annotated[int, Option("--limit", min=1, metavar="N", help="Show at most this many jobs.")]
 BODY_BYTES_SHOWN: Final = 200
 JOBS_HINT: Final = "`flotta queue peek QUEUE --state STATE` lists the jobs"
@@ -82,7 +83,7 @@ def list_(table: AnyTable = None, gateway: Gateway = None, timeout: Timeout = "3
         else:
             _print_stats(found.queues, with_table=table is None)
         _warn_if_partial(found.queues)
-        _fail_if_incomplete(found)
+        fail_if_incomplete(found)
 
 
 @group.command()
@@ -104,12 +105,12 @@ def stats(
     with _connect(gateway, timeout) as client:
         found = find_queue(client, name, table)
         if json_:
-            _fail_if_incomplete(found)
+            fail_if_incomplete(found)
             print(json.dumps(_as_fields(_single(found.queues), with_table=table is None), indent=2))
         else:
             _print_stats(found.queues, with_table=table is None)
         _warn_if_partial(found.queues)
-        _fail_if_incomplete(found)
+        fail_if_incomplete(found)
 
 
 @group.command()
@@ -123,7 +124,7 @@ def put(
     job_group: Annotated[
         str, Option("--group", metavar="NAME", help="Run it after the earlier jobs of this group.")
     ] = "",
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: DefaultTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -138,7 +139,7 @@ def put(
     with _connect(gateway, timeout) as client:
         body = value_bytes(value, file)
         delay_ms = duration_ms(delay, "--delay") if delay else 0
-        queue = client.queue(name, table=table)
+        queue = queue_in_default_table(client, name, table)
         job_id = queue.put(body, delay_ms=delay_ms, priority=priority, dedup=dedup, group=job_group)
     if job_id is None:
         fail(f"another job has the key {dedup!r}, so none was added", Exit.CONDITION, JOBS_HINT)
@@ -152,7 +153,7 @@ def peek(
         str, Option("--state", metavar="STATE", help="ready, delayed, blocked (by its group), running or dead.")
     ] = "ready",
     limit: Limit = 10,
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -166,7 +167,7 @@ def peek(
         flotta queue peek mail --state delayed
     """
     with _connect(gateway, timeout) as client:
-        jobs = client.queue(name, table=table).peek(limit, state=cast("Any", state))
+        jobs = queue_in_own_table(client, name, table).peek(limit, state=cast("Any", state))
     for job in jobs:
         if json_:
             fields = {field: value for field, value in asdict(job).items() if field not in ("value", "body")}
@@ -181,7 +182,7 @@ def peek(
 def dead(
     name: Name,
     limit: Limit = 100,
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -200,7 +201,7 @@ def dead(
 def redrive(
     name: Name,
     job_id: Annotated[str | None, Argument(metavar="[ID]", help="Job id. Default: all dead jobs.")] = None,
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -211,7 +212,7 @@ def redrive(
         flotta queue redrive mail
     """
     with _connect(gateway, timeout, in_parts=True) as client:
-        redriven = client.queue(name, table=table).redrive(job_id)
+        redriven = queue_in_own_table(client, name, table).redrive(job_id)
     if job_id and not redriven:
         fail(f"{name} has no dead job {job_id}", Exit.NOT_FOUND, JOBS_HINT)
     print(json.dumps({"redriven": redriven}) if json_ else f"redrove {count(redriven, 'job')}")
@@ -221,7 +222,7 @@ def redrive(
 def cancel(
     name: Name,
     job_id: Annotated[str, Argument(metavar="ID", help="Job id.")],
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -232,7 +233,7 @@ def cancel(
         flotta queue cancel mail "$JOB_ID"
     """
     with _connect(gateway, timeout) as client:
-        if not client.queue(name, table=table).cancel(job_id):
+        if not queue_in_own_table(client, name, table).cancel(job_id):
             fail(f"job {job_id} is running, finished or unknown", Exit.NOT_FOUND, JOBS_HINT)
     print(json.dumps({"id": job_id, "cancelled": True}) if json_ else "cancelled")
 
@@ -242,7 +243,7 @@ def purge(
     name: Name,
     dead: Annotated[bool, Option("--dead", help="Delete the dead jobs instead.")] = False,
     yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: DefaultTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -253,7 +254,7 @@ def purge(
         flotta queue purge mail --dead
     """
     with _connect(gateway, timeout, in_parts=True) as client:
-        queue = client.queue(name, table=table)
+        queue = queue_in_default_table(client, name, table)
         if not yes:
             if not is_terminal():
                 fail(
@@ -338,7 +339,7 @@ def _running_limit(text: str) -> int:
 def _table_of(client: Client, name: str) -> str:
     """A setting in another table than the queue's would silently do nothing."""
     found = locate_queue(client, client.queue(name).name)
-    _fail_if_incomplete(found)
+    fail_if_incomplete(found)
     names = [queue.table for queue in found.queues]
     if len(names) > 1:
         fail(f"the tables {', '.join(names)} have this queue", Exit.USAGE, "choose one with --table")
@@ -367,6 +368,7 @@ def _connect(
         yield client
 
 
+group.command()(queue_workers.workers)
 group.command()(queue_schedules.schedule)
 group.command()(queue_schedules.schedules)
 group.command()(queue_schedules.unschedule)
@@ -421,9 +423,3 @@ def _warn_if_partial(queues: Sequence[TableQueue]) -> None:
     if partial := sum(queue.stats.partial for queue in queues):
         text = f"the numbers of {count(partial, 'queue')} are lower bounds; a longer --timeout counts more jobs"
         typer.echo(f"warning: {text}", err=True)
-
-
-def _fail_if_incomplete(found: FoundQueues) -> None:
-    if found.errors:
-        typer.echo(f"warning: the queues of these tables are missing: {', '.join(found.errors)}", err=True)
-        raise next(iter(found.errors.values()))

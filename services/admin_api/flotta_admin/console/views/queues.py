@@ -14,6 +14,7 @@ from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse, QueueCounts
 from flotta_proto.flotta.queues_pb2 import Marker
 from starlette.responses import Response
 
+from flotta_admin.cluster.queues.consumers import ConsumerPage, read_consumers
 from flotta_admin.cluster.queues.job_pages import read_job_page
 from flotta_admin.cluster.queues.markers import MarkedJob, OpenQueue, check_queue_name, open_queue
 from flotta_admin.cluster.queues.schedules import ScheduleSummary, read_schedules
@@ -26,6 +27,7 @@ from flotta_admin.console.visits import ConsoleContext, SignedIn, Visit
 
 JOBS: Final = 50
 SCHEDULES: Final = 20
+WORKERS: Final = 100
 TABLES: Final = 20  # whose queues one page counts
 
 Having = Literal["", "ready", "dead"]
@@ -79,6 +81,7 @@ class _Jobs:
     jobs: list[ShownJob] = field(default_factory=list)
     is_partial: bool = False
     read_only: str = ""
+    workers: ConsumerPage = field(default_factory=ConsumerPage)
     schedules: list[ScheduleSummary] = field(default_factory=list)
 
 
@@ -125,6 +128,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         shown.read_only = await why_read_only(parts, listing.table)
         if any(counts.schedules for _, counts in listing.queues):
             shown.schedules = await read_schedules(queue, SCHEDULES)
+        if any(counts.consumers or counts.partial for _, counts in listing.queues):
+            shown.workers = await read_consumers(queue, WORKERS)
         job_page = await read_job_page(queue, shown.state, after, JOBS)
         names = await task_names.read(queue, [job.id for job in job_page.jobs])
         places = (await queue.group_rows(job_page.jobs)).places

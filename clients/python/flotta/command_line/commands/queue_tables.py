@@ -1,0 +1,86 @@
+"""Chooses the table for a command of `flotta queue` that has no --table.
+
+The default table wins if it has the queue. A search that fails only warns, because the command itself may still work.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import typer
+from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
+
+from flotta._core.plain_text import printable
+from flotta._sync.client import Client
+from flotta._sync.queues.queues import Queue
+from flotta.command_line.queue_search import FoundQueues, locate_queue, read_settings
+from flotta.errors import FlottaError, InvalidArgumentError, PermissionDeniedError
+
+AnyTable = Annotated[
+    str | None, typer.Option("--table", metavar="NAME", help="Table to use. Default: all that you may read.")
+]
+OwnTable = Annotated[
+    str | None, typer.Option("--table", metavar="NAME", help="Table to use. Default: the one that has the queue.")
+]
+DefaultTable = Annotated[
+    str | None, typer.Option("--table", metavar="NAME", help=f"Table to use. Default: {DEFAULT_QUEUE_TABLE}.")
+]
+ADVICE_TIMEOUT_MS: Final = 2_000  # for each request of a search that can only lead to a warning
+
+
+def queue_in_own_table(client: Client, name: str, table: str | None) -> Queue[bytes]:
+    if table is not None:
+        return client.queue(name, table=table)
+    default = client.queue(name)
+    others = _find_other_tables(client, name, None)
+    if len(others) == 1:
+        typer.echo(printable(f"note: using the table {others[0]}, which has this queue"), err=True)
+        return client.queue(name, table=others[0])
+    _warn_of_other_tables(others)
+    return default
+
+
+def queue_in_default_table(client: Client, name: str, table: str | None) -> Queue[bytes]:
+    """For adding and purging jobs. An idle queue has no rows, so one of its name elsewhere may be another program's."""
+    if table is not None:
+        return client.queue(name, table=table)
+    default = client.queue(name)
+    _warn_of_other_tables(_find_other_tables(client, name, ADVICE_TIMEOUT_MS))
+    return default
+
+
+def fail_if_incomplete(found: FoundQueues) -> None:
+    if found.errors:
+        _warn(f"the queues of these tables are missing: {', '.join(found.errors)}")
+        raise next(iter(found.errors.values()))
+
+
+def _find_other_tables(client: Client, name: str, timeout_ms: int | None) -> list[str]:
+    """The tables that have the queue, if the default table does not."""
+    if _is_in_default_table(client, name):
+        return []
+    try:
+        found = locate_queue(client, name, timeout_ms)
+    except FlottaError as error:
+        _warn(f"cannot look for the queue in other tables: {error}")
+        return []
+    if found.errors:
+        _warn(f"cannot look for the queue in these tables: {', '.join(found.errors)}")
+    tables = [queue.table for queue in found.queues]
+    return [] if DEFAULT_QUEUE_TABLE in tables else tables
+
+
+def _is_in_default_table(client: Client, name: str) -> bool:
+    try:
+        return bool(read_settings(client, name, DEFAULT_QUEUE_TABLE))
+    except (PermissionDeniedError, InvalidArgumentError):  # the table is forbidden, or has no tags
+        return False
+
+
+def _warn_of_other_tables(tables: list[str]) -> None:
+    if tables:
+        _warn(f"using the table {DEFAULT_QUEUE_TABLE}, but this queue is in {', '.join(tables)}; choose with --table")
+
+
+def _warn(text: str) -> None:
+    typer.echo(printable(f"warning: {text}"), err=True)
