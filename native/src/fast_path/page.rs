@@ -20,6 +20,9 @@ use crate::schema::{
 };
 use std::sync::Arc;
 
+/// Also bounds counts and small pages, which memory does not.
+const ROUTED_PAGES_MAX: u64 = 128;
+
 /// The limits of pages, and the memory that is reserved for them here and in Python.
 #[derive(Debug, Default)]
 pub struct Pages {
@@ -34,6 +37,12 @@ pub struct Pages {
 impl Pages {
     pub fn bytes(&self) -> u64 {
         self.python_bytes + self.routed.now().1
+    }
+
+    /// Whether the router should begin another page, which may reserve twice its size. Half of the memory is for Python.
+    pub fn admits_routed(&self) -> bool {
+        let (pages, bytes) = self.routed.now();
+        pages == 0 || (pages < ROUTED_PAGES_MAX && bytes + 2 * self.page_bytes_max <= self.bytes_max / 2)
     }
 
     /// A lone page may be larger than the limit.

@@ -9,6 +9,16 @@ use super::routes::Table;
 use crate::proto::Fields;
 use crate::schema::table_scan;
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// The same number for all scans and queries of one table. Both messages begin with its name.
+pub fn table_hash(method: Method, message: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    if method.names_table {
+        Fields(message).next().flatten().and_then(|(_, name)| name.bytes()).hash(&mut hasher);
+    }
+    hasher.finish()
+}
 
 /// The table, or `None` for the one of KvDB's clients, the page and its request.
 pub fn read_scan<'a>(

@@ -58,7 +58,9 @@ impl IndexEncoder {
     fn entries_of_value(&self, key: &[u8], value: &[u8], create_ms: u64, update_ms: u64) -> Vec<Vec<u8>> {
         let row = Head { version: 0, create_ms, update_ms, expire_ms: 0 }.row(value);
         let mut entries = Vec::new();
-        self.visit_entries(&mut self.prefix.clone(), &data_key(key), &row, |entry| entries.push(entry.to_vec()));
+        self.visit_entries(&mut self.prefix.clone(), &data_key(key), &row, |entry| {
+            entries.push(entry.to_vec())
+        });
         entries
     }
 

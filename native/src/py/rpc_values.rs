@@ -100,7 +100,7 @@ impl RpcStats {
         RpcStats {
             connections: server.connection_capacity.used(),
             calls: server.call_capacity.used(),
-            waiting_calls: server.inbox.waiting_calls() as u64,
+            waiting_calls: server.waiting_calls() as u64,
             timers: server.timers() as u64,
             request_bytes: server.request_bytes.used(),
             reply_bytes: server.reply_bytes.used(),

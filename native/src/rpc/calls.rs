@@ -7,6 +7,7 @@ use super::call::{Call, Kind, Next, Phase};
 use super::inbox::Unary;
 use super::piped::{is_piped, NewRequest, Origin, PipedRequests};
 use super::pipeline::{read_frame, PipelineRequest};
+use super::scan_queue::Verdict;
 use super::server::Server;
 use super::status::{Status, DEADLINE_EXCEEDED, INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use super::unary::UnaryRequest;
@@ -227,6 +228,28 @@ impl Calls {
             self.end_piped(id, server, framed, outcome, Some(reply_bytes));
         } else {
             self.with(id, server, |call| call.answer(server, framed, outcome));
+        }
+    }
+
+    /// Start or refuse the scans whose turn has come.
+    pub fn start_scans(&mut self, now: Instant, server: &Server) {
+        let Some(fast_path) = &server.fast_path else { return };
+        while !lock(&server.scans).is_idle() {
+            let has_capacity = fast_path.lock().pages.admits_routed();
+            let verdict = lock(&server.scans).pop(now, has_capacity, |unary| unary.conn.share.has_turn(0));
+            match verdict {
+                None => return,
+                Some(Verdict::Start(unary)) => {
+                    self.with_request(unary.call, |request| request.start(server, unary))
+                }
+                Some(Verdict::Refuse(unary)) => {
+                    server.notices.note("calls_wait", &unary.conn.peer.address);
+                    let text =
+                        "the cluster is overloaded: too many scans and queries are waiting at this gateway";
+                    self.answer(unary.call, server, None, Outcome::of(Status::new(RESOURCE_EXHAUSTED, text)));
+                    server.wake_pump(); // which writes the reply
+                }
+            }
         }
     }
 

@@ -15,10 +15,12 @@ use super::pipeline;
 use super::plaintext::PlaintextHosts;
 use super::reader::Reader;
 use super::router_driver::RouterDriver;
+use super::scan_queue::ScanQueue;
 use super::stats::{Counters, Notices};
 use super::status::{Status, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use super::writer::{Outcome, Writer};
 use crate::fast_path::job::CallAttempts;
+use crate::fast_path::request::Method as RoutedMethod;
 use crate::link::hub::Hub;
 use crate::locks::lock;
 use crate::metrics::Times;
@@ -81,6 +83,9 @@ pub struct Server {
     pub links: Option<Arc<Hub>>,
     /// The fast path's router, which answers many unary calls without Python.
     pub fast_path: Option<Arc<RouterDriver>>,
+    pub scans: Mutex<ScanQueue<Unary>>,
+    /// By method: set for the scans and queries that the router may answer.
+    pub scan_methods: Vec<Option<RoutedMethod>>,
     routes: HashMap<Box<str>, Route>,
     /// The path of each method, and the times of its calls.
     timed: Vec<(Box<str>, Times)>,
@@ -114,6 +119,8 @@ impl Server {
             };
             (path.into_boxed_str(), Route { method: number as u32, kind })
         };
+        let has_router = fast_path.is_some();
+        let scan_method = |path: &str| RoutedMethod::of(path).filter(|method| has_router && method.is_scan());
         Ok(Arc::new(Server {
             counters: Counters::default(),
             notices: Notices::default(),
@@ -128,6 +135,8 @@ impl Server {
             plaintext_hosts: PlaintextHosts::default(),
             links,
             fast_path,
+            scans: Mutex::default(),
+            scan_methods: methods.iter().map(|(path, _)| scan_method(path)).collect(),
             timed: methods.iter().map(|(path, _)| (path.as_str().into(), Times::default())).collect(),
             routes: methods.into_iter().enumerate().map(route).collect(),
             calls: Mutex::new(Calls::new(ready.clone())),
@@ -239,6 +248,12 @@ impl Server {
     /// The number of a method with one request and one reply.
     pub fn unary_method(&self, path: &str) -> Option<u32> {
         self.routes.get(path).filter(|route| route.kind == MethodKind::Unary).map(|route| route.method)
+    }
+
+    /// The complete calls that neither Python nor the router has begun.
+    pub fn waiting_calls(&self) -> usize {
+        let scans = lock(&self.scans).waiting();
+        scans + self.inbox.waiting_calls()
     }
 
     pub fn timers(&self) -> usize {
@@ -408,7 +423,9 @@ impl Server {
         }
         let now = Instant::now();
         let due = calls.ring(now, self);
-        due.into_iter().chain(calls.write_replies(now, self)).min()
+        let of_replies = calls.write_replies(now, self);
+        calls.start_scans(now, self); // last, because each step above may add or end scans
+        due.into_iter().chain(of_replies).min()
     }
 
     fn carry_out(&self, calls: &mut Calls, command: Command) {
@@ -426,6 +443,9 @@ impl Server {
 
     fn check_stalls(&self, now: Instant) {
         lock(&self.calls).check_stalls(now, self);
+        if !lock(&self.scans).is_idle() {
+            self.wake_pump(); // an ended call may have made room
+        }
         let now_ms = self.now_ms();
         for conn in lock(&self.connections).values() {
             if conn.is_blocked(now_ms, self.options.stall) {

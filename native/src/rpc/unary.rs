@@ -6,8 +6,11 @@
 use super::connection::Conn;
 use super::headers::Metadata;
 use super::inbox::Unary;
+use super::scan_queue::{LaneKey, Place};
 use super::server::Server;
 use crate::fast_path::job::CallAttempts;
+use crate::fast_path::scan_call::table_hash;
+use crate::locks::lock;
 use bytes::Bytes;
 use std::mem::take;
 use std::sync::Arc;
@@ -23,15 +26,25 @@ pub struct UnaryRequest {
     is_on_fast_path: bool,
     /// The request counts as one of its connection's requests in progress.
     is_active: bool,
+    /// Its place in the queue of scans, until it ends or the router leaves it to Python.
+    scan: Option<Place>,
 }
 
 impl UnaryRequest {
     pub fn new(method: u32, conn: &Arc<Conn>, opened: Instant) -> UnaryRequest {
         let conn = conn.clone();
-        UnaryRequest { method, conn, opened, is_with_python: false, is_on_fast_path: false, is_active: false }
+        UnaryRequest {
+            method,
+            conn,
+            opened,
+            is_with_python: false,
+            is_on_fast_path: false,
+            is_active: false,
+            scan: None,
+        }
     }
 
-    /// Give the request to the fast path's router, or else to Python.
+    /// Start the request. A scan waits for its turn first.
     pub fn dispatch(
         &mut self,
         server: &Server,
@@ -42,24 +55,48 @@ impl UnaryRequest {
     ) {
         let conn = self.conn.clone();
         let unary = Unary { call, method: self.method, message, metadata, deadline, conn, tried: None };
+        match server.scan_methods[self.method as usize] {
+            None => self.start(server, unary),
+            Some(method) => {
+                let lane =
+                    LaneKey { connection: self.conn.number, table_hash: table_hash(method, &unary.message) };
+                self.scan = Some(lock(&server.scans).push(lane, unary, deadline, Instant::now()));
+            }
+        }
+    }
+
+    /// Give the request to the fast path's router, or else to Python.
+    pub fn start(&mut self, server: &Server, unary: Unary) {
         self.is_active = true;
         self.conn.share.begin_call();
+        let has_turn = self.conn.share.has_turn(1);
         let left = match &server.fast_path {
-            Some(fast_path) if self.conn.share.has_turn(1) => fast_path.offer(unary),
+            Some(fast_path) if has_turn => fast_path.offer(unary),
             _ => Some(unary),
         };
         match left {
             None => self.is_on_fast_path = true,
             Some(unary) => {
+                // A scan that only lacks its turn keeps its place, or its whole lane would follow it to Python.
+                if has_turn {
+                    self.leave_scan_queue(server);
+                }
                 self.is_with_python = true;
                 server.inbox.lock().push(unary);
             }
         }
     }
 
+    fn leave_scan_queue(&mut self, server: &Server) {
+        if let Some(place) = self.scan.take() {
+            lock(&server.scans).leave(place);
+        }
+    }
+
     /// Give Python a request that the fast path's router could not answer.
     pub fn fall_back(&mut self, server: &Server, unary: Unary) {
         if take(&mut self.is_on_fast_path) {
+            self.leave_scan_queue(server);
             self.is_with_python = true;
             server.inbox.lock().push_again(unary);
         }
@@ -76,6 +113,7 @@ impl UnaryRequest {
     }
 
     pub fn answered(&mut self, server: &Server, reply_bytes: usize) {
+        self.leave_scan_queue(server);
         if take(&mut self.is_with_python) || take(&mut self.is_on_fast_path) {
             server.note_time(self.method, self.opened.elapsed());
             self.park();
@@ -84,6 +122,7 @@ impl UnaryRequest {
     }
 
     pub fn end(&mut self, server: &Server, call: u64) {
+        self.leave_scan_queue(server);
         let (was_on_fast_path, was_with_python) =
             (take(&mut self.is_on_fast_path), take(&mut self.is_with_python));
         if !was_on_fast_path && !was_with_python {

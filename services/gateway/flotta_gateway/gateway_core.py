@@ -109,7 +109,9 @@ class GatewayCore:
             self.fast_path,
         )
         self.fast_path.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
-        self.scanner = Scanner(self.dispatcher, self.maps, clock, self.fast_path.router, admission)
+        self.scanner = Scanner(
+            self.dispatcher, self.maps, clock, self.fast_path.router, admission, settings.scan_bytes_max
+        )
         spawn = partial(supervisor.spawn, "watch positions", critical=False)
         self.watches = Watches(self.scanner, settings.watches_max, spawn)
         self.coordinators = CoordinatorChannels(settings.coordinators, dial, clock, jitter, permissions.client)

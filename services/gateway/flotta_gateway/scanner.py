@@ -36,6 +36,8 @@ from flotta_gateway.dispatch.call import Caller, Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import answers_to
 from flotta_gateway.dispatch.shard_calls import ShardCall
+from flotta_gateway.page_queue import LaneKey, PageQueue, Permit
+from flotta_gateway.settings import SCAN_BYTES_DEFAULT
 from flotta_gateway.tenant_rates import TenantRates
 
 _JITTER: Final = 0.5
@@ -47,6 +49,10 @@ Parts = dict[Residue, ScanPart]
 
 class _ShardsChanged(Exception):
     """Some answers are from before a split or merge of shards, and others from after it."""
+
+
+class _LargeRow(Exception):
+    """The page needs memory for a value of any size, and has to wait for it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +117,9 @@ class Scanner:
         clock: Clock,
         router: FastPathRouter,
         admission: TenantRates | None = None,
+        bytes_max: int = SCAN_BYTES_DEFAULT,
     ) -> None:
+        self.queue = PageQueue(bytes_max // 2, clock)  # the other half is for the router
         self.dispatcher = dispatcher
         self.maps = maps
         self.clock = clock
@@ -134,16 +142,17 @@ class Scanner:
         source: ScanSource | None = None,
         *,
         counts_keys: bool = True,
+        client: str = "",
     ) -> AsyncIterator[ScanPage]:
         """One page, whose memory is reserved until the context ends. `template` is the request to each shard, without
         the range. `source` replaces the shards that the table has now. Without `counts_keys`, the caller charges the
-        rows to the credential. Raises a ServiceError, or RequestFailed."""
+        rows to the credential. Each `client` gets its turns. Raises a ServiceError, or RequestFailed."""
         self.admit(caller)
         if plan.empty:
             yield ScanPage()
             return
         pauses = 0
-        work = _PageWork(self, source or _LiveShards(self, table), template, deadline_ms)
+        work = _PageWork(self, source or _LiveShards(self, table), template, deadline_ms, table, client)
         try:
             while (found := await work.page(plan)) is None:
                 work.end()
@@ -201,6 +210,10 @@ class _PageWork:
     source: ScanSource
     template: Operation
     deadline_ms: float
+    table: str
+    client: str
+    _permit: Permit | None = None
+    _row_bytes: int = 0  # reserved for one large row
     _bytes: int = 0
     _tag_hash: int | None = None  # set if all keys of the range have this hash
 
@@ -208,6 +221,9 @@ class _PageWork:
         """Release the memory of the page."""
         size, self._bytes = self._bytes, 0
         self.scanner.give_back(size)
+        if self._permit is not None:
+            self.scanner.queue.release(self._permit)
+            self._permit = None
 
     async def page(self, plan: PagePlan) -> ScanPage | None:
         """The page; None if shards were split or merged meanwhile."""
@@ -215,11 +231,14 @@ class _PageWork:
             return await (self.count(plan) if plan.count_only else self.rows(plan))
         except _ShardsChanged:
             return None
+        except _LargeRow:
+            self._row_bytes = VALUE_BYTES_MAX
+        return await self.page(plan)
 
     async def rows(self, plan: PagePlan) -> ScanPage:
         every = await self._residues(plan)
         piece = plan.piece(len(every))
-        self._take(len(every) * piece.bytes_max)
+        await self._reserve(every, len(every) * piece.bytes_max + self._row_bytes)
         parts = await self._complete(every, piece)
         page = page_of(plan, parts)
         if not page.rows and page.rest:
@@ -230,6 +249,7 @@ class _PageWork:
         """Count the rows up to one key. A shard stops counting after a while. The page ends at the first key, in the
         order of the scan, at which a shard has stopped. Shards that got further count again, up to that key."""
         every = await self._residues(plan)
+        await self._reserve(every, 0)
         parts = await self._complete(every, plan.piece(len(every)))
         while (least := frontier(plan, parts)) is not None:
             bound, _ = least
@@ -253,7 +273,7 @@ class _PageWork:
         if least is None:
             raise ValueError("a page without rows is the last one, or a shard has more")
         bound, residue = least
-        self._take(VALUE_BYTES_MAX)
+        self._reserve_row()
         (part,) = await self._ask([residue], plan.next_row())
         _check_same(residue, part)
         if part.keys or not part.rest or plan.has_passed(bound, part.rest):
@@ -292,6 +312,22 @@ class _PageWork:
             request.MergeFrom(self.template)
             requests.append(request)
         return await self.source.ask(residues, requests, self.deadline_ms)
+
+    async def _reserve(self, residues: Sequence[Residue], size: int) -> None:
+        """Wait for a turn to ask these shards, with `size` bytes of memory. It replaces what the page had reserved."""
+        self.end()
+        lane = LaneKey(self.client, (self.table, len(residues), *residues[:1]))
+        self._permit = await self.scanner.queue.acquire(lane, size, len(residues), self.deadline_ms)
+        if size:
+            self._take(size)
+
+    def _reserve_row(self) -> None:
+        """Waiting with the memory that the page has could deadlock, so it starts over if there is no more."""
+        if self._row_bytes:
+            return
+        if self._permit is None or not self.scanner.queue.try_extend(self._permit, VALUE_BYTES_MAX):
+            raise _LargeRow
+        self._take(VALUE_BYTES_MAX)
 
     def _take(self, size: int) -> None:
         self.scanner.take(size)

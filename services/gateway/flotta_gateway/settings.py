@@ -41,6 +41,8 @@ _NEED_A_SOURCE: Final = (
     "mirror_tls_server_name",
 )
 
+SCAN_BYTES_DEFAULT = 256 * 1024 * 1024
+
 
 class GatewaySettings(TracedSettings, SignedTokenSettings):
     """Settings of a gateway. Gateways keep no data, and any number of them can serve one cluster."""
@@ -137,8 +139,8 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         "INVALID_ARGUMENT. A row larger than a page is returned on its own.",
     )
     scan_bytes_max: SizeBytes = Field(
-        default=256 * 1024 * 1024,
-        description="Memory for all scan pages in progress; further scans are refused with RATE_LIMITED.",
+        default=SCAN_BYTES_DEFAULT,
+        description="Memory for all scan pages in progress; further scans wait for their turn.",
     )
     watches_max: int = Field(
         default=20_000,

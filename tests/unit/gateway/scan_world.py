@@ -112,7 +112,7 @@ class ScanWorld:
         )
         self.router = router or FastPathRouter()
         self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)
-        self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission)
+        self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission, memory_bytes_max)
         self.gateway = face_context(self.dispatcher, self.scanner, SYSTEM_CLOCK, settings)
 
     def publish(self, num_shards: int) -> None:
@@ -178,7 +178,7 @@ class ScanWorld:
         )
 
     async def page(self, timeout_ms: int = 10_000, **fields: Any) -> ScanResponse:
-        context = SimpleNamespace(time_remaining=lambda: timeout_ms / 1000)
+        context = SimpleNamespace(time_remaining=lambda: timeout_ms / 1000, peer=lambda: "client:1")
         return await page(self.gateway, ScanRequest(**fields), context, self.table)
 
     async def pages(self, between: Callable[[int], object] = lambda number: None, **fields: Any) -> list[ScanResponse]:

@@ -340,19 +340,21 @@ def test_invalid_scans_are_refused() -> None:
     assert keys_of(answers[6]) == []
 
 
-def test_each_chunk_reserves_budget_before_it_begins() -> None:
+@pytest.mark.parametrize(("unsent_bytes", "code"), [(0, Status.OK), (100_001, Status.RATE_LIMITED)])
+def test_waiting_scans_are_refused_only_if_replies_fill_half_of_the_budget(unsent_bytes, code) -> None:
     setup = Setup(requests_max=100, bytes_max=200_000)
     results: list[pb.Reply] = []
-    for call in range(5):
+    for call in range(50):
         request = scan(bytes_max=30_000)
-        request.call, request.shard_id = call, "shard-0"
+        request.call = call
+        request.shard_id = "shard-0"
         setup.handler.handle([request], setup.into(results))
-    assert [reply.code for reply in results] == [Status.RATE_LIMITED] * 2, "scans have half of the room"
+    setup.budget.answered(0, 0, held=unsent_bytes)
     assert setup.run(put())[0].code == Status.OK
     while setup.passes:
         setup.passes.pop(0)()
-    assert sorted(reply.code for reply in results) == [Status.OK] * 3 + [Status.RATE_LIMITED] * 2
-    assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
+    assert [reply.code for reply in results] == [code] * 50
+    assert (setup.budget.requests, setup.budget.bytes) == (0, unsent_bytes)
 
 
 def test_stopping_node_answers_unfinished_scans() -> None:

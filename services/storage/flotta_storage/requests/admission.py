@@ -19,7 +19,7 @@ from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted
+from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted, scan_bytes
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import check_scan
 
@@ -153,8 +153,7 @@ class Admission:
         """A scan has no key that the shard could own. So its epoch decides; without one the shard answers, and the
         reply says which keys it owns. A sealed shard owns none, and refuses all scans."""
         epoch = request.epoch
-        scan = request.scan
-        size = OVERHEAD_BYTES + (scan.bytes_max or self._shards.limits.value_bytes_max)
+        size = scan_bytes(request)
         if check_request(request, self._shards.limits) is not None or (epoch and epoch != state.epoch) or state.sealed:
             refused.append(self.refusal(request, state))
         elif not self._shards.budget.take_of_half(size):

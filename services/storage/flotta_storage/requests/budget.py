@@ -17,6 +17,12 @@ Admitted = tuple[Operation, int]
 """A request, and the bytes that it took of the budget."""
 
 
+def scan_bytes(request: Operation) -> int:
+    """What a scan takes of the budget. Its rows count only once they are a reply: few scans run at a time, and most
+    find far less than they may."""
+    return OVERHEAD_BYTES + request.ByteSize()
+
+
 class Budget:
     def __init__(self, requests_max: int, bytes_max: int) -> None:
         self.requests_max = requests_max
@@ -52,6 +58,10 @@ class Budget:
 
     def sent(self, size: int) -> None:
         self.bytes -= size
+
+    def has_room_for_rows(self, own_bytes: int) -> bool:
+        """Whether a scan that has taken `own_bytes` may begin to read. Unsent replies may have piled up since."""
+        return self.bytes - own_bytes <= self.bytes_max // 2
 
     @property
     def full(self) -> bool:

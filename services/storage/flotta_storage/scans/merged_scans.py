@@ -4,7 +4,7 @@ itself (`scan_requests.py`).
 Invariants:
 - A STRONG chunk reads each shard after a read barrier that began after the request had arrived.
 - A frame makes other requests wait for `RUNNING_MAX` steps at most, and each later pass of the event loop for one.
-- At most `RUNNING_MAX` scans hold iterators. The budget bounds those that wait.
+- At most `RUNNING_MAX` scans hold iterators. New scans are refused while `WAITING_MAX` wait.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from flotta_storage.reads.guarantees import STRONG
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.budget import OVERHEAD_BYTES
+from flotta_storage.requests.budget import scan_bytes
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.merged_cursor import MergedCursor, MergeDeclined, MergeLocked
@@ -32,6 +32,7 @@ from flotta_storage.scans.scan_cursor import check_scan
 
 MERGED_SHARDS_MAX: Final = 32  # the first step seeks in all of them
 RUNNING_MAX: Final = 4
+WAITING_MAX: Final = 1_024
 
 
 @dataclass(slots=True, eq=False)
@@ -39,13 +40,14 @@ class _MergedScan:
     request: Operation
     replicas: list[Replica]
     answer: Answer
+    size: int  # taken from the budget
     stop_ms: int
     barriers_left: int = 0  # negative once one has failed
     cursor: MergedCursor | None = None
 
     def finish(self, reply: Reply) -> None:
         self.cursor = None
-        self.answer([reply], OVERHEAD_BYTES + self.request.scan.bytes_max)
+        self.answer([reply], self.size)
 
 
 class MergedScans:
@@ -74,7 +76,7 @@ class MergedScans:
             now_ms = groups.now_ms()
             timeout_ms = shards.deadlines.of(request)
             demand = demand_of(request)
-            scan = _MergedScan(request, replicas, answer, now_ms + timeout_ms // 2)
+            scan = _MergedScan(request, replicas, answer, scan_bytes(request), now_ms + timeout_ms // 2)
             if stale := _behind(replicas, read_indexes):
                 groups.catch_up(*[replica.group for replica in stale])
                 stale = [
@@ -112,7 +114,7 @@ class MergedScans:
         replicas = list(filter(None, map(self._shards.replicas.of_shard, shard_ids)))
         if len(replicas) < len(shard_ids):
             return replies.moved(request, self._shards.hints)
-        has_room = self._shards.budget.take_of_half(OVERHEAD_BYTES + request.scan.bytes_max)
+        has_room = len(self._queue) < WAITING_MAX and self._shards.budget.take_of_half(scan_bytes(request))
         return replicas if has_room else replies.rate_limited(request)
 
     def _after_barrier(self, scan: _MergedScan, outcome: ReadOutcome) -> None:
@@ -141,6 +143,9 @@ class MergedScans:
     def _step(self, scan: _MergedScan) -> bool:
         """Take one step; False when the scan has its answer."""
         request = scan.request
+        if scan.cursor is None and not self._shards.budget.has_room_for_rows(scan.size):
+            scan.finish(replies.rate_limited(request))
+            return False
         try:
             if self._is_closed:
                 raise MergeDeclined(replies.NOT_SERVING)

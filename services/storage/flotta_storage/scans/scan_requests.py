@@ -78,7 +78,7 @@ class ShardScanner:
         self._closed = False
 
     def add(self, replica: Replica, scans: Sequence[Admitted], answer: Answer, read_index: int = 0) -> None:
-        """Begin scans. Each has taken room in the budget for the rows that it may find. `read_index`: the result of a
+        """Begin scans. Each has taken room in the budget for its request. `read_index`: the result of a
         read barrier that began after they had arrived; 0: there was none."""
         now_ms = self._groups.now_ms()
         demands = [demand_of(request) for request, _ in scans]
@@ -158,6 +158,9 @@ class ShardScanner:
 
     def _step(self, scan: _Scan) -> bool:
         """Take one step; False when the scan has its answer or waits for the log."""
+        if scan.cursor is None and not self._shards.budget.has_room_for_rows(scan.size):
+            self._answer(scan, replies.rate_limited(scan.request))
+            return False
         cursor = scan.cursor or self._open_cursor(scan)
         if cursor is None:
             return False

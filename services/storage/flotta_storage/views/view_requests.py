@@ -26,7 +26,6 @@ from typing import Final, Protocol
 from flotta_cluster.requests.request_limits import (
     SNAPSHOT_IDLE_MS,
     SNAPSHOT_KEYS_MAX,
-    VALUE_BYTES_MAX,
     WRITE_PAUSE_MS_MAX,
 )
 from flotta_consensus.api import Committed, Outcome
@@ -39,7 +38,7 @@ from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.budget import OVERHEAD_BYTES
+from flotta_storage.requests.budget import OVERHEAD_BYTES, scan_bytes
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import check_scan
@@ -95,7 +94,7 @@ class Views:
     def _read(self, request: Operation, answer: Answer) -> None:
         view = self._open.get(request.view)
         refusal = check_scan(request.scan)
-        size = OVERHEAD_BYTES + (request.scan.bytes_max or VALUE_BYTES_MAX)
+        size = scan_bytes(request)
         if len(request.keys) > SNAPSHOT_KEYS_MAX:
             refusal = Refusal("keys", f"keys has {len(request.keys)} entries; the limit is {SNAPSHOT_KEYS_MAX}")
         if refusal is not None:

@@ -57,7 +57,8 @@ async def page(
         if index_id:
             plan, template.kind, template.scan.index_id = replace(plan, tag=tag), SCAN_INDEX, index_id
         caller = (request.ctx.tenant_id, request.ctx.principal)
-        async with gateway.scanner.page(plan, template, caller, deadline_ms, table, source) as found:
+        client = context.peer()
+        async with gateway.scanner.page(plan, template, caller, deadline_ms, table, source, client=client) as found:
             _check_same_table(request, found)
             response = await _response(request, found)
             if wants_position and found.rows:

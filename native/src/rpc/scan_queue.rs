@@ -1,0 +1,237 @@
+//! Admission control for scans and index queries. Each reserves memory for a full page in the fast path's router, so
+//! only a few run at once. The others wait here, where they cost only their request.
+//!
+//! Each connection has a lane for each table. Lanes take turns, and one lane cannot fill the router.
+//!
+//! Load shedding: a scan that has waited for nearly all of its time is refused, because its work would probably be
+//! wasted. That proves its lane overloaded. Until the lane is empty, it then refuses at once the scans that would wait
+//! for over half of their time. So no estimate ever refuses a burst that fits in its timeout.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+const LANE_RUNNING_MAX: usize = 32;
+/// A scan is late if it has waited this many times as long as it has left.
+const LATE_RATIO: u32 = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct LaneKey {
+    pub connection: u64,
+    pub table_hash: u64,
+}
+
+/// Identifies a scan that waits or runs. Its owner passes it to `leave` exactly once.
+#[derive(Debug)]
+pub struct Place {
+    lane: LaneKey,
+    number: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict<T> {
+    Start(T),
+    Refuse(T),
+}
+
+struct Waiting<T> {
+    item: T,
+    since: Instant,
+    deadline: Option<Instant>,
+    /// `Lane::started` at its arrival.
+    started_before: u64,
+}
+
+struct Lane<T> {
+    waiting: BTreeMap<u64, Waiting<T>>,
+    /// Scans that have their verdict, and have not left.
+    running: usize,
+    started: u64,
+    /// The mean time between two starts. It is set only while the lane is overloaded.
+    interval: Option<Duration>,
+    is_in_order: bool,
+}
+
+impl<T> Lane<T> {
+    fn new() -> Lane<T> {
+        Lane { waiting: BTreeMap::new(), running: 0, started: 0, interval: None, is_in_order: false }
+    }
+
+    fn is_too_long(&self, deadline: Option<Instant>, now: Instant) -> bool {
+        let Some((interval, deadline)) = self.interval.zip(deadline) else { return false };
+        interval.saturating_mul(self.waiting.len() as u32) > deadline.saturating_duration_since(now) / 2
+    }
+
+    fn pop(&mut self, now: Instant) -> Option<Verdict<T>> {
+        let (_, first) = self.waiting.pop_first()?;
+        let waited = now.saturating_duration_since(first.since);
+        let is_late = first.deadline.is_some_and(|deadline| now + waited / LATE_RATIO > deadline);
+        if is_late || self.interval.is_some() {
+            self.interval = Some(waited / (self.started - first.started_before + 1) as u32);
+        }
+        self.running += 1;
+        if is_late {
+            return Some(Verdict::Refuse(first.item));
+        }
+        self.started += 1;
+        Some(Verdict::Start(first.item))
+    }
+}
+
+/// The server's limits for calls and their bytes bound it.
+pub struct ScanQueue<T> {
+    lanes: HashMap<LaneKey, Lane<T>>,
+    /// Has each lane with waiting scans once. The first one has the next turn.
+    order: VecDeque<LaneKey>,
+    refused: Vec<T>,
+    newest: u64,
+}
+
+impl<T> Default for ScanQueue<T> {
+    fn default() -> ScanQueue<T> {
+        ScanQueue { lanes: HashMap::new(), order: VecDeque::new(), refused: Vec::new(), newest: 0 }
+    }
+}
+
+impl<T> ScanQueue<T> {
+    /// Whether no scan waits for its verdict.
+    pub fn is_idle(&self) -> bool {
+        self.order.is_empty() && self.refused.is_empty()
+    }
+
+    pub fn waiting(&self) -> usize {
+        self.lanes.values().map(|lane| lane.waiting.len()).sum()
+    }
+
+    /// Add a scan. `pop` returns its verdict.
+    pub fn push(&mut self, key: LaneKey, item: T, deadline: Option<Instant>, now: Instant) -> Place {
+        self.newest += 1;
+        let lane = self.lanes.entry(key).or_insert_with(Lane::new);
+        if lane.waiting.is_empty() {
+            lane.interval = None;
+        }
+        if lane.is_too_long(deadline, now) {
+            lane.running += 1;
+            self.refused.push(item);
+        } else {
+            lane.waiting
+                .insert(self.newest, Waiting { item, since: now, deadline, started_before: lane.started });
+            if !std::mem::replace(&mut lane.is_in_order, true) {
+                self.order.push_back(key);
+            }
+        }
+        Place { lane: key, number: self.newest }
+    }
+
+    /// The next verdict. `has_capacity`: the router can take a scan. While `has_turn` is false for its first scan, a lane
+    /// runs only one at a time.
+    pub fn pop(
+        &mut self,
+        now: Instant,
+        has_capacity: bool,
+        has_turn: impl Fn(&T) -> bool,
+    ) -> Option<Verdict<T>> {
+        if let Some(item) = self.refused.pop() {
+            return Some(Verdict::Refuse(item));
+        }
+        if !has_capacity {
+            return None;
+        }
+        for _ in 0..self.order.len() {
+            let key = self.order.pop_front()?;
+            let lane = self.lanes.get_mut(&key).expect("a lane of the order exists");
+            let Some((_, first)) = lane.waiting.first_key_value() else {
+                lane.is_in_order = false;
+                self.remove_if_unused(key);
+                continue;
+            };
+            self.order.push_back(key);
+            if lane.running == 0 || (lane.running < LANE_RUNNING_MAX && has_turn(&first.item)) {
+                return lane.pop(now);
+            }
+        }
+        None
+    }
+
+    pub fn leave(&mut self, place: Place) {
+        let lane = self.lanes.get_mut(&place.lane).expect("the lane of a place exists");
+        if lane.waiting.remove(&place.number).is_none() {
+            lane.running -= 1;
+        }
+        self.remove_if_unused(place.lane);
+    }
+
+    fn remove_if_unused(&mut self, key: LaneKey) {
+        if self.lanes.get(&key).is_some_and(|lane| lane.running == 0 && !lane.is_in_order) {
+            self.lanes.remove(&key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BUSY: LaneKey = LaneKey { connection: 1, table_hash: 0 };
+    const QUIET: LaneKey = LaneKey { connection: 2, table_hash: 0 };
+
+    #[derive(Debug, Default, PartialEq)]
+    struct Outcomes {
+        started: usize,
+        refused_at_once: usize,
+        refused_late: usize,
+    }
+
+    /// One scan runs each millisecond. `arrivals` gives the new ones of each millisecond. Their timeout is 1 s.
+    fn simulate(arrivals: impl Fn(u64) -> usize) -> Outcomes {
+        let began = Instant::now();
+        let mut queue = ScanQueue::default();
+        let mut places = HashMap::new();
+        let mut outcomes = Outcomes::default();
+        for ms in 0..30_000 {
+            let now = began + Duration::from_millis(ms);
+            for n in 0..arrivals(ms) {
+                places.insert((ms, n), queue.push(BUSY, (ms, n), Some(now + Duration::from_secs(1)), now));
+            }
+            let before = outcomes.started;
+            while let Some(verdict) = queue.pop(now, outcomes.started == before, |_| true) {
+                match verdict {
+                    Verdict::Start(_) => outcomes.started += 1,
+                    Verdict::Refuse((arrived, _)) if arrived == ms => outcomes.refused_at_once += 1,
+                    Verdict::Refuse(_) => outcomes.refused_late += 1,
+                }
+                let (Verdict::Start(id) | Verdict::Refuse(id)) = verdict;
+                queue.leave(places.remove(&id).unwrap());
+            }
+        }
+        assert!(queue.is_idle() && queue.lanes.is_empty());
+        outcomes
+    }
+
+    #[test]
+    fn burst_that_fits_its_timeout_is_not_refused() {
+        let outcomes = simulate(|ms| if ms == 0 { 900 } else { 0 });
+        assert_eq!(outcomes, Outcomes { started: 900, ..Outcomes::default() });
+    }
+
+    #[test]
+    fn overload_keeps_the_rate_and_refuses_the_excess_at_once() {
+        let outcomes = simulate(|ms| if ms < 20_000 { 3 } else { 0 });
+        assert!(outcomes.started >= 20_000, "{outcomes:?}");
+        assert!(outcomes.refused_at_once > 10 * outcomes.refused_late, "{outcomes:?}");
+    }
+
+    #[test]
+    fn full_lane_does_not_delay_another_one() {
+        let now = Instant::now();
+        let mut queue = ScanQueue::default();
+        let places: Vec<_> = (0..100).map(|_| queue.push(BUSY, "busy", None, now)).collect();
+        assert_eq!(std::iter::from_fn(|| queue.pop(now, true, |_| false)).count(), 1);
+        assert_eq!(std::iter::from_fn(|| queue.pop(now, true, |_| true)).count(), LANE_RUNNING_MAX - 1);
+        queue.push(QUIET, "quiet", None, now);
+        assert_eq!(queue.pop(now, false, |_| true), None);
+        assert_eq!(queue.pop(now, true, |_| true), Some(Verdict::Start("quiet")));
+        places.into_iter().for_each(|place| queue.leave(place));
+        assert_eq!(queue.pop(now, true, |_| true), None);
+        assert!(!queue.lanes.contains_key(&BUSY));
+    }
+}
