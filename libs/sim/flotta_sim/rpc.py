@@ -214,6 +214,10 @@ class SimContext:
     def invocation_metadata(self) -> Metadata:
         return self._metadata
 
+    def peer(self) -> str:
+        """All simulated callers count as one client."""
+        return "simulation"
+
     def time_remaining(self) -> float | None:
         return None if self._end is None else max(0.0, self._end - self._loop.time())
 

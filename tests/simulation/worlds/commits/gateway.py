@@ -91,6 +91,7 @@ class CommitGateway:
             answer, (age_ms, attempts) = await self._router.commit(request, timeout_s)
         if answer is None:
             context = SimpleNamespace(time_remaining=lambda: timeout_s - age_ms / 1000, router_attempts=attempts)
+            context.peer = lambda: "client"
             answer = await getattr(self._services[stub], method)(deepcopy(request), context)
         return None if self.is_dead else answer
 
