@@ -15,6 +15,7 @@ from flotta import (
     UpgradeRequiredError,
 )
 from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.queues.cron import ScheduleError
 from flotta_proto.flotta.access_pb2 import ALL_TABLES, NONE, READ
 from flotta_proto.flotta.schedules_pb2 import Schedule
 from flotta_storage.queues import shard_schedules
@@ -195,6 +196,32 @@ def test_invalid_rows_are_reported_and_stop_no_other_schedule(site):
     assert (site.ticks(), site.advice()) == (hours(1, *[2] * 6), "")
 
 
+@pytest.mark.parametrize("error", [ScheduleError("zone is unknown"), OSError("no files left"), AssertionError("a bug")])
+def test_schedule_that_only_the_leader_cannot_evaluate_is_reported_and_recovers(site, monkeypatch, error):
+    class FailingSchedule(shard_schedules.StoredSchedule):
+        def __init__(self, value, written_ms):
+            super().__init__(value, written_ms)
+            if self.fields.zone != "UTC":
+                raise error
+
+    def declare():
+        return site.run(site.mail.schedule("failing", HOURLY, "all", zone="America/Lima"))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(shard_schedules, "StoredSchedule", FailingSchedule)
+        declare()
+        site.run(site.mail.schedule("working", HOURLY, "all"))
+        site.set_time(hours(1)[0])
+        assert site.ticks() == hours(1)
+        failing, working = site.run(site.mail.schedules())
+        assert str(error) in failing.error and not working.error
+        assert "s/failing" in site.advice() and str(error) in site.advice()
+        assert not declare()
+    site.set_time(hours(1)[0] + 2 * shard_schedules.INVALID_RETRY_MS)
+    assert (site.ticks(), site.advice()) == (hours(1, 1), "")
+    assert [info.error for info in site.run(site.mail.schedules())] == ["", ""]
+
+
 def test_schedule_from_a_shard_with_another_time(site):
     ahead = Schedule(cron=HOURLY, zone="UTC", attempts_max=1, start_ms=hours(500)[0], last_ms=hours(500)[0])
 
@@ -239,7 +266,7 @@ def test_reader_may_list_schedules_but_not_change_them(site):
     users.grant("reader", READ, "queues")
     client = AsyncClient(site.world.gateways[0].address, token="reader")
     mail = client.queue("mail")
-    for change in (mail.schedule("digest", HOURLY, "other"), mail.unschedule("digest")):
+    for change in (mail.schedule("digest", HOURLY, "other"), mail.unschedule("digest"), mail.set_schedules([])):
         with pytest.raises(PermissionDeniedError):
             site.run(change)
     assert [info.value for info in site.run(mail.schedules())] == [b"all"]
@@ -271,7 +298,11 @@ def test_mirror_ticks_only_after_its_promotion(site):
     paris.follows("queues")
     site.set_time(hours(1)[0])
     assert mirror.ticks() == hours(1)
-    for change in (mirror.mail.schedule("other", HOURLY, "all"), mirror.mail.unschedule("digest")):
+    for change in (
+        mirror.mail.schedule("other", HOURLY, "all"),
+        mirror.mail.unschedule("digest"),
+        mirror.mail.set_schedules([]),
+    ):
         with pytest.raises(PreconditionFailedError, match="mirror"):
             mirror.run(change)
     paris.cut(rome)

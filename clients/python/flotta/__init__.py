@@ -58,6 +58,7 @@ from flotta.models import (
     Put,
     QueueStats,
     Request,
+    Schedule,
     ScheduleInfo,
     TableInfo,
 )
@@ -161,6 +162,7 @@ __all__ = [
     "RateLimitedError",
     "Request",
     "Scan",
+    "Schedule",
     "ScheduleInfo",
     "Session",
     "Snapshot",

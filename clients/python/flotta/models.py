@@ -6,8 +6,8 @@ import base64
 import builtins
 import enum
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from datetime import timedelta
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import timedelta, tzinfo
 from typing import Any, Generic, Literal, Protocol
 
 from typing_extensions import TypeVar
@@ -255,10 +255,25 @@ class JobInfo(Generic[V]):
 
 
 @dataclass(frozen=True, slots=True)
+class Schedule(Generic[V]):
+    """An item for `Queue.set_schedules`. The fields are the arguments of `Queue.schedule`."""
+
+    name: str
+    cron: str
+    value: V | Data
+    _: KW_ONLY
+    zone: str | tzinfo = "UTC"
+    priority: int = 0
+    catch_up_ms: Duration = 30_000
+    overlap: bool = True
+
+
+@dataclass(frozen=True, slots=True)
 class ScheduleInfo(Generic[V]):
     """A schedule of a queue. `value` is None if `body` does not fit the queue's type. `last_ms` is the last tick that
-    got a job, or 0, and `next_ms` the one that follows, both in milliseconds since 1970. If the stored schedule is
-    invalid, only `name` and `error` are set."""
+    got a job, or 0, and `next_ms` the one that follows, both in milliseconds since 1970. `skipped_ms` is the last tick
+    that `overlap=False` has skipped, or 0. If this client or the queue's leader cannot evaluate the schedule, only
+    `name` and `error` are set."""
 
     name: str
     cron: str = ""
@@ -270,6 +285,8 @@ class ScheduleInfo(Generic[V]):
     last_ms: int = 0
     next_ms: int = 0
     error: str = ""
+    overlap: bool = True
+    skipped_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

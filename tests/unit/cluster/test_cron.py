@@ -2,11 +2,13 @@
 
 import subprocess
 import sys
+import zoneinfo
 from datetime import UTC, datetime
+from importlib.resources import files
 from zoneinfo import ZoneInfo
 
 import pytest
-from flotta_cluster.queues.cron import CronRule, ScheduleError
+from flotta_cluster.queues.cron import CronRule, ScheduleError, _load_zone, long_step_warning
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -114,3 +116,35 @@ def test_sdk_loads_cronsim_on_first_use_and_needs_no_zone_files():
         "from flotta_cluster.queues.cron import CronRule; print(CronRule('0 9 * * *', 'Europe/Oslo').first_after(0))"
     )
     assert subprocess.check_output([sys.executable, "-c", program]).strip() == b"28800000"
+
+
+def test_zone_files_of_the_system_are_ignored(tmp_path):
+    (tmp_path / "UTC").write_bytes(files("tzdata").joinpath("zoneinfo", "Japan").read_bytes())
+    (tmp_path / "Japan").write_bytes(b"")
+    zoneinfo.reset_tzpath([tmp_path])
+    zoneinfo.ZoneInfo.clear_cache(only_keys=["UTC", "Japan"])
+    _load_zone.cache_clear()
+    try:
+        assert CronRule("0 12 * * *", "UTC").first_after(0) == 12 * 3_600_000
+        assert CronRule("0 12 * * *", "Japan").first_after(0) == 3 * 3_600_000
+    finally:
+        zoneinfo.reset_tzpath()
+
+
+@pytest.mark.parametrize(
+    ("cron", "field"),
+    [
+        ("*/61 * * * * *", "second"),
+        ("1,5/90 * * * *", "minute"),
+        ("0 0-23/36 * * *", "hour"),
+        ("0 0 */45 * *", "day of month"),
+        ("0 0 1 */18 *", "month"),
+        ("0 0 * * MON/14", "day of week"),
+    ],
+)
+def test_step_beyond_its_field_has_a_warning(cron, field):
+    assert f"the {field} has only" in long_step_warning(cron)
+
+
+def test_step_of_a_whole_field_has_no_warning():
+    assert not long_step_warning("*/60 */60 */24 */31 */12 */7")

@@ -2,10 +2,14 @@
 
 cronsim evaluates the expression, and treats daylight saving time as Debian's cron does. It and the zone data are
 imported on first use, because most programs have no schedule.
+
+Invariant: zone rules come only from the tzdata package. A system's files may be outdated, and its "UTC" may be a mount
+of the host's local zone.
 """
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from datetime import datetime, timedelta, timezone, tzinfo
 from functools import cache
@@ -15,6 +19,16 @@ CRON_CHARS_MAX: Final = 200
 _DAY_S: Final = 86_400
 _SEARCH_S: Final = 50 * 366 * _DAY_S
 _FIELDS: Final = "minute, hour, day of month, month and day of week"
+_FIELD_SIZES: Final = {"second": 60, "minute": 60, "hour": 24, "day of month": 31, "month": 12, "day of week": 7}
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class ScheduleError(ValueError):
@@ -86,6 +100,24 @@ class CronRule:
         return ScheduleError(f"cron is {self._cron!r}, which never fires")
 
 
+def normalize_cron(cron: str) -> str:
+    """The stored form, which leaders of every release can read."""
+    cron = " ".join(cron.split())
+    return _NICKNAMES.get(cron.lower(), cron)
+
+
+def long_step_warning(cron: str) -> str:
+    """For a valid expression with a step that exceeds its field, such as `*/90` minutes; otherwise empty."""
+    for field, (name, size) in zip(reversed(cron.split()), reversed(_FIELD_SIZES.items()), strict=False):
+        for step in map(int, re.findall(r"/(\d+)", field)):
+            if step > size:
+                return (
+                    f"cron is {cron!r}: the {name} has only {size} values, so the step {step} matches just the first "
+                    f"one, and is not an interval of {step}"
+                )
+    return ""
+
+
 def _is_fixed_time(fields: list[str]) -> bool:
     """Debian's rule for the expressions that tick once when the clocks skip or repeat their time."""
     return not any(field.startswith("*") for field in fields[-5:-3])
@@ -102,17 +134,19 @@ def _check_fields(cron: str) -> None:
         raise ScheduleError(f"cron is {cron!r}; with seconds as a first field, the minute or hour must start with *")
 
 
+@cache
 def _load_zone(name: str) -> tzinfo:
+    from importlib.resources import files
     from zoneinfo import ZoneInfo
 
     if name not in _zone_names():
         raise ScheduleError(f"zone is {name!r:.80}; it must be an IANA name, such as UTC or Europe/Oslo")
-    return ZoneInfo(name)
+    with files("tzdata").joinpath("zoneinfo", *name.split("/")).open("rb") as file:
+        return ZoneInfo.from_file(file, key=name)
 
 
 @cache
 def _zone_names() -> frozenset[str]:
-    """`ZoneInfo` also accepts names that depend on the machine, such as `localtime`, or `utc` on macOS."""
     from importlib.resources import files
 
     return frozenset(files("tzdata").joinpath("zones").read_text(encoding="ascii").split())

@@ -3,7 +3,9 @@
 The leader lists the rows once, and then follows the shard's history. It remembers only when to read each row again, so
 a tick is always planned from the stored row.
 
-Invariant: after a listing, every schedule that a transaction has written is known, and is read by its next tick.
+Invariants:
+- After a listing, every schedule that a transaction has written is known, and is read by its next tick.
+- Whatever the evaluation of a schedule raises stops only that schedule.
 """
 
 from __future__ import annotations
@@ -15,8 +17,9 @@ from typing import Final
 
 from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys, queue_name_fault
 from flotta_cluster.queues.cron import ScheduleError
-from flotta_cluster.queues.schedules import StoredSchedule, tick_job_id, tick_txn, write_txn
+from flotta_cluster.queues.schedules import StoredSchedule, skip_txn, tick_job_id, tick_txn, with_error, write_txn
 from flotta_cluster.ranges import after_prefix
+from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta_storage.core.keys import DATA_PREFIX
@@ -27,7 +30,7 @@ from flotta_storage.queues.take_plan import live_row
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.watches.history import History
 
-INVALID_RETRY_MS: Final = 60_000  # the node may get newer zone data
+INVALID_RETRY_MS: Final = 60_000  # the cause may pass, as when no file could be opened
 _KEY_PATTERN: Final = re.escape(QUEUE_PREFIX) + rb"([^{}]+)\}s/"
 _KEY: Final = re.compile(_KEY_PATTERN)
 _ROW_KEY: Final = re.compile(re.escape(DATA_PREFIX) + _KEY_PATTERN)
@@ -83,8 +86,8 @@ class ShardSchedules:
         self.first_due_ms = min(self._due_ms.values(), default=math.inf)
         return [key for key, due_ms in self._due_ms.items() if due_ms <= now_ms]
 
-    def plan(self, key: bytes, now_ms: int) -> Txn | None:
-        """The transaction that is due for a schedule. It stays due until this returns None."""
+    def plan(self, key: bytes, now_ms: int, *, stores_errors: bool) -> Txn | None:
+        """The transaction that is due for a schedule. It stays due until this returns None or reports a fault."""
         self.faults.pop(key, None)
         state = self.replica.state()
         keys = _queue_of(key)
@@ -94,9 +97,16 @@ class ShardSchedules:
             return None
         try:
             return self._plan_row(keys, key, row, now_ms)
+        except StateCorrupt:
+            raise
         except ScheduleError as error:
-            self.postpone(key, str(error), now_ms + INVALID_RETRY_MS)
-            return None
+            fault = str(error)
+        except Exception as error:  # a library has evaluated a user's rule, and nothing has changed yet
+            fault = f"{error!r:.300}"
+        self.postpone(key, fault, now_ms + INVALID_RETRY_MS)
+        header = header_of(row)
+        failed = with_error(value_of(row), header.update_ms, fault) if stores_errors else None
+        return None if failed is None else write_txn(key, header.version, failed)
 
     def postpone(self, key: bytes, fault: str, until_ms: int) -> None:
         """Report a schedule that cannot tick, and try again later or when its row changes."""
@@ -109,12 +119,21 @@ class ShardSchedules:
         if schedule.is_far_ahead(now_ms):
             return write_txn(key, header.version, schedule.restarted(now_ms))
         if schedule.next_ms > now_ms:
+            if schedule.fields.error:
+                return write_txn(key, header.version, schedule.without_error())
             self.read_at(key, schedule.next_ms)
             return None
+        if schedule.fields.no_overlap and self._is_unfinished(keys, tick_job_id(key, schedule.fields), now_ms):
+            return skip_txn(keys, key, header.version, schedule.after_skip(now_ms))
         ticked = schedule.after_tick(schedule.due_tick_ms(now_ms))
         if live_row(self.replica.machine.view(), keys.body(tick_job_id(key, ticked)), now_ms) is not None:
             return write_txn(key, header.version, ticked)  # time was set back, and the job must keep a single marker
         return tick_txn(keys, key, header.version, ticked)
+
+    def _is_unfinished(self, keys: QueueKeys, job_id: str, now_ms: int) -> bool:
+        view = self.replica.machine.view()
+        is_dead = live_row(view, keys.dead(job_id), now_ms) is not None
+        return not is_dead and live_row(view, keys.body(job_id), now_ms) is not None
 
     def _list_queue(self, keys: QueueKeys) -> Iterator[None]:
         start = keys.schedule()

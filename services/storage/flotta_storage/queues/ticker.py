@@ -11,14 +11,17 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.text_format import name_some
 from flotta_consensus.api import Committed, Outcome, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import TXN, Operation, Reply
 from flotta_runtime.logging import get_logger
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
 
 from flotta_storage.cluster.notices import Notices
 from flotta_storage.queues.queue_rounds import queue_time_ms
@@ -29,11 +32,12 @@ from flotta_storage.txns.txn_command import TxnKind, txn_payload
 
 ROUND_MS: Final = 1_000
 REFUSED_MS: Final = 5_000  # until a refused tick is planned again
+LOCKED_MS: Final = 500  # the same after a lock, such as that of the previous job's `t.ack`
 BATCH_SCHEDULES: Final = 32  # with the largest bodies, their entries have 4 MiB
 LISTING_STEPS: Final = 16  # in one turn of the event loop
 
 
-class Ticker:
+class Ticker(Collector):
     def __init__(self, shards: ShardAccess, notices: Notices) -> None:
         self._shards = shards
         self._led: dict[Replica, ShardSchedules] = {}
@@ -56,6 +60,13 @@ class Ticker:
         if not faults:
             return ""
         return f"schedules add no jobs: {name_some(faults)}; fix the cause, or declare them again"
+
+    def collect(self) -> Iterator[Metric]:
+        yield GaugeMetricFamily(
+            "flotta_storage_schedules_stopped",
+            "Schedules that add no jobs, because the leader cannot evaluate them or its shard refuses their ticks.",
+            value=sum(len(schedules.faults) for schedules in self._led.values()),
+        )
 
     def _run_round(self, tasks: asyncio.TaskGroup) -> None:
         replicas = filter(self._may_tick, self._shards.replicas)
@@ -126,9 +137,10 @@ class Ticker:
             return False
         now_ms = queue_time_ms(shards, replica)
         refusal = shard.gate.no_takes or shard.gate.no_space
+        stores_errors = refusal is None and shard.gate.knows(Feature.SCHEDULE_STATES)
         payloads: dict[bytes, bytes] = {}
         for key in keys:
-            txn = schedules.plan(key, now_ms)
+            txn = schedules.plan(key, now_ms, stores_errors=stores_errors)
             if txn is None:
                 continue
             if refusal is None:
@@ -142,7 +154,7 @@ class Ticker:
             if not isinstance(outcome, Committed) or outcome.result.kind is TxnKind.SHARD_MOVED:
                 return False
             if outcome.result.kind is TxnKind.LOCKED:
-                schedules.postpone(key, "a transaction has locked its rows", now_ms + REFUSED_MS)
+                schedules.postpone(key, "a transaction has locked its rows", now_ms + LOCKED_MS)
             elif outcome.result.kind is not TxnKind.DONE:
                 schedules.postpone(key, "the table refuses its rows", now_ms + REFUSED_MS)
         return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from datetime import tzinfo
 from functools import partial
 from types import EllipsisType
 from typing import Any, Generic, TypeVar
@@ -22,17 +23,23 @@ from flotta._async.queues.jobs import AsyncJob
 from flotta._async.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._async.queues.queue_limits import change_limits
 from flotta._async.queues.queue_stats import read_queue_stats
-from flotta._async.queues.schedules import declare_schedule, list_schedules, remove_schedule
+from flotta._async.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
 from flotta._async.queues.shared_commits import commit_with_others
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS_MAX
 from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
-from flotta._core.queues.schedule_spec import new_schedule, schedule_key
+from flotta._core.queues.schedule_spec import (
+    checked_set,
+    new_declaration,
+    new_declarations,
+    schedule_key,
+    warn_of_long_steps,
+)
 from flotta._core.request_ids import WriteIds
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
-from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, ScheduleInfo, V
+from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, Schedule, ScheduleInfo, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
 PUT_GROUP_JOBS_MAX = 3_000  # each has three rows
@@ -215,19 +222,29 @@ class AsyncQueue(Generic[V]):
         cron: str,
         value: V | Data,
         *,
-        zone: str = "UTC",
+        zone: str | tzinfo = "UTC",
         priority: int = 0,
         catch_up_ms: Duration = CATCH_UP_MS_DEFAULT,
+        overlap: bool = True,
         timeout_ms: Duration | None = None,
     ) -> bool:
         """Have the cluster add a job with this value at each tick of `cron`, in the IANA time `zone`. This replaces the
         schedule of that name. Returns False, and writes nothing, if it is already the same.
 
         After an outage, the ticks of the last `catch_up_ms` get their jobs. If there are none, the latest tick does.
+        With `overlap=False`, a tick is skipped while the schedule's previous job waits or runs.
         """
-        key = schedule_key(self._spec, name)
-        declared = new_schedule(self._spec, cron, value, zone, priority, catch_up_ms)
-        return await declare_schedule(self._calls, self._spec, key, declared, timeout_ms)
+        schedule = Schedule(name, cron, value, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=overlap)
+        declared = new_declaration(self._spec, schedule)
+        warn_of_long_steps([declared])
+        return await declare_schedule(self._calls, declared, timeout_ms)
+
+    async def set_schedules(self, schedules: Iterable[Schedule[V]], *, timeout_ms: Duration | None = None) -> bool:
+        """Declare up to 1,000 schedules, and remove all others of this queue, in one commit. Returns False, and writes
+        nothing, if the queue already has exactly these."""
+        declarations = new_declarations((self._spec, schedule) for schedule in checked_set(schedules, Schedule))
+        warn_of_long_steps(declarations)
+        return await replace_schedules(self._calls, [self.name], declarations, timeout_ms)
 
     async def schedules(self, *, timeout_ms: Duration | None = None) -> list[ScheduleInfo[V]]:
         """List the schedules by name. `timeout_ms` applies to each step of 500 schedules."""

@@ -20,17 +20,19 @@ from flotta._core.retries import nothing_written
 from flotta.errors import PreconditionFailedError, UnavailableError, UpgradeRequiredError
 
 
-async def require_queue_controls(calls: AsyncCalls, queue: str, attempts: Attempts) -> None:
+async def require_queue_controls(
+    calls: AsyncCalls, queue: str, attempts: Attempts, feature: Feature = Feature.QUEUE_CONTROLS
+) -> None:
     """Call this before writing such rows. It creates the table if necessary, and caches a success for some seconds."""
     upgraded = calls.cluster.job_queues.upgraded
-    if upgraded.includes(calls.table, queue, time.monotonic()):
+    if feature is Feature.QUEUE_CONTROLS and upgraded.includes(calls.table, queue, time.monotonic()):
         return
     while (level := (await _probe_source(calls, queue, attempts)).level) < 0:
         if not await calls.cluster.rest(attempts):
             raise UnavailableError(f"nothing was done: a storage node of queue {queue} has not reported its release")
-    if level < Feature.QUEUE_CONTROLS.level:
+    if level < feature.level:
         raise UpgradeRequiredError(
-            f"the gateway or a storage node runs a release without {Feature.QUEUE_CONTROLS.label}: upgrade it first"
+            f"the gateway or a storage node runs a release without {feature.label}: upgrade it first"
         )
     upgraded.note(calls.table, queue, time.monotonic())
 

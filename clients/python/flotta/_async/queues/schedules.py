@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.schedules import write_txn
-from flotta_proto.flotta.schedules_pb2 import Schedule
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, Step, Txn
 
 from flotta._async.calls import AsyncCalls
@@ -14,28 +15,63 @@ from flotta._async.commits.transactions import commit
 from flotta._async.queues.queue_calls import ensure_table, read_rows, scan_rows
 from flotta._async.queues.release_gate import refuse_mirror, require_queue_controls
 from flotta._core.queues.queue_spec import QueueSpec
-from flotta._core.queues.schedule_spec import describe_schedule, row_to_store
+from flotta._core.queues.schedule_spec import Declaration, describe_schedule, plan_changes, row_to_store
 from flotta.errors import NoTableError, UnavailableError
-from flotta.models import Duration, ScheduleInfo
+from flotta.models import Duration, Entry, ScheduleInfo
+
+if TYPE_CHECKING:
+    from flotta._async.transactions.transaction import AsyncTransaction
 
 
-async def declare_schedule(
-    calls: AsyncCalls, spec: QueueSpec, key: bytes, declared: Schedule, timeout_ms: Duration | None
-) -> bool:
+async def declare_schedule(calls: AsyncCalls, declared: Declaration, timeout_ms: Duration | None) -> bool:
     """An unchanged schedule is only read, so that a worker can start while the disk is full."""
     attempts = calls.attempts(timeout_ms)
     await ensure_table(calls, attempts)
+    key = declared.key
     while True:
         row = (await read_rows(calls, [key], attempts)).get(key)
-        schedule = row_to_store(declared, row)
+        schedule = row_to_store(declared.row, row)
         if schedule is None:
             return False
-        await require_queue_controls(calls, spec.name, attempts)
+        await require_queue_controls(calls, declared.queue, attempts, declared.feature)
         response = await commit(calls, write_txn(key, 0 if row is None else row.version, schedule), attempts)
         if response.succeeded:
             return True
         if not await calls.cluster.rest(attempts):
             raise UnavailableError("nothing was done: the schedule kept changing until the call timed out")
+
+
+async def replace_schedules(
+    calls: AsyncCalls,
+    queues: Sequence[str],
+    declarations: Sequence[Declaration],
+    timeout_ms: Duration | None,
+    is_replaced: Callable[[Entry], bool] = lambda row: True,
+) -> bool:
+    """Replace the schedules of `queues`, which include those of the declarations. The commit checks whole ranges, so
+    two versions that race never leave the union of their sets."""
+    from flotta._async.transactions.transact import transact  # most programs have none
+
+    attempts = calls.attempts(timeout_ms)
+    declared_keys = {declared.key for declared in declarations}
+
+    async def replace(t: AsyncTransaction[bytes]) -> bool:
+        rows: list[Entry] = []
+        for queue in queues:
+            rows += await t.scan(QueueKeys(queue).schedule())
+        changes = plan_changes(declarations, [row for row in rows if row.key in declared_keys or is_replaced(row)])
+        for queue, feature in dict.fromkeys((written.queue, written.feature) for written in changes.written):
+            await require_queue_controls(calls, queue, attempts, feature)
+        if changes.removed:
+            await refuse_mirror(calls, queues[0], attempts)
+        for written in changes.written:
+            t.put(written.key, written.row.SerializeToString())
+        for key in changes.removed:
+            t.delete(key)
+        return bool(changes.written or changes.removed)
+
+    await ensure_table(calls, attempts)
+    return await transact(calls, replace, attempts.left_s() * 1000, "")
 
 
 async def list_schedules(calls: AsyncCalls, spec: QueueSpec, timeout_ms: Duration | None) -> list[ScheduleInfo[Any]]:

@@ -21,17 +21,19 @@ from flotta._sync.queues.queue_stats import probe_queue_shard
 from flotta.errors import PreconditionFailedError, UnavailableError, UpgradeRequiredError
 
 
-def require_queue_controls(calls: Calls, queue: str, attempts: Attempts) -> None:
+def require_queue_controls(
+    calls: Calls, queue: str, attempts: Attempts, feature: Feature = Feature.QUEUE_CONTROLS
+) -> None:
     """Call this before writing such rows. It creates the table if necessary, and caches a success for some seconds."""
     upgraded = calls.cluster.job_queues.upgraded
-    if upgraded.includes(calls.table, queue, time.monotonic()):
+    if feature is Feature.QUEUE_CONTROLS and upgraded.includes(calls.table, queue, time.monotonic()):
         return
     while (level := (_probe_source(calls, queue, attempts)).level) < 0:
         if not calls.cluster.rest(attempts):
             raise UnavailableError(f"nothing was done: a storage node of queue {queue} has not reported its release")
-    if level < Feature.QUEUE_CONTROLS.level:
+    if level < feature.level:
         raise UpgradeRequiredError(
-            f"the gateway or a storage node runs a release without {Feature.QUEUE_CONTROLS.label}: upgrade it first"
+            f"the gateway or a storage node runs a release without {feature.label}: upgrade it first"
         )
     upgraded.note(calls.table, queue, time.monotonic())
 

@@ -7,5 +7,6 @@ if django.VERSION < (6,):
 
 from flotta.contrib.django_tasks.backend import TaskBackend
 from flotta.contrib.django_tasks.groups import with_group
+from flotta.contrib.django_tasks.schedules import TaskSchedule
 
-__all__ = ["TaskBackend", "with_group"]
+__all__ = ["TaskBackend", "TaskSchedule", "with_group"]

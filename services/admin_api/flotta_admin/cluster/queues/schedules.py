@@ -36,4 +36,6 @@ def _summarize(row: KeyValue, prefix: bytes) -> ScheduleSummary:
     except ScheduleError as error:
         return ScheduleSummary(name, error=str(error))
     fields = stored.fields
+    if fields.error:
+        return ScheduleSummary(name, error=fields.error)
     return ScheduleSummary(name, fields.cron, fields.zone, fields.last_ms, stored.next_ms)

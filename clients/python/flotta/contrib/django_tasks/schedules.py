@@ -1,0 +1,87 @@
+"""The schedules of a task backend. Each is stored in its task's queue, and follows the task to another one."""
+
+from __future__ import annotations
+
+import json
+import warnings
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from datetime import timedelta, tzinfo
+from typing import Any
+
+from django.tasks.base import Task
+from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
+from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
+from google.protobuf.message import DecodeError
+
+from flotta._core.queues.schedule_spec import Declaration
+from flotta._sync.queues.queue_stats import read_queue_stats
+from flotta._sync.queues.schedules import declare_schedule, replace_schedules
+from flotta.contrib._tables import SharedTable
+from flotta.models import Entry
+
+
+@dataclass(frozen=True, slots=True)
+class TaskSchedule:
+    """An item for `TaskBackend.set_schedules`. The fields are the arguments of `TaskBackend.schedule`."""
+
+    name: str
+    cron: str
+    task: Task
+    args: Sequence[Any] = ()
+    kwargs: Mapping[str, Any] | None = None
+    _: KW_ONLY
+    zone: str | tzinfo | None = None
+    catch_up_ms: int | timedelta = CATCH_UP_MS_DEFAULT
+    overlap: bool = True
+
+
+class BackendSchedules:
+    """`queues` is the setting `QUEUES`. If that is empty, tasks may be in any queue of the table."""
+
+    def __init__(self, shared: SharedTable, queues: Collection[str]) -> None:
+        self._shared = shared
+        self._calls = shared.table._calls
+        self._queues = queues
+
+    def declare(self, name: str, declared: Declaration) -> bool:
+        """A schedule of this name in another queue has moved if it makes the same call. Otherwise it may be wanted."""
+        others = {QueueKeys(queue).schedule(name): queue for queue in self._all_queues() if queue != declared.queue}
+        call = _call_in(declared.row.SerializeToString())
+        moved: dict[bytes, str] = {}
+        for row in self._read(others):
+            if _call_in(row.value) == call:
+                moved[row.key] = others[row.key]
+            else:
+                warnings.warn(
+                    f"the queue {others[row.key]!r} has another schedule named {name!r}, and both tick; "
+                    "if it is outdated, unschedule it or use set_schedules",
+                    stacklevel=3,
+                )
+        if not moved:
+            return declare_schedule(self._calls, declared, None)
+        queues = [declared.queue, *moved.values()]
+        return replace_schedules(self._calls, queues, [declared], None, lambda row: row.key in moved)
+
+    def replace(self, declarations: Sequence[Declaration]) -> bool:
+        """Schedules that call no task belong to other programs, and stay."""
+        queues = sorted({*self._all_queues(), *(declared.queue for declared in declarations)})
+        return replace_schedules(self._calls, queues, declarations, None, lambda row: _call_in(row.value) is not None)
+
+    def _all_queues(self) -> list[str]:
+        if self._queues:
+            return sorted(self._queues)
+        return [queue.name for queue in read_queue_stats(self._calls, "", None, count_max=1) if queue.schedules]
+
+    def _read(self, keys: Iterable[bytes]) -> list[Entry]:
+        return [row for row in self._shared.run(lambda table: table.get_many(list(keys))) if row is not None]
+
+
+def _call_in(row: bytes) -> list[Any] | None:
+    """The path and the arguments of a schedule's task; None if it has no task."""
+    try:
+        call = json.loads(ScheduleRow.FromString(row).body)
+        return [call["task"], call["args"], call["kwargs"]]
+    except (DecodeError, ValueError, TypeError, KeyError):
+        return None
