@@ -273,6 +273,9 @@ async def _indexes(cluster: MatrixCluster, method: str, variant: str) -> Fields 
         return {"table": await cluster.new_table(), "index": INDEX}
     if method == "CreateExtended":
         return {"table": await cluster.new_table(), "index": INDEX | {"strict": True}}
+    if method == "Extract":
+        index = INDEX | {"fields": [{"path": "age", "type": "INT"}]}
+        return {"table": TABLE, "index": index, "rows": [{"key": b"ann", "value": b"{}"}]}
     table = await cluster.new_table() if method == "Drop" else TABLE
     await cluster.index_id(table)
     if method == "Query":

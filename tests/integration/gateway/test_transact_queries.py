@@ -16,7 +16,6 @@ from flotta import (
     DuplicateError,
     IndexField,
     IndexWarning,
-    InvalidArgumentError,
     NoIndexError,
 )
 from flotta._sync.commits import cross_shard
@@ -184,13 +183,6 @@ def test_a_decode_error_of_a_replaced_row_is_a_conflict(client, bookings):
             raw.delete("b")
 
     assert bookings.transact(scan) == []
-
-
-@pytest.mark.parametrize("write", [lambda t: t.put("b", Booking("blue", 1)), lambda t: t.delete("b")])
-def test_a_query_after_a_write_to_its_table_is_refused(bookings, write):
-    with pytest.raises(InvalidArgumentError, match=f"queried after a write to table {name_of(bookings)}"):
-        bookings.transact(lambda t: (write(t), count_blue(t)))
-    assert bookings.count() == 0
 
 
 def test_a_query_of_another_table_may_follow_a_write(client, bookings):

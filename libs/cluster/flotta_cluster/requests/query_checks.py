@@ -14,8 +14,11 @@ from flotta_cluster.requests.request_checks import check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX
 from flotta_cluster.requests.row_digest import DIGEST_BYTES
 
-QUERIES_MAX: Final = 1_000
+QUERIES_MAX: Final = 3_000  # ranges: enough for a page and a count with the largest AnyOf, and other queries
+BOUNDS_BYTES_MAX: Final = 4 << 20  # of all ranges
 QUERIED_ROWS_MAX: Final = 10_000  # in all queries of a transaction
+EXTRACTED_ROWS_MAX: Final = 1_000  # in one Extract
+EXTRACTED_BYTES_MAX: Final = 1 << 20  # no further row is added to a request or response of this size
 _TAG_BYTES_MAX: Final = KEY_BYTES_MAX - len(b"{}")
 
 
@@ -47,3 +50,6 @@ def _check_ranges(queries: Sequence[IndexRead | IndexCompare]) -> None:
         check_size("an end in queries", len(query.end), POSITION_BYTES_MAX)
         if query.end and query.start > query.end:
             raise InvalidArgument("a start in queries comes after its end")
+    size = sum(len(query.start) + len(query.end) for query in queries)
+    if size > BOUNDS_BYTES_MAX:
+        raise InvalidArgument(f"the starts and ends in queries have {size} bytes; the limit is {BOUNDS_BYTES_MAX}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_proto.flotta import txn_pb2 as pb
@@ -19,6 +20,14 @@ TableQueries = Mapping[str, Sequence[pb.IndexRead]]
 _VERSION = pb.Compare.VERSION
 
 
+class WrittenRow(NamedTuple):
+    """A put, and its positions in one index."""
+
+    step: pb.Step
+    entry: Entry
+    positions: Sequence[bytes]
+
+
 @dataclass(slots=True)
 class TableAccesses:
     """The reads and writes of one run of the function in one table."""
@@ -30,6 +39,8 @@ class TableAccesses:
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
     guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
     queries: list[pb.IndexRead] = field(default_factory=list)
+    query_places: dict[tuple[int, bytes], int] = field(default_factory=dict)  # in `queries`, by index id and request
+    written_rows: dict[int, dict[bytes, WrittenRow]] = field(default_factory=dict)  # by index id and key
     has_queues: bool = False
 
     def has_reads(self) -> bool:
@@ -46,9 +57,11 @@ class TableAccesses:
             if key in self.range_rows:
                 self.read.setdefault(key, self.range_rows[key])
 
-    def has_indexed_writes(self) -> bool:
-        """Whether a query could miss one of the writes. Queries never return the rows of queues."""
-        return any(not (self.has_queues and key.startswith(QUEUE_PREFIX)) for key in self.written)
+    def indexed_writes(self) -> dict[bytes, pb.Step]:
+        """A copy of the writes that a query can see. Queries never return the rows of queues."""
+        if not self.has_queues:
+            return dict(self.written)
+        return {key: step for key, step in self.written.items() if not key.startswith(QUEUE_PREFIX)}
 
     def txn(self, *, write: bool) -> pb.Txn:
         txn = pb.Txn()

@@ -10,14 +10,17 @@ from typing import Any
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError, Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import check_index_name, is_extended
-from flotta_cluster.indexes.queries import range_of
+from flotta_cluster.indexes.queries import range_of, ranges_of
 from flotta_cluster.permissions import Right
+from flotta_cluster.requests.request_checks import check_context
+from flotta_cluster.shard_map import TableRoutes
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesServicer, IndexesStub, IndexQueriesServicer
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta_gateway.core.index_positions import add_heads, extract
 from flotta_gateway.dispatch.node_call import status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import CoordinatorProxy, checked
@@ -96,6 +99,9 @@ class IndexQueriesService(IndexQueriesServicer):
         except ServiceError as error:
             return ScanResponse(status=status_after(error))
         scan.page_token = scan.page_token.removeprefix(token_head)
+        needs_heads = request.wants_positions and bool(request.any_of)
+        keys_only = scan.keys_only
+        scan.keys_only = keys_only and not needs_heads
         response = await page(
             self._gateway,
             scan,
@@ -105,12 +111,36 @@ class IndexQueriesService(IndexQueriesServicer):
             index_id=index.id,
             tag=tag,
             wants_position=request.wants_position,
+            wants_positions=request.wants_positions,
         )
+        if needs_heads:
+            try:
+                add_heads(response, index, ranges_of(index, request), keys_only=keys_only)
+            except InvalidArgument as error:
+                return ScanResponse(status=status_after(error))
         if response.status.code == Status.OK:
             response.index_definition = index.SerializeToString()
         if response.next_page_token:
             response.next_page_token = token_head + response.next_page_token
         return response
+
+    async def Extract(self, request: pb.ExtractRequest, context: Any) -> pb.ExtractResponse:
+        table = checked(request.table or DEFAULT_TABLE)
+        try:
+            check_context(request.ctx)
+            routes = await self._readable_table(table, self._gateway.deadline_ms(context))
+            self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+            rows = list(extract(request, routes.table_id))
+        except ServiceError as error:
+            return pb.ExtractResponse(status=status_after(error))
+        return pb.ExtractResponse(status=Status(code=Status.OK), rows=rows)
+
+    async def _readable_table(self, table: str, deadline_ms: float) -> TableRoutes:
+        scanner = self._gateway.scanner
+        await scanner.shards(table, deadline_ms)
+        routes = scanner.maps.current.others.get(table, scanner.maps.current)
+        self._gateway.permissions.caller().require(Right.READ, routes.table_id, table)
+        return routes
 
     async def _ready_index(self, table: str, name: str, deadline_ms: float) -> IndexDefinition:
         """A query is refused only by a map that is newer than the query."""
@@ -119,9 +149,7 @@ class IndexQueriesService(IndexQueriesServicer):
         began_ms = self._gateway.clock.monotonic_ms()
         pauses = 0
         while True:
-            await scanner.shards(table, deadline_ms)
-            routes = scanner.maps.current.others.get(table, scanner.maps.current)
-            self._gateway.permissions.caller().require(Right.READ, routes.table_id, table)
+            routes = await self._readable_table(table, deadline_ms)
             indexes = () if routes.options is None else routes.options.indexes
             index = next((index for index in indexes if index.name == name), None)
             if index is not None and index.ready:

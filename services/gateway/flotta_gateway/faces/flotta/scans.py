@@ -47,9 +47,10 @@ async def page(
     index_id: int = 0,
     tag: bytes = b"",
     wants_position: bool = False,
+    wants_positions: bool = False,
 ) -> ScanResponse:
     """One page. Errors are in the status of the response. With `index_id`, the range is one of positions in that
-    index. `tag`: as in `PagePlan`. `wants_position`: as in a `QueryRequest`."""
+    index. `tag`: as in `PagePlan`. `wants_position` and `wants_positions`: as in a `QueryRequest`."""
     deadline_ms = gateway.deadline_ms(context)
     try:
         plan = plan_of(request, gateway.settings)
@@ -63,6 +64,8 @@ async def page(
             response = await _response(request, found)
             if wants_position and found.rows:
                 response.last_position, _ = found.rows[-1]
+            if wants_positions:
+                response.positions.extend(position for position, _ in found.rows)
             return response
     except (ServiceError, RequestFailed) as error:
         return ScanResponse(status=status_after(error))
