@@ -194,6 +194,7 @@ kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; T
 mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (six minutes)
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_queue_limits.py $(OTHER)
+	$(PYTHON) tests/releases/mixed_workers.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_groups.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_queries.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
@@ -235,7 +236,8 @@ public-data-test: build ## load public data sets as they ship and as pandas save
 	$(PYTHON) -m pytest -q -s tests/robustness/public_data.py
 
 queues-test: build ## run 20,000 jobs while workers, gateways and leaders are killed and the table splits
-	$(PYTHON) -m pytest -q -s tests/robustness/queues_under_faults.py tests/robustness/worker_under_faults.py
+	$(PYTHON) -m pytest -q -s tests/robustness/queues_under_faults.py tests/robustness/worker_under_faults.py \
+		tests/robustness/rolling_deployments.py tests/robustness/worker_manual.py
 
 endurance: build ## run all features together under faults, with an upgrade from the built checkout OTHER=/path if given; MINUTES=120 SEED=7
 	ENDURANCE_MINUTES=$(or $(MINUTES),120) ENDURANCE_SEED=$(or $(SEED),7) ENDURANCE_OTHER=$(OTHER) \
