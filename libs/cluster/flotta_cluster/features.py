@@ -64,6 +64,8 @@ class Feature(enum.Enum):
     # rows of a queue that an older leader would ignore
     QUEUE_CONTROLS = 25, "groups, schedules and limits of queues"
     TRANSACTION_QUERIES = 25, "queries in transactions"
+    QUERY_LOCKS = 26, "locks on ranges of an index"
+    EXTENDED_PUTS = 26, "the steps rewrite and put_unless"
     SCHEDULE_STATES = 26, "schedules without overlap"  # `no_overlap` and `error` in a schedule's row
     GROUP_TURNS = 26, "groups that take turns"  # an older leader would report such jobs as overdue
 
