@@ -2,23 +2,29 @@
 
 import os
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 import flotta
 
 VERSION = int(os.environ["APP_VERSION"])
 WORKER = os.environ["APP_WORKER"]
-Kind = Literal["created"] if VERSION == 1 else Literal["created", "paid"]
 
 
 @dataclass
 class Event:
     number: int
-    kind: Kind
+    kind: Literal["created"]
+
+
+@dataclass
+class NewEvent:
+    number: int
+    kind: Literal["created", "paid"]
 
 
 client = flotta.Client(timeout_ms=60_000)
-orders = client.queue("orders", Event, backoff_ms=200, backoff_ms_max=2_000)
+event_type: Any = Event if VERSION == 1 else NewEvent
+orders = client.queue("orders", event_type, backoff_ms=200, backoff_ms_max=2_000)
 ticks = client.queue("ticks", str)
 
 
@@ -29,19 +35,19 @@ def record(line: str) -> None:
 
 
 @orders.handler(concurrency=4)
-def apply_event(job):
+def apply_event(job: flotta.Job[Any]) -> None:
     record(f"event {job.group} {job.value.number}")
 
 
 @ticks.handler()
-async def apply_tick(job):
+async def apply_tick(job: flotta.Job[str]) -> None:
     record(f"tick {job.value} {job.tick_ms}")
 
 
-def declare_schedules():
+def declare_schedules() -> None:
     """Between the versions, one schedule changes its rule and value, and the other its name."""
-    kept = flotta.Schedule("kept", f"*/{VERSION} * * * * *", f"kept-{VERSION}")
-    renamed = flotta.Schedule(f"renamed-{VERSION}", "* * * * * *", f"renamed-{VERSION}")
+    kept: flotta.Schedule[str] = flotta.Schedule("kept", f"*/{VERSION} * * * * *", f"kept-{VERSION}")
+    renamed: flotta.Schedule[str] = flotta.Schedule(f"renamed-{VERSION}", "* * * * * *", f"renamed-{VERSION}")
     ticks.set_schedules([kept, renamed])
 
 

@@ -84,7 +84,7 @@ class OrderFleet:
 
     def runs(self, kind: str) -> list[Run]:
         *lines, _unfinished = (self._folder / "runs").read_text().split("\n")
-        runs = (Run(*words, int(number)) for *words, number in map(str.split, lines))
+        runs = (Run(worker, kind, subject, int(number)) for worker, kind, subject, number in map(str.split, lines))
         return [run for run in runs if run.kind == kind]
 
     @contextmanager
