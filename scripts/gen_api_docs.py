@@ -66,6 +66,7 @@ Their calls are awaited, and their iterators and context managers are asynchrono
             "Queue",
             "JobInfo",
             "QueueStats",
+            "Schedule",
             "ScheduleInfo",
             "Outcome",
             "HeldLock",

@@ -393,6 +393,15 @@ groups:
         `flotta queue dead` shows their errors. Fix the cause and run `flotta queue redrive`, or delete them with
         `flotta queue purge --dead`.
 
+  - alert: FlottaSchedulesStopped
+    expr: sum by (namespace, flotta_cluster) (flotta_storage_schedules_stopped) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: 'Schedules that add no jobs: {{ $value }}.'
+      description: >-
+        `flotta status` names them, with the cause. See "Schedules that stop" in docs/schedules.md.
+
   - alert: FlottaNoBackup
     expr: |-
       group by (namespace, flotta_cluster)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 
+from flotta_cluster.queue_rows import QueueKeys
+from flotta_proto.flotta.schedules_pb2 import Schedule
 from process_cluster import until
 
 
@@ -37,3 +39,20 @@ async def dead_job(cluster):
         await until(is_in_status, "the status names the queue")
         yield ("FlottaQueueDeadJobs failing mail",)
         await cluster.flotta("queue", "purge", "mail", "--table", "failing", "--dead", "--yes")
+
+
+async def stopped_schedule(cluster):
+    """A client with newer zone data declares a zone that the nodes lack."""
+
+    async def declare(t):
+        row = Schedule(cron="0 9 * * *", zone="America/New_Town", attempts_max=1)
+        t.put(QueueKeys("mail").schedule("digest"), row.SerializeToString())
+
+    async def is_in_status():
+        return "America/New_Town" in await cluster.flotta("status", code=None)
+
+    async with mail_queue(cluster, "stopped") as queue, cluster.client() as client:
+        await client.table("stopped").transact(declare)
+        await until(is_in_status, "the status names the zone")
+        yield ("FlottaSchedulesStopped",)
+        await queue.unschedule("digest")

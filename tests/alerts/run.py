@@ -52,7 +52,7 @@ CLUSTERS = {
     ("bank", "small"): (
         monitored,
         *(nodes.disk_nearly_full, nodes.disk_slow, nodes.reserve_reached, nodes.disk_hangs, nodes.corruption),
-        *(queues.workers_gone, queues.dead_job),
+        *(queues.workers_gone, queues.dead_job, queues.stopped_schedule),
     ),
     ("", ""): (
         monitored,

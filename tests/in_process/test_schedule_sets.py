@@ -6,6 +6,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from flotta import Schedule, UpgradeRequiredError
+from flotta._async.queues.schedules import replace_schedules
+from flotta._core.queues.schedule_spec import new_declaration
 from flotta_storage.replicas.replica_table import Replica
 from schedule_sites import HOUR_MS, site_of, utc_ms
 
@@ -59,6 +61,17 @@ def test_racing_versions_leave_one_whole_set(site):
 
     site.run(deploy())
     assert len(names(site)) == 1
+
+
+def test_schedule_that_moves_between_shards_keeps_its_times(site):
+    site.reshard(4)
+    queues = ["mail", "images", "a", "b"]
+    for number, name in enumerate(queues):
+        queue = site.client.queue(name)
+        assert site.run(replace_schedules(queue._calls, queues, [new_declaration(queue._spec, OLD[0])], None))
+        assert site.run(queue.schedules())[0].last_ms == (hour(number) if number else 0)
+        site.set_time(hour(number + 1))
+    assert [site.ticks(name) for name in queues] == [[hour(number)] for number in (1, 2, 3, 4)]
 
 
 def test_largest_set_replaces_another(site):

@@ -8,7 +8,7 @@ import re
 from datetime import timedelta
 from pathlib import Path
 
-from flotta import InvalidArgumentError, PayloadTooLargeError
+from flotta import InvalidArgumentError, PayloadTooLargeError, Schedule
 from flotta_cluster.queue_rows import BODY_BYTES_MAX
 from frozen_consumers import QUEUE, TIMEOUT_MS, consumer_processes
 from limit_checks import MIB, Layout, check, for_each, refused
@@ -80,6 +80,18 @@ async def schedule_name(target, size):
 async def cron_expression(target, size):
     cron = "0 0 1 1 *".rjust(size, "0")
     return await check_schedule_limit(target, size, {"cron": cron}, {"cron": "0" + cron})
+
+
+@check("set of schedules")
+async def schedule_set(target, count):
+    queue = target.client.queue("schedule-set")
+    schedules = [Schedule(str(number), "@yearly", "job") for number in range(count + 1)]
+    assert await queue.set_schedules(schedules[:count])
+    with refused(count):
+        await queue.set_schedules(schedules)
+    assert len(await queue.schedules()) == count
+    assert await queue.set_schedules([])
+    return "as stated"
 
 
 @check("scheduled job")

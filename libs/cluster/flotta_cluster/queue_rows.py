@@ -7,6 +7,7 @@ A queue's name is the tag of its keys, so all of them are in one shard. Servers 
 | `b/<id>` | the job's body, which servers do not interpret |
 | `r/<id>` | marker: ready |
 | `w/<due>/<id>` | marker: waiting. Clients write due time 0, and a take replaces it by write time plus delay |
+| `w/<turn>/<id>` | marker: ready, but behind later jobs (`queues/turns.py`) |
 | `d/<id>` | the key of the waiting marker, once a take has set its due time |
 | `h/<consumer>/<id>` | marker: held. The row's version is the fencing token |
 | `x/<id>` | marker: dead |

@@ -99,6 +99,7 @@ class RequestPath:
             Deadlines(settings.operation_timeout_ms, settings.operation_timeout_max_ms),
             levels,
         )
+        self._metrics = metrics
         self.telemetry = NodeMetrics(metrics)
         self.handler = RequestHandler(
             self._shards, self.telemetry, RequestTracer(tracer) if tracer is not None else None
@@ -146,7 +147,9 @@ class RequestPath:
         self._locks = Locks(shards, loop.call_later)
         self._watches = ShardWatches(shards, self._turns.soon, loop.call_later)
         self._takes = Takes(shards, self._turns.soon, loop.call_later)
-        supervisor.spawn("schedules", Ticker(shards, backend.notices).run())
+        ticker = Ticker(shards, backend.notices)
+        self._metrics.registry.register(ticker)
+        supervisor.spawn("schedules", ticker.run())
         self._history.start(supervisor)
         backend.notices.add("history-files", self._history.problem)
         if not self._history.is_enabled:

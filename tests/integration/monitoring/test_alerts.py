@@ -319,6 +319,7 @@ FIRES: Final = (
         "A job of mail in jobs has been ready for 2h 0m 0s.",
         MAIL,
     ),
+    Fires("FlottaSchedulesStopped", {"flotta_storage_schedules_stopped": "2"}, "Schedules that add no jobs: 2."),
     Fires(
         "FlottaQueueDeadJobs",
         {'flotta_storage_queue_jobs{table="jobs",queue="mail",state="dead"}': "3"},
@@ -552,6 +553,7 @@ def test_a_rolling_upgrade_fires_no_alert(tmp_path: Path) -> None:
         "FlottaQueueBehind",
         "FlottaQueueDeadJobs",
         "FlottaQueueStalled",
+        "FlottaSchedulesStopped",
         "FlottaDamageFound",
         "FlottaDiskFills",
         "FlottaDiskHangs",

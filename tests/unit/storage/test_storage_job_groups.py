@@ -60,6 +60,17 @@ async def test_one_entry_frees_a_group_and_grants_its_next_job(node):
     assert (taken.id, taken.marker.group, len(node.groups.proposals)) == (job(1), "ann", 1)
 
 
+async def test_exception_in_a_plan_fails_only_the_takes_of_that_round(node, monkeypatch):
+    def fail(*_):
+        raise ValueError("an unforeseen row")
+
+    node.commit(*enqueue_in_group("ann", 1, job(1)))
+    with monkeypatch.context() as patch:
+        patch.setattr(GroupPlan, "run", fail)
+        assert "an unforeseen row" in str(node.poll())
+    assert ids(node.poll()) == [job(1)]
+
+
 async def test_the_cache_of_short_groups_follows_their_markers(node):
     parked = node.park()
     node.commit(*enqueue_in_group("ann", 1, job(1)))

@@ -5,6 +5,7 @@ import tracemalloc
 
 import pytest
 from flotta_cluster.queue_rows import BODY_BYTES_MAX, TAKE_BYTES, decode_marker
+from flotta_cluster.queues.turns import TURNS_END
 from flotta_consensus.api import Rejected, RejectReason, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.queues_pb2 import TakeRequest
@@ -447,10 +448,16 @@ async def test_retry_during_a_backlog_needs_no_second_survey(node):
 
 
 @pytest.mark.usefixtures("small_plans")
-@pytest.mark.parametrize("place", [lambda job_id: MAIL.waiting(job_id, 1), lambda job_id: MAIL.held("gone", job_id)])
+@pytest.mark.parametrize(
+    "place", [lambda job_id: MAIL.waiting(job_id, TURNS_END), lambda job_id: MAIL.held("gone", job_id)]
+)
 async def test_priority_holds_among_more_jobs_than_one_entry_releases(node, place):
     node.commit(*(step for n in range(30) for step in (put(MAIL.body(job(n))), put(place(job(n)), marker()))))
-    last = MAIL.waiting(job(99, 5), 2) if place(job(0)).startswith(MAIL.waiting()) else MAIL.held("lost", job(99, 5))
+    last = (
+        MAIL.waiting(job(99, 5), TURNS_END + 1)
+        if place(job(0)).startswith(MAIL.waiting())
+        else MAIL.held("lost", job(99, 5))
+    )
     node.commit(put(MAIL.body(job(99, 5))), put(last, marker()))
     assert ids(node.poll(jobs_max=1)) == [job(99, 5)]
 

@@ -65,6 +65,7 @@ class GroupPlan:
         self._changed_groups: set[str] = set()  # the view is outdated for these
         self._promoted: dict[str, Membership] = {}  # by job id
         self.moves: list[MarkerMove] = []
+        self.successors: set[str] = set()  # the ids of promoted jobs whose groups this plan frees
         self.malformed: list[StoredRow] = []  # blocked markers that must become dead letters
 
     def run(self, names: list[bytes]) -> None:
@@ -164,6 +165,8 @@ class GroupPlan:
         move.pointer = keys.owner(group)
         move.waits = True
         self._add(move)
+        if group in self._changed_groups:
+            self.successors.add(job_id)
         self._changed_groups.add(group)
         self._promoted[job_id] = Membership(group, head.key, is_owner=True)
         return True

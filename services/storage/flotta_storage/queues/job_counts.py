@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys, decode_marker, job_id_of, queue_name_fault
 from flotta_cluster.queues.limits import LimitKeys
+from flotta_cluster.queues.turns import id_ahead
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from flotta_replica.api import Row, View
@@ -217,6 +218,8 @@ class QueueCount:
         self.counts.oldest_ready_ms = max(self.counts.oldest_ready_ms, self._now_ms - time_ms)
 
     def _due_ms(self, key: bytes, row: bytes) -> int:
+        if id_ahead(self._keys, key, value_of(row)):
+            return min(header_of(row).update_ms, self._now_ms)
         if due_ms := self._keys.due_ms_of(key):
             return due_ms
         marker = decode_marker(value_of(row))

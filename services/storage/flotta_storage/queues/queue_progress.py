@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Final
 
 from flotta_cluster.queue_rows import QueueKeys, job_id_of
+from flotta_cluster.queues.turns import TURNS_END
 from flotta_cluster.ranges import after_prefix
 from flotta_replica.api import View
 
@@ -51,7 +52,12 @@ class QueueProgress:
 
     def _next_jobs(self, view: View) -> list[str]:
         job_ids: list[str] = []
-        for prefix in (self._keys.held(), self._keys.ready()):
-            rows = read_rows(view, prefix, after_prefix(prefix), SAMPLED_JOBS)
+        keys = self._keys
+        for start, end in (
+            (keys.held(), after_prefix(keys.held())),
+            (keys.ready(), after_prefix(keys.ready())),
+            (keys.waiting(due_ms=1), keys.waiting(due_ms=TURNS_END)),
+        ):
+            rows = read_rows(view, start, end, SAMPLED_JOBS)
             job_ids += [job_id_of(key) for key, _ in rows]
         return [job_id for job_id in job_ids if job_id]

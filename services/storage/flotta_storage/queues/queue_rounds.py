@@ -21,6 +21,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.queues.turns import TURNS_END
 from flotta_cluster.ranges import after_prefix
 from flotta_consensus.api import Committed, Outcome, StateCorrupt, Unknown
 from flotta_proto.flotta.queues_pb2 import TakeResponse
@@ -46,6 +47,8 @@ from flotta_storage.txns.txn_replies import txn_reply
 PAUSED_MS: Final = 10  # between rounds while the shard's writes are paused, or replies fill the node's budget
 CATCH_UP_MS: Final = 3_000
 CLAIM_MS: Final = 1_000  # how long new transactions yield while a take waits for a deduplication row
+_FIRST_TURN: Final = b"w/%016x/" % 1  # these two keys lack the queue's prefix
+_AFTER_TURNS: Final = b"w/%016x/" % TURNS_END
 _LEASE_LOST: Final = TakeResponse(lease_lost=True).SerializeToString()
 
 
@@ -93,6 +96,7 @@ class QueueRounds:
         self._pending = PendingMarker(self.keys)
         self.parked: dict[str, ParkedTake] = {}  # by consumer
         self.need_barrier: list[ParkedTake] = []  # the caller of `run` removes them, and adds them again after one
+        self.gives_turns = False  # the caller of `run` sets it, by the releases of the replicas
         self.is_proposing = False
         self.is_blocked = False  # by locks, which can end without a write to the queue
         self.used_ms = self.timer_ms = -math.inf
@@ -114,6 +118,8 @@ class QueueRounds:
             self._alarms.backlog.row_changed(self.keys.prefix + key, row)
         if key.startswith(b"r/"):
             self._alarms.ready.row_changed(data_key(self.keys.prefix + key), row)
+        elif _FIRST_TURN <= key < _AFTER_TURNS:
+            self._alarms.turns.row_changed(data_key(self.keys.prefix + key), row)
         if key.startswith(b"c/"):
             if row is None and (take := self.parked.pop(key[2:].decode("latin-1"), None)):
                 self._arrived.insert(0, take)
@@ -122,7 +128,7 @@ class QueueRounds:
                 self._alarms.held_ms = ends_ms
                 self._wake(self)
         elif row is not None and key.startswith((b"r/", b"w/")):
-            if key.startswith(b"w/"):
+            if key.startswith(b"w/") and not _FIRST_TURN <= key < _AFTER_TURNS:
                 self._alarms.waiting_ms = 0
             self._has_news = True
             if not self.is_idle:
@@ -223,7 +229,8 @@ class QueueRounds:
         """Propose an entry, if there is anything to move."""
         shards = self._shards
         replica = self.replica
-        plan = TakePlan(replica.machine.view(), replica.ledger(), self.keys, self._alarms, stamp_ms)
+        view = replica.machine.view()
+        plan = TakePlan(view, replica.ledger(), self.keys, self._alarms, stamp_ms, gives_turns=self.gives_turns)
         if not plan.is_behind:
             self._behind_since_ms = None
         elif self._behind_since_ms is None:

@@ -11,8 +11,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from flotta_cluster.queue_rows import QueueKeys
-from flotta_cluster.ranges import after_prefix
 from flotta_replica.api import Row, View
 
 from flotta_storage.core.keys import data_bounds
@@ -22,16 +20,29 @@ KNOWN_ROW_BYTES_MAX: Final = 512  # of key and value
 
 
 class ReadyMarkers:
+    """One range of them."""
+
     def __init__(self) -> None:
         self._known: dict[bytes, bytes] | None = None  # by stored key; None: the engine must be read
 
-    def scan(self, view: View, keys: QueueKeys) -> Iterator[Row]:
-        """The stored rows in order. They become known if the caller reads all of them."""
+    @property
+    def is_known_empty(self) -> bool:
+        return self._known == {}
+
+    def last(self, view: View, start: bytes, end: bytes) -> Row | None:
+        """The last stored row in a part of the range."""
+        low, high = data_bounds(start, end)
+        if self._known is None:
+            return next(iter(view.scan(low, high, reverse=True, limit=1)), None)
+        return max((row for row in self._known.items() if low <= row[0] < high), default=None)
+
+    def scan(self, view: View, start: bytes, end: bytes) -> Iterator[Row]:
+        """The stored rows of the whole range, in order. They become known if the caller reads all of them."""
         if self._known is not None:
             yield from sorted(self._known.items())
             return
         rows: dict[bytes, bytes] | None = {}
-        for key, row in view.scan(*data_bounds(keys.ready(), after_prefix(keys.ready()))):
+        for key, row in view.scan(*data_bounds(start, end)):
             rows = _with_row(rows, key, row)
             yield key, row
         self._known = rows

@@ -15,6 +15,7 @@ from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from heapq import merge
+from itertools import chain
 from typing import Final, NamedTuple
 
 from flotta_cluster.queue_rows import (
@@ -28,6 +29,7 @@ from flotta_cluster.queue_rows import (
     job_id_of,
     new_job_id,
 )
+from flotta_cluster.queues.turns import TURNS_END, take_position
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.queues_pb2 import Marker, TakeResponse
 from flotta_proto.flotta.take_entry_pb2 import MarkerMove, TakeEntry
@@ -40,6 +42,7 @@ from flotta_storage.core.rows import HEADER_BYTES, RowHeader, header_of, value_o
 from flotta_storage.queues.delay_backlog import DelayBacklog
 from flotta_storage.queues.group_checks import GroupChecks
 from flotta_storage.queues.group_plan import GroupPlan
+from flotta_storage.queues.next_turn import next_turn
 from flotta_storage.queues.ready_markers import ReadyMarkers
 from flotta_storage.queues.take_command import move_footprint
 
@@ -58,6 +61,7 @@ class QueueAlarms:
     backlog: DelayBacklog | None = None  # while there are more newly delayed jobs than one plan moves
     groups: GroupChecks = field(default_factory=GroupChecks)
     ready: ReadyMarkers = field(default_factory=ReadyMarkers)
+    turns: ReadyMarkers = field(default_factory=ReadyMarkers)
 
 
 class _MarkerRow(NamedTuple):
@@ -100,13 +104,18 @@ class TakePlan:
     """Plans the upkeep at once, and then one `grant` after the other. The entry must be stamped with `now_ms`, so that
     group time has reached the due times of its jobs."""
 
-    def __init__(self, view: View, ledger: Ledger, keys: QueueKeys, alarms: QueueAlarms, now_ms: int) -> None:
+    def __init__(
+        self, view: View, ledger: Ledger, keys: QueueKeys, alarms: QueueAlarms, now_ms: int, *, gives_turns: bool = True
+    ) -> None:
         self._view = view
         self._ledger = ledger
         self._keys = keys
         self._alarms = alarms
         self._now_ms = now_ms
         self._released: list[_MarkerRow] = []  # ready markers that the upkeep writes
+        self._new_turns: list[_MarkerRow] = []  # the same for jobs that wait for their turn
+        self._reads_turns = now_ms >= TURNS_END  # with a clock that was never set, their range has real due times
+        self._gives_turns = gives_turns and self._reads_turns
         self._skipped = self._jobs = self._body_bytes = 0
         self._is_scan_cut = False  # whether the last scan that ended has left rows unread
         self.entry = TakeEntry(prefix=keys.prefix)
@@ -129,7 +138,9 @@ class TakePlan:
     @property
     def is_overtaking(self) -> bool:
         """Whether the next job comes after `pending_marker`."""
-        return self.pending_marker is not None and self._next is not None and self._next.row.key > self.pending_marker
+        if self.pending_marker is None or self._next is None:
+            return False
+        return self._keys.ready() + self._position(self._next.row) > self.pending_marker
 
     @property
     def has_jobs(self) -> bool:
@@ -200,7 +211,8 @@ class TakePlan:
         keys = self._keys
         moves_before = len(self.entry.upkeep)
         self._alarms.waiting_ms = math.inf
-        has_moved = self._move_waiting(self._scan(keys.waiting(due_ms=1), after_prefix(keys.waiting())))
+        first_timed = keys.waiting(due_ms=TURNS_END if self._reads_turns else 1)
+        has_moved = self._move_waiting(self._scan(first_timed, after_prefix(keys.waiting())))
         self.is_behind |= has_moved and self._is_scan_cut
         has_moved = self._move_waiting(self._scan(keys.waiting(), keys.waiting(due_ms=1)))
         if has_moved and self._is_scan_cut:
@@ -252,12 +264,33 @@ class TakePlan:
         groups = GroupPlan(self._view, self._ledger, self._keys, checks, self._now_ms)
         groups.run(names)
         self.entry.upkeep.extend(groups.moves)
+        successors = list[_MarkerRow]()
         for move in groups.moves:
             if move.target.startswith(self._keys.ready()):
-                self._released.append(_MarkerRow(move.target, _WRITTEN_BY_ENTRY, move.marker))
+                needs_turn = self._gives_turns and move.job_id.decode() in groups.successors
+                rows = successors if needs_turn else self._released
+                rows.append(_MarkerRow(move.target, _WRITTEN_BY_ENTRY, move.marker))
+        if successors:
+            self._give_turns(successors)
         for key, row in groups.malformed:
             self._bury_malformed(_MarkerRow(key, header_of(row), value_of(row)), job_id_of(key))
         return groups
+
+    def _give_turns(self, successors: list[_MarkerRow]) -> None:
+        """Move jobs that have just been promoted behind those that are ready."""
+        alarms = self._alarms
+        released = [row.key for row in self._released]
+        turn = next_turn(self._view, self._keys, alarms.ready, alarms.turns, released, self._now_ms)
+        for row in sorted(successors):
+            job_id = job_id_of(row.key)
+            if job_id > turn.last_id:
+                self._released.append(row)
+                continue
+            marker = Marker.FromString(row.value)
+            marker.behind = turn.behind
+            target = self._keys.waiting(job_id, turn.number)
+            self._move(job_id, row, target, marker)
+            self._new_turns.append(_MarkerRow(target, _WRITTEN_BY_ENTRY, marker.SerializeToString()))
 
     def _may_run(self, job_id: str, row: _MarkerRow, marker: Marker) -> bool:
         """Sets the marker's group. An older client's redrive makes a job ready out of turn, so it is blocked again."""
@@ -268,14 +301,28 @@ class TakePlan:
             self._move(job_id, row, membership.blocked_key, marker)
             return False
         marker.group = membership.group
+        marker.behind = ""
         return True
+
+    def _ready_rows(self) -> Iterable[_MarkerRow]:
+        """In the order of takes."""
+        keys = self._keys
+        alarms = self._alarms
+        stored = self._live_rows(alarms.ready.scan(self._view, keys.ready(), after_prefix(keys.ready())))
+        by_id = merge(sorted(self._released), stored) if self._released else stored
+        if not self._reads_turns or (alarms.turns.is_known_empty and not self._new_turns):
+            return by_id
+        turns = self._live_rows(alarms.turns.scan(self._view, keys.waiting(due_ms=1), keys.waiting(due_ms=TURNS_END)))
+        return merge(by_id, chain(turns, self._new_turns), key=self._position)
+
+    def _position(self, row: _MarkerRow) -> bytes:
+        return take_position(self._keys, row.key, row.value)
 
     def _ready_jobs(self) -> Generator[_ReadyJob]:
         keys = self._keys
-        rows = self._live_rows(self._alarms.ready.scan(self._view, keys))
-        for row in merge(sorted(self._released), rows) if self._released else rows:
+        for row in self._ready_rows():
             job_id = job_id_of(row.key)
-            marker = self._decode(row, job_id if row.key == keys.ready(job_id) else "")
+            marker = self._decode(row, job_id if row.key == keys.ready(job_id) or keys.due_ms_of(row.key) else "")
             if marker is None or (self._ledger.parts and self._skips(Footprint(writes=[row.key]))):
                 continue
             if not self._may_run(job_id, row, marker):
@@ -329,9 +376,6 @@ class TakePlan:
         keys = self._keys
         move = self._new_move(job_id, row, target, marker, frees_dedup=target == keys.dead(job_id))
         move.ended_lease = ended_lease
-        if row.key.startswith(keys.waiting()):
-            move.pointer = keys.pointer(job_id)
-            move.waits = target.startswith(keys.waiting())
         if not (self._ledger.parts and self._skips(move_footprint(move))):
             self.entry.upkeep.append(move)
             if target == keys.ready(job_id):
@@ -343,6 +387,10 @@ class TakePlan:
         move = MarkerMove(job_id=job_id.encode(), source=row.key, version=version, target=to, marker=value)
         if frees_dedup and marker.dedup:
             move.dedup = self._keys.dedup(marker.dedup)
+        waiting = self._keys.waiting()
+        if row.key.startswith(waiting) or to.startswith(waiting):
+            move.pointer = self._keys.pointer(job_id)
+            move.waits = to.startswith(waiting)
         return move
 
     def _skips(self, wanted: Footprint) -> bool:

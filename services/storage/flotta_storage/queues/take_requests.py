@@ -17,11 +17,13 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.features import Feature
 from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys
 from flotta_cluster.requests.queue_checks import check_take
 from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange, StateCorrupt
 from flotta_proto.flotta.queues_pb2 import TakeRequest
 from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
+from flotta_runtime.logging import get_logger
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.keys import DATA_PREFIX
@@ -276,8 +278,13 @@ class Takes:
             return None
         if queue.is_proposing:
             return math.inf
+        queue.gives_turns = shard.gate.knows(Feature.GROUP_TURNS)
         try:
             return queue.run(shard.state.table, shard.gate.role.term)
         except StateCorrupt:
             queue.refuse(replies.unreadable(probe, replica))
+            return None
+        except Exception as error:  # a plan reads rows that any client can write, and the other queues must continue
+            get_logger("storage.queues").exception("cannot plan takes", shard=replica.shard_id, queue=queue.keys.prefix)
+            queue.refuse(replies.failed(probe, f"the queue's leader cannot plan its takes: {error!r:.300}"))
             return None

@@ -34,6 +34,7 @@ class PlannedTake(NamedTuple):
     job_ids: Collection[str] = ()  # one stays ready if its consumer's lease has ended since
     moved_ids: Collection[str] = ()  # by its upkeep
     is_full: bool = False  # its upkeep may have left due jobs unmoved
+    stamp_ms: int = 0
 
 
 @dataclass
@@ -184,9 +185,11 @@ class QueueChecker:
         for job_id, since_us in self._ready_since_us.items():
             other = state.jobs[job_id]
             if since_us < take.at_us and self._was_available(job_id, other, take):
-                is_first = (-record.priority, record.job_id) < (-self.records[other.body].priority, job_id)
-                require(is_first, f"{name} overtook {other.body!r}")
+                require(self._may_precede(record, self.records[other.body]), f"{name} overtook {other.body!r}")
                 self._count("orders_compared")
+
+    def _may_precede(self, granted: JobRecord, ready: JobRecord) -> bool:
+        return (-granted.priority, granted.job_id) < (-ready.priority, ready.job_id)
 
     def _was_available(self, job_id: str, job: StoredJob, take: PlannedTake) -> bool:
         """Whether a job that was ready before a take could have been granted by it, and was not."""

@@ -59,7 +59,8 @@ class EntryObserver:
         moved_ids = {move.job_id.decode() for move in take.upkeep}
         is_full = len(take.upkeep) >= take_plan.UPKEEP_MOVES_MAX
         self._transcript.count("full_plans", is_full)
-        self._takes.setdefault(payload, PlannedTake(self._cluster.world.scheduler.now_us, job_ids, moved_ids, is_full))
+        at_us = self._cluster.world.scheduler.now_us
+        self._takes.setdefault(payload, PlannedTake(at_us, job_ids, moved_ids, is_full, stamp_ms))
         return payload
 
     def _observe(self, group: int, machine: Machine, entries: list[LogEntry]) -> None:

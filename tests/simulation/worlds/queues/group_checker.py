@@ -5,6 +5,7 @@
    its commit. That includes jobs whose rows are still locked. A job that has been dead precedes none.
 3. A consumer learns its job's group.
 4. Once faults stop, no group stays blocked, and no row of a finished job remains.
+5. The job that follows a finished one waits for those that were ready at its promotion, and for none with a newer id.
 
 The first two follow from what clients saw, and not from the rows by which the product keeps the order.
 """
@@ -12,9 +13,18 @@ The first two follow from what clients saw, and not from the rows by which the p
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from worlds.queues.checker import JobRecord, PlannedTake, QueueChecker, require
-from worlds.queues.state import BLOCKED, DEAD, HELD, READY, StoredJob
+from worlds.queues.state import BLOCKED, DEAD, HELD, READY, WAITING, QueueState, StoredJob
+
+ID_AHEAD_MS_MAX = 60_000  # no job has to wait for one whose producer's clock is further ahead
+
+
+class Successor(NamedTuple):
+    marker: StoredJob  # as it was promoted
+    ahead: dict[str, int]  # the versions of the markers that were ready then, by job id
+    newest_id: str  # of all jobs of its priority until then
 
 
 class GroupChecker(QueueChecker):
@@ -23,6 +33,16 @@ class GroupChecker(QueueChecker):
         self._predecessors: dict[bytes, list[bytes]] = {}  # by body, like the sets
         self._started: set[bytes] = set()  # since the last redrive
         self._have_died: set[bytes] = set()
+        self._successors: dict[str, Successor] = {}  # by id, until their markers move
+
+    def check_entry(self, after: QueueState, applied_us: int, take: PlannedTake | None = None) -> None:
+        if take is not None:
+            self._note_successors(after, take)
+        super().check_entry(after, applied_us, take)
+        for job_id, successor in list(self._successors.items()):
+            job = after.jobs.get(job_id)
+            if job is None or job.place == HELD or job.row.version != successor.marker.row.version:
+                del self._successors[job_id]
 
     def expect(self, body: bytes, record: JobRecord) -> JobRecord:
         self._predecessors[body] = [other for other in self._members(record) if self.records[other].is_committed]
@@ -43,6 +63,36 @@ class GroupChecker(QueueChecker):
         places = [key for key in rows if key.startswith("j/") and key[2:] not in {*self.state.jobs, *excused}]
         owners = [key for key in rows if key.startswith("o/") and self.state.owner_of(key[2:]) is None]
         return places + owners
+
+    def _note_successors(self, after: QueueState, take: PlannedTake) -> None:
+        for job_id, job in after.jobs.items():
+            old = self.state.jobs.get(job_id)
+            is_delayed = job.key == f"w/{0:016x}/{job_id}"
+            if old is None or old.place != BLOCKED or job.place in (BLOCKED, DEAD) or is_delayed:
+                continue
+            # An operator may have removed the dead owner since the plan.
+            if f"o/{self.state.group_of(old)}" in self.state.rows or job.place == WAITING:
+                newest_id = max(record.job_id for record in self.records.values() if not record.priority)
+                self._successors[job_id] = Successor(job, self._ready_before(after, take), newest_id)
+
+    def _ready_before(self, after: QueueState, take: PlannedTake) -> dict[str, int]:
+        versions = {}
+        for job_id, since_us in self._ready_since_us.items():
+            job = after.jobs[job_id]
+            is_timely = int(job_id[2:14], 16) < take.stamp_ms + ID_AHEAD_MS_MAX
+            if since_us < take.at_us and is_timely and (job.place == READY or job_id in self._successors):
+                versions[job_id] = job.row.version
+        return versions
+
+    def _may_precede(self, granted: JobRecord, ready: JobRecord) -> bool:
+        if granted.priority != ready.priority:
+            return granted.priority > ready.priority
+        if (successor := self._successors.get(granted.job_id)) is not None:
+            return successor.ahead.get(ready.job_id) != self.state.jobs[ready.job_id].row.version
+        if (successor := self._successors.get(ready.job_id)) is not None:
+            self._count("turns_compared")
+            return granted.job_id <= successor.newest_id
+        return super()._may_precede(granted, ready)
 
     def _members(self, record: JobRecord) -> list[bytes]:
         return [body for body, other in self.records.items() if record.group and other.group == record.group]

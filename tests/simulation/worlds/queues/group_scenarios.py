@@ -116,6 +116,16 @@ class GroupScenarios:
             await self._workload.settle(grant, ACK, job.ack())
         await self._run_jobs(BLOCKED_GROUPS, "an acknowledgement")
 
+    async def share_between_backlogs(self) -> None:
+        """One consumer serves two backlogs while plain jobs keep arriving. The checker compares their order."""
+        for group in ("ann", "bob"):
+            await self._workload.put_many(self._client, QUIET_QUEUE, 3, group)
+        for _ in range(6):
+            await self._put("")
+            await self._run_jobs(1, "a put")
+        await self._workload.count(self._client, QUIET_QUEUE)
+        await self._run_jobs(6, "an acknowledgement")
+
     def _enqueue_with_rows(self, t: Any, body: bytes) -> None:
         for number in range(PYTHON_COMMIT_ROWS):
             t.put(f"row/{number}", "")
@@ -143,4 +153,5 @@ GROUP_SCENARIOS: dict[str, Callable[[GroupScenarios], Awaitable[None]]] = {
     "aborted_locked_jobs": GroupScenarios.abort_while_locked,
     "groups_freed_for_takes": GroupScenarios.free_for_waiting_take,
     "surveys_before_polls": GroupScenarios.survey_before_poll,
+    "backlogs_shared": GroupScenarios.share_between_backlogs,
 }

@@ -14,7 +14,7 @@ from worlds.queues.group_scenarios import GROUP_SCENARIOS, GroupScenarios
 from worlds.queues.group_workload import GroupWorkload
 from worlds.queues.world import QueueWorld
 
-GROUP_EVENTS = ("grouped_jobs_granted", "redriven_jobs_blocked_again", *GROUP_SCENARIOS)
+GROUP_EVENTS = ("grouped_jobs_granted", "redriven_jobs_blocked_again", "turns_compared", *GROUP_SCENARIOS)
 UNGROUPED_EVENTS = ("jobs_for_tomorrow", "jobs_stored_unmerged", "keys_claimed", "duplicates_merged")  # rare or absent
 
 

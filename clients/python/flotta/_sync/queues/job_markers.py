@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from flotta_cluster.queue_rows import QueueKeys, job_id_of
 from flotta_cluster.queue_txns import marker_in
+from flotta_cluster.queues.turns import successor_position, take_position
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
 
@@ -47,6 +48,7 @@ class JobMarkers:
         self._timeout_ms = timeout_ms
         self._now_ms: int | None = None  # the shard's time, which is read once
         self._abandoned_dead: set[str] | None = None  # job ids, likewise
+        self._successors: set[bytes] = set()  # the keys of heads that follow a finished job
 
     def find(self, job_id: str, attempts: Attempts) -> Entry | None:
         """A job's marker, or None if there is no such job."""
@@ -73,27 +75,28 @@ class JobMarkers:
         return "dead" if row.key.startswith(self._keys.dead()) else "ready"
 
     def first(self, state: JobState, limit: int) -> list[Entry]:
-        """Ready and dead jobs come by id, which is the order of takes."""
+        """Ready jobs come in the order of takes, and dead ones by id."""
         by_id: dict[str, Entry] = {}
         if state == "blocked":
             return self._first_blocked(limit)
         if state in ("ready", "delayed"):
             for rows in self._heads():
                 matching = [row for row in rows if self._is_delayed(row) == (state == "delayed")]
-                by_id = _first_by_id(by_id, matching, limit)
+                self._note_successors(matching if state == "ready" else [])
+                by_id = self._first_taken(by_id, matching, limit)
         if state != "delayed":
             for rows in self.held(state):
-                by_id = _first_by_id(by_id, rows, limit)
+                by_id = self._first_taken(by_id, rows, limit)
         if state in ("ready", "delayed"):
             for rows in self._waiting(state, limit):
                 if state == "ready":
-                    by_id = _first_by_id(by_id, rows, limit)
+                    by_id = self._first_taken(by_id, rows, limit)
                 else:
                     by_id.update((job_id_of(row.key), row) for row in rows)
         if state in ("ready", "dead"):
             prefix = self._keys.ready() if state == "ready" else self._keys.dead()
             for rows in self._pages(prefix, limit=limit):
-                by_id = _first_by_id(by_id, rows, limit)
+                by_id = self._first_taken(by_id, rows, limit)
         return list(by_id.values())[:limit]
 
     def held(self, state: JobState) -> Iterator[list[Entry]]:
@@ -121,6 +124,20 @@ class JobMarkers:
             yield rows
         for rows in self._pages(self._keys.dead()):
             yield rows
+
+    def _first_taken(self, by_id: dict[str, Entry], rows: list[Entry], limit: int) -> dict[str, Entry]:
+        merged = by_id | {job_id: row for row in rows if (job_id := job_id_of(row.key))}
+        return {job_id_of(row.key): row for row in sorted(merged.values(), key=self._position)[:limit]}
+
+    def _position(self, row: Entry) -> bytes:
+        if row.key in self._successors:
+            return successor_position(job_id_of(row.key))
+        return take_position(self._keys, row.key, row.value)
+
+    def _note_successors(self, heads: list[Entry]) -> None:
+        by_owner = {self._keys.owner(self._keys.group_of(row.key)): row.key for row in heads}
+        owners = read_rows(self._calls, by_owner, self._calls.attempts(self._timeout_ms), head_only=True)
+        self._successors.update(by_owner[key] for key in owners)
 
     def _first_blocked(self, limit: int) -> list[Entry]:
         blocked: list[Entry] = []
@@ -227,8 +244,3 @@ class JobMarkers:
         for page in scan.pages():
             if page.entries:
                 yield list(page.entries)
-
-
-def _first_by_id(by_id: dict[str, Entry], rows: list[Entry], limit: int) -> dict[str, Entry]:
-    merged = by_id | {job_id: row for row in rows if (job_id := job_id_of(row.key))}
-    return {job_id: merged[job_id] for job_id in sorted(merged)[:limit]}

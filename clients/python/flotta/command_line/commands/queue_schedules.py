@@ -39,6 +39,7 @@ def schedule(
     catch_up: Annotated[
         str, Option("--catch-up", metavar="TIME", help="After an outage, run all ticks that are at most this late.")
     ] = f"{CATCH_UP_MS_DEFAULT // 1000}s",
+    no_overlap: Annotated[bool, Option("--no-overlap", help="Skip ticks while the last job waits or runs.")] = False,
     table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
@@ -54,7 +55,9 @@ def schedule(
     with _open_queue(queue, table, gateway, timeout) as handle:
         body = value_bytes(value, file)
         catch_up_ms = duration_ms(catch_up, "--catch-up")
-        is_changed = handle.schedule(name, cron, body, zone=zone, priority=priority, catch_up_ms=catch_up_ms)
+        is_changed = handle.schedule(
+            name, cron, body, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=not no_overlap
+        )
     if json_:
         print(json.dumps({"name": name, "changed": is_changed}))
     else:

@@ -1,7 +1,7 @@
 """One page of a queue's jobs in one state, in the order of the SDK's `peek`.
 
-The jobs of a state lie in several ranges of markers, which are merged by *position*: the id or, for delayed and blocked
-jobs, the marker's key. A page continues after a position, so it stays valid while jobs come and go.
+The jobs of a state lie in several ranges of markers, which are merged by *position*: the order of takes or, for
+delayed and blocked jobs, the marker's key. A page continues after a position, so it stays valid while jobs come and go.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from flotta.models import JobState
+from flotta_cluster.queues.turns import successor_position, take_position
 from flotta_cluster.ranges import after_prefix
 
 from flotta_admin.cluster.queues.markers import PAGE_ROWS, MarkedJob, MarkerPage, MarkerRange, OpenQueue, with_prefix
@@ -54,7 +55,7 @@ def _position(queue: OpenQueue, job: MarkedJob) -> bytes:
     if job.state == "blocked":
         return job.row.key.removeprefix(keys.blocked())
     if job.state != "delayed":
-        return job.id.encode()
+        return successor_position(job.id) if job.is_successor else take_position(keys, job.row.key, job.row.value)
     if job.row.key.startswith(keys.blocked()):
         return b"-" + job.id.encode()  # heads sort before the digits of all due times
     return job.row.key.removeprefix(keys.waiting())

@@ -17,6 +17,7 @@ from flotta.models import JobState
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.queue_rows import LEASE_ENDED, QueueKeys, job_id_of, queue_name_fault
 from flotta_cluster.queue_txns import GroupRows, QueueRow, marker_in
+from flotta_cluster.queues.turns import id_ahead
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import Txn
@@ -38,6 +39,14 @@ class MarkedJob(NamedTuple):
     row: KeyValue  # of its marker
     marker: Marker
     due_ms: int  # 0 if it has no delay
+    is_successor: bool = False  # it is a head that follows a finished job
+
+
+class _Heads(NamedTuple):
+    """The keys of blocked markers."""
+
+    keys: Container[bytes] = ()
+    successors: Container[bytes] = ()  # those whose groups still have an owner row
 
 
 class MarkerPage(NamedTuple):
@@ -71,7 +80,7 @@ class OpenQueue:
             if held_ids is None:
                 held_ids = await self._live_held_ids()
             heads = await self._heads_among(rows, held_ids)
-            yield MarkerPage([_grouped_job(row, row.key in heads, self.now_ms) for row in rows], has_more)
+            yield MarkerPage([_grouped_job(row, heads, self.now_ms) for row in rows], has_more)
 
     async def group_rows(self, jobs: Iterable[MarkedJob]) -> GroupRows:
         place_rows = await self.read(self.keys.place(job.id) for job in jobs)
@@ -111,15 +120,15 @@ class OpenQueue:
             job_ids.update(job.id for job in page.jobs if job.state != "dead")
         return job_ids
 
-    async def _heads_among(self, rows: list[KeyValue], held_ids: Container[str]) -> set[bytes]:
-        """The keys of the heads among consecutive blocked markers."""
+    async def _heads_among(self, rows: list[KeyValue], held_ids: Container[str]) -> _Heads:
+        """The heads among consecutive blocked markers."""
         keys = self.keys
         firsts: dict[str, bytes] = {}
         for row in rows:
             if group := keys.group_of(row.key):
                 firsts.setdefault(group, row.key)
         if not firsts:
-            return set()
+            return _Heads()
         group, key = next(iter(firsts.items()))
         earlier, _ = await self.client.rows_between(self.token, self.table, keys.blocked(group), key, 1)
         if earlier:
@@ -131,7 +140,8 @@ class OpenQueue:
         queued_ids = {job_id_of(key) for key in queued}
         busy = {group for group, job_id in owners.items() if job_id in queued_ids or job_id in held_ids}
         # A take may have promoted a job since its marker was read. It does not wait for itself.
-        return {key for group, key in firsts.items() if group not in busy or owners[group] == job_id_of(key)}
+        heads = {key for group, key in firsts.items() if group not in busy or owners[group] == job_id_of(key)}
+        return _Heads(heads, heads & {firsts[group] for group in owners})
 
 
 async def open_queue(client: KeyClient, token: str, table: str, name: str, own_time_ms: int) -> OpenQueue:
@@ -154,13 +164,13 @@ def _key_after(key: bytes) -> bytes:
     return key + b"\0"
 
 
-def _grouped_job(row: KeyValue, is_head: bool, now_ms: int) -> MarkedJob:
+def _grouped_job(row: KeyValue, heads: _Heads, now_ms: int) -> MarkedJob:
     marker = marker_in(row)
     due_ms = row.update_time_ms + marker.delay_ms if marker.delay_ms else 0
     state: JobState = "blocked"
-    if is_head:
+    if row.key in heads.keys:
         state = "delayed" if due_ms > now_ms else "ready"
-    return MarkedJob(job_id_of(row.key), state, row, marker, due_ms)
+    return MarkedJob(job_id_of(row.key), state, row, marker, due_ms, row.key in heads.successors)
 
 
 def _lease_key(keys: QueueKeys, held_key: bytes) -> bytes:
@@ -173,7 +183,7 @@ def _marked_job(keys: QueueKeys, row: KeyValue, leases: Container[bytes], now_ms
     state: JobState = "ready"
     if row.key.startswith(keys.dead()):
         state = "dead"
-    elif row.key.startswith(keys.waiting()):
+    elif row.key.startswith(keys.waiting()) and not id_ahead(keys, row.key, row.value):
         due_ms = keys.due_ms_of(row.key) or row.update_time_ms + marker.delay_ms
         if due_ms > now_ms:
             state = "delayed"

@@ -1,0 +1,36 @@
+"""The order in which ready jobs are taken. This is a stored format. Pure.
+
+Ready jobs are ordered by id, so a group's backlog would precede all later jobs. A *successor*, the job that follows a
+finished one of its group, therefore waits for its *turn*. It gets a waiting marker with a turn number as its due time,
+and with the id of the last ready job in `behind`. Turn numbers are times in the past, so a release that knows no turns
+sees an ordinary job that is due.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_cluster.queue_rows import JOB_ID, PRIORITY_MAX, QueueKeys, decode_marker, job_id_of
+
+TURNS_END: Final = 1 << 40  # turn numbers are from 1 to below this, which is a time in 2004
+GROUPED_ID_PREFIX: Final = f"{PRIORITY_MAX:02x}"  # jobs with a group have priority 0
+
+
+def id_ahead(keys: QueueKeys, key: bytes, marker: bytes) -> str:
+    """The last id that goes before this marker's job; empty if the job does not wait for a turn."""
+    if not 0 < (keys.due_ms_of(key) or 0) < TURNS_END:
+        return ""
+    decoded = decode_marker(marker)
+    return decoded.behind if decoded is not None and JOB_ID.fullmatch(decoded.behind) else ""
+
+
+def take_position(keys: QueueKeys, key: bytes, marker: bytes) -> bytes:
+    """The sort key of a ready job, given the key and value of its marker."""
+    if behind := id_ahead(keys, key, marker):
+        return behind.encode() + key.removeprefix(keys.waiting())
+    return job_id_of(key).encode()
+
+
+def successor_position(job_id: str) -> bytes:
+    """The same for a successor that no take has promoted yet. It follows all ids of its priority."""
+    return f"{GROUPED_ID_PREFIX}z{job_id}".encode()
