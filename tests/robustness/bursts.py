@@ -1,0 +1,150 @@
+"""Checks the rules of overload for each kind of call, with the SDK's defaults. It needs an idle machine.
+
+A burst: as many calls as took 2 s at 16 at a time, up to 2,000, are sent at once. All must succeed.
+Overload: calls arrive at three times the peak rate. Two thirds of the peak must succeed, most failures must come within
+half of the timeout, and all calls of another client must succeed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import multiprocessing
+import statistics
+import sys
+import tempfile
+import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "harness"))
+sys.path.append(str(Path(__file__).parents[2]))
+from flotta import AsyncClient
+from request_mix import KINDS, SITES, RequestMix, filled_site
+
+ROWS = 10_000
+PACED = 16
+PACED_S = 2
+BURST_CALLS_MAX = 2_000
+BURST_RATIO_MAX = 1.5
+TIMEOUT_S = 5
+OPEN_CALLS_MAX = 20_000
+OPEN_LARGE_CALLS_MAX = 300
+STARTS_PER_TURN = 1_000  # so that the client's own event loop is not what is overloaded
+
+
+class Call(NamedTuple):
+    outcome: str
+    began_s: float
+    ended_s: float
+
+
+async def run_paced(mix, kind):
+    """The number of calls, and their time."""
+    began_s = time.monotonic()
+    calls = 0
+
+    async def call_in_turn():
+        nonlocal calls
+        while calls < BURST_CALLS_MAX and time.monotonic() - began_s < PACED_S:
+            calls += 1
+            await getattr(mix, kind)(calls)
+
+    await asyncio.gather(*(call_in_turn() for _ in range(PACED)))
+    return calls, time.monotonic() - began_s
+
+
+async def check_burst(mix, kind, problems):
+    """Returns the peak rate."""
+    calls, paced_s = await run_paced(mix, kind)
+    began_s = time.monotonic()
+    outcomes = await mix.burst(kind, calls, calls)
+    burst_s = time.monotonic() - began_s
+    print(f"{kind}: {outcomes} at once in {burst_s:.2f} s, {burst_s / paced_s:.2f} of {PACED} at a time", flush=True)
+    if outcomes != {"ok": calls}:
+        problems.append("calls of a burst failed")
+    if burst_s > BURST_RATIO_MAX * paced_s:
+        problems.append("a burst was slow")
+    return max(calls / paced_s, outcomes.get("ok", 0) / burst_s)
+
+
+async def offer_load(address, kind, rate, seconds):
+    calls = []
+    open_max = OPEN_LARGE_CALLS_MAX if kind == "large_put" else OPEN_CALLS_MAX
+    zero_s = time.monotonic()
+
+    async def call(n):
+        began_s = time.monotonic() - zero_s
+        outcome = await mix.outcome(kind, n)
+        calls.append(Call(outcome, began_s, time.monotonic() - zero_s))
+
+    async with AsyncClient(address) as client, asyncio.TaskGroup() as tasks:
+        mix = RequestMix(client, ROWS)
+        started = 0
+        while (now_s := time.monotonic() - zero_s) < seconds:
+            due = min(int(rate * now_s), started + STARTS_PER_TURN, len(calls) + open_max)
+            for n in range(started, due):
+                tasks.create_task(call(n))
+            started = due
+            await asyncio.sleep(0.002)
+    return calls
+
+
+def run_load_process(*arguments):
+    return asyncio.run(offer_load(*arguments))
+
+
+async def check_overload(mix, address, kind, peak, seconds, problems):
+    quiet = Counter()
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        load = pool.submit(run_load_process, address, kind, 3 * peak, seconds)
+        quiet_kinds = itertools.cycle((kind, "get", "put", "query"))
+        while not load.done():
+            quiet.update([await mix.outcome(next(quiet_kinds), 0)])
+            await asyncio.sleep(0.1)
+    settled_s = seconds * 2 / 3  # the backlog needs two timeouts to exceed one
+    calls = [call for call in load.result() if settled_s <= call.ended_s < seconds]
+    outcomes = Counter(call.outcome for call in calls)
+    share = outcomes["ok"] / (seconds - settled_s) / peak
+    failure_s = statistics.median([call.ended_s - call.began_s for call in calls if call.outcome != "ok"] or [0])
+    print(f"  overload: {share:.2f} of {peak:.0f}/s, {dict(outcomes)}, median failure after {failure_s:.2f} s")
+    print(f"  other client: {dict(quiet)}", flush=True)
+    if set(outcomes) == {"ok"}:
+        print("  no call failed: one client process cannot overload the cluster with these calls")
+    if share < 2 / 3:
+        problems.append("the rate collapsed")
+    if failure_s > TIMEOUT_S / 2:
+        problems.append("the excess was refused slowly")
+    if set(quiet) != {"ok"}:
+        problems.append("calls of another client failed")
+
+
+async def check_site(site, kinds, seconds):
+    print(f"--- {site}")
+    problems = {kind: [] for kind in kinds}
+    with tempfile.TemporaryDirectory(prefix="flotta-bursts-") as folder:
+        async with filled_site(site, Path(folder), ROWS) as address, AsyncClient(address) as client:
+            mix = RequestMix(client, ROWS)
+            for kind in kinds:
+                peak = await check_burst(mix, kind, problems[kind])
+                if seconds:
+                    await check_overload(mix, address, kind, peak, seconds, problems[kind])
+    return [f"{site}, {kind}: {problem}" for kind in kinds for problem in problems[kind]]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--sites", nargs="+", choices=SITES, default=list(SITES))
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
+    parser.add_argument("--seconds", type=float, default=21, help="of each overload; 0 runs only the bursts")
+    given = parser.parse_args()
+    problems = [line for site in given.sites for line in asyncio.run(check_site(site, given.kinds, given.seconds))]
+    print("\n".join(problems) or "All rules hold.")
+    return 1 if problems else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
