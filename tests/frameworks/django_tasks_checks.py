@@ -25,7 +25,7 @@ from django.test import override_settings
 from django.utils import timezone
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, RateLimitedError
 from flotta._core.queues import queue_spec
-from flotta._workers.feeds import QueueFeed
+from flotta._workers.supervisor.feeds import QueueFeed
 from flotta.contrib.django_tasks import TaskBackend, with_group, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys

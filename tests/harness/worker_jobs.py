@@ -12,15 +12,17 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
 
-from flotta import AsyncClient, AsyncJob, AsyncTransaction, Client, Job, Transaction
+from flotta import AsyncClient, AsyncJob, AsyncTransaction, Client, Job, JobInfo, Transaction, hooks
 
 FOLDER = Path(os.environ["WORKER_FOLDER"])
 TABLE = os.environ["WORKER_TABLE"]
 LEASE_MS = int(os.environ.get("WORKER_LEASE_MS", "600000"))  # by default, no test can wait for a lease to end
 RUN_MS_MAX = 1_000
+CUSTOMER = ContextVar("customer", default="")
 if (FOLDER / "broken").exists():
     raise RuntimeError("the deployment is broken")
 
@@ -109,11 +111,33 @@ def use_child_processes(job: Job[Work]) -> None:
     count(job)
 
 
+def check_context(job: Job[Work]) -> None:
+    assert not CUSTOMER.get()
+    CUSTOMER.set(job.id)
+
+
+def release_when_stopping(job: Job[Work]) -> None:
+    while not job.is_stopping:
+        time.sleep(0.01)
+    job.release()
+
+
+@hooks.on_dead
+def note_dead_job(queue: str, job: JobInfo[Work]) -> None:
+    """The file has a line for each call, which says whether the hook got the job as it is stored."""
+    is_stored = client.queue(queue, Work, table=TABLE).get(job.id) == job
+    with open(FOLDER / "dead", "a") as file:
+        file.write(f"{job.id} {is_stored}\n")
+
+
 ACTIONS: dict[str, Callable[[Job[Work]], object]] = {
     "pass": lambda job: None,
     "count": count,
     "fail": fail,
-    "exit": lambda job: sys.exit(),
+    "exit": lambda job: sys.exit(1),
+    "succeed": lambda job: sys.exit(0),
+    "context": check_context,
+    "polite": release_when_stopping,
     "retry": lambda job: job.retry(delay_ms=3_600_000, error="later"),
     "snooze": lambda job: job.snooze(3_600_000),
     "bury": lambda job: job.bury(error="no such user"),
@@ -158,5 +182,7 @@ async def run_in_task(job: AsyncJob[Work]) -> None:
             await asyncio.create_task(exit_in_task())
         case "hang":
             await asyncio.sleep(300)
+        case "thread":
+            await asyncio.to_thread(time.sleep, 300)
         case "block":
             hold_gil(300)

@@ -14,6 +14,8 @@ from pathlib import Path
 from flotta import Client, Queue
 from waiting import wait_until
 
+_OWN_VARIABLES = ("FLOTTA_", "NOTIFY_SOCKET", "WATCHDOG_")
+
 
 class WorkerSite:
     def __init__(self, client: Client, address: str, folder: Path, stack: ExitStack) -> None:
@@ -21,7 +23,7 @@ class WorkerSite:
         self.folder = folder
         self.table = f"jobs-{uuid.uuid4().hex}"
         self._stack = stack
-        self._environ = {name: value for name, value in os.environ.items() if not name.startswith("FLOTTA_")}
+        self._environ = {name: value for name, value in os.environ.items() if not name.startswith(_OWN_VARIABLES)}
         self._environ |= {"FLOTTA_URL": f"flotta://{address}", "PYTHONPATH": str(Path(__file__).parent)}
         self._environ |= {"WORKER_FOLDER": str(folder), "WORKER_TABLE": self.table}
 

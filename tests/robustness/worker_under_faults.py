@@ -11,7 +11,8 @@ from random import Random
 import pytest
 from dev_process import dev
 from flotta import Client
-from flotta._workers.supervisor import SAME_SIGNAL_S
+from flotta._workers.supervisor.main_loop import SAME_SIGNAL_S
+from flotta._workers.supervisor.runner_pool import EXTRAS_MAX
 from two_sites import address_of, two_sites
 from waiting import wait_until
 from worker_site import has_exited, worker_site
@@ -52,23 +53,133 @@ def test_task_is_cancelled_at_its_limit_and_killed_only_if_it_blocks(site):
     hanging = site.put("hang", queue="tasks")
     wait_until(lambda: site.dead("tasks") == {hanging: "TimeoutError: it ran longer than 300 ms"})
     assert not has_exited(process)
-    blocking = site.put("block", queue="tasks")
+    blocking = site.put("block", "blocking", queue="tasks")
     wait_until(lambda: site.dead("tasks").get(blocking) == "it ran longer than 300 ms")
-    assert has_exited(process)
+    assert has_exited(site.wait_for_pid("blocking-1"))
     assert (site.dead(), worker.poll()) == ({}, None)
 
 
+def test_thread_of_a_cancelled_task_ends_with_its_process(site):
+    site.put("thread", queue="tasks")
+    site.start("--queue", "tasks", WORKER_TASK_MS="300")
+    wait_until(lambda: has_exited(site.wait_for_pid("job-1")))
+
+
 def test_job_that_always_crashes_spares_the_attempts_of_its_neighbour(site):
-    innocent = site.put("wait", "innocent", "go", attempts_max=4)
-    poison = site.put("crash", "poison", "innocent-1", attempts_max=4)
+    innocent = site.put("wait", "innocent", "go")
+    poison = site.put("crash", "poison", "innocent-1", attempts_max=3)
     site.start("--queue", "threads")
-    site.wait_for_pid("innocent-3")
-    site.put("count", "behind")
-    wait_until(lambda: site.count("behind"), "a job behind the one that has to wait")
-    (site.folder / "go").touch()
     wait_until(lambda: site.dead() == {poison: "its process exited with code 3"})
-    assert site.queue().get(innocent) is None
-    assert not (site.folder / "innocent-4").exists()
+    site.put("count", "behind")
+    wait_until(lambda: site.count("behind"))
+    (site.folder / "go").touch()
+    wait_until(lambda: site.queue().get(innocent) is None)
+    assert site.log().count(f"{innocent} attempt 1/1 released") == 1
+
+
+CROWDED_MODULE = """
+import fcntl, os, time
+from pathlib import Path
+from flotta import Client
+
+if os.environ.get("IS_EXCLUSIVE"):  # as with a fixed port
+    fcntl.flock(os.open("lock", os.O_CREAT), fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+@Client().queue("threads", table=os.environ["WORKER_TABLE"], backoff_ms=1).handler(concurrency=8)
+def run(job):
+    if job.value == b"poison":
+        os._exit(3)
+    Path(f"run-{job.token}-{job.id}-{os.getpid()}").touch()
+    while job.value == b"long" and not Path("go").exists():
+        time.sleep(0.05)
+"""
+
+
+def list_run_pids(site):
+    return [int(path.name.rpartition("-")[2]) for path in site.folder.glob("run-*")]
+
+
+@pytest.mark.parametrize("rate", [None, "13/h"])
+def test_jobs_of_a_crashed_process_take_turns_and_waste_no_grant(site, rate):
+    (site.folder / "jobs.py").write_text(CROWDED_MODULE)
+    queue = site.queue()
+    queue.limit(rate=rate)
+    queue.put_many(["long"] * 6)
+    site.start(module="jobs")
+    wait_until(lambda: len(list_run_pids(site)) == 6)
+    os.kill(list_run_pids(site)[0], signal.SIGKILL)
+    wait_until(lambda: len(set(list_run_pids(site))) == 1 + EXTRAS_MAX)
+    time.sleep(3)  # three postponements
+    assert len(list_run_pids(site)) == 6 + EXTRAS_MAX
+    quick = queue.put("quick")
+    if rate is None:
+        wait_until(lambda: queue.get(quick) is None)
+    (site.folder / "go").touch()
+    wait_until(lambda: len(list_run_pids(site)) == 13)
+    assert site.dead() == {}
+
+
+def test_crashing_job_ends_even_if_no_extra_process_can_start(site):
+    (site.folder / "jobs.py").write_text(CROWDED_MODULE)
+    poison = site.queue(attempts_max=2).put("poison")
+    site.start(module="jobs", IS_EXCLUSIVE="1")
+    wait_until(lambda: poison in site.dead())
+    assert "an extra process did not start" in site.log()
+
+
+def test_job_that_cannot_be_decoded_is_retried_and_holds_its_group(site):
+    newer, following = site.queue(attempts_max=2).put_many(["[]", work("quick")], group="order")
+    site.start("--queue", "threads")
+    wait_until(lambda: following in site.log())
+    outcomes = re.findall(r"threads (\w+) attempt ./2 (\w+)", site.log())
+    assert outcomes == [(newer, "retried"), (newer, "dead"), (following, "done")]
+
+
+def test_hook_that_crashes_its_process_is_given_up(site):
+    source = "import os, worker_jobs\nworker_jobs.hooks.on_dead(lambda queue, job: os._exit(4))"
+    (site.folder / "jobs.py").write_text(source)
+    job_id = site.put("bury")
+    site.burst("--queue", "threads", module="jobs")
+    assert (site.folder / "dead").read_text().count(job_id) == 3
+    assert f"the on_dead hooks of job {job_id} did not finish" in site.log()
+
+
+def test_jobs_run_together_in_gevent(site):
+    (site.folder / "jobs.py").write_text("from gevent import monkey\nmonkey.patch_all()\nimport worker_jobs")
+    site.put("wait", "first", "second-1")
+    site.put("count", "second")
+    site.burst("--queue", "threads", module="jobs")
+    assert (site.count("second"), site.dead()) == (1, {})
+    assert "Warning" not in site.log()
+
+
+def test_hangups_let_jobs_finish(site):
+    job_id = site.put("wait", text="go")
+    inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+    worker = site.start("--queue", "threads")
+    signal.signal(signal.SIGHUP, inherited)
+    site.wait_for_pid("job-1")
+    for _ in range(2):
+        worker.send_signal(signal.SIGHUP)
+        time.sleep(1.5 * SAME_SIGNAL_S)
+    (site.folder / "go").touch()
+    assert worker.wait(60) == 0
+    assert site.queue().get(job_id) is None
+
+
+def test_refused_token_of_a_function_is_replaced_while_jobs_run(site):
+    source = CROWDED_MODULE.replace("Client()", "Client(token=Path('token').read_text)")
+    (site.folder / "jobs.py").write_text(source)
+    (site.folder / "token").write_text("")
+    running = site.queue().put("long")
+    site.start(module="jobs")
+    wait_until(lambda: list_run_pids(site))
+    (site.folder / "token").write_text("expired")
+    wait_until(lambda: site.queue().put("quick") and "refuses the token" in site.log())
+    (site.folder / "token").write_text("")
+    later = site.queue().put("quick")
+    wait_until(lambda: site.queue().get(later) is None)
+    assert site.queue().get(running).state == "running"
 
 
 def test_process_that_cannot_start_is_retried_with_backoff(site):
@@ -94,11 +205,20 @@ def test_large_jobs_reach_processes_that_are_recycled_after_each(site):
 
 
 def test_prefetched_jobs_are_released_when_jobs_turn_slow(site):
-    queue = site.queue()
+    queue = site.queue(attempts_max=2)
     queue.put_many([work("quick")] * 300 + [work("wait", "slow", "never")] * 50)
     site.start("--queue", "threads")
     wait_until(lambda: (queue.stats().running, queue.stats().ready) == (2, 48))
     assert {job.attempts for job in queue.peek(100)} == {0}
+
+
+def test_killed_supervisor_buries_no_job_that_has_not_started(site):
+    source = "import os, worker_jobs\nworker_jobs.ACTIONS['kill'] = lambda job: os.kill(os.getppid(), 9)"
+    (site.folder / "jobs.py").write_text(source)
+    queue = site.queue()
+    job_ids = queue.put_many([work("quick")] * 100 + [work("kill")] + [work("wait", "slow", "never")] * 50)
+    assert site.start("--queue", "threads", module="jobs").wait(60) == -signal.SIGKILL
+    assert set(job_ids[-49:]) <= {job.id for job in queue.peek(100)}
 
 
 def test_groups_keep_their_order_under_a_running_limit(site):

@@ -2,13 +2,18 @@
 
 import os
 import re
+import shlex
 import signal
+import socket
 import time
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+import yaml
 from dev_process import dev
-from flotta._workers.supervisor import SAME_SIGNAL_S
+from flotta._workers.supervisor.main_loop import SAME_SIGNAL_S
 from waiting import wait_until
 from worker_site import has_exited, worker_site
 
@@ -30,6 +35,9 @@ def test_each_outcome_is_stored_and_logged_once(site):
     hostile = "\x1b[2J%s\nforged\u2028line\r"
     ids = {action: site.put(action, action) for action in ("pass", "count", "enqueue", "snooze", "bury", "exit")}
     ids["coroutine"] = site.put("coroutine", "coroutine")
+    ids["succeed"] = site.put("succeed", "succeed")
+    for name in "abc":  # more than there are threads
+        site.put("context", name)
     ids["children"] = site.put("children", "children")
     ids["retry"] = site.put("retry", "retry", attempts_max=2)
     ids["fail"] = site.put("fail", "fail", hostile, attempts_max=1)
@@ -39,9 +47,15 @@ def test_each_outcome_is_stored_and_logged_once(site):
 
     assert [site.count(name) for name in ("count", "task-count", "follow-up", "children")] == [1, 1, 1, 1]
     dead = site.dead()
+    hook_calls = (site.folder / "dead").read_text().splitlines()
+    assert sorted(hook_calls) == sorted(f"{job_id} True" for job_id in dead | site.dead("tasks"))
     assert "Work" in dead.pop(ids["undecodable"])
     assert "returned an awaitable" in dead.pop(ids["coroutine"])
-    assert dead == {ids["bury"]: "no such user", ids["exit"]: "SystemExit", ids["fail"]: f"ValueError: {hostile[:-1]}"}
+    assert dead == {
+        ids["bury"]: "no such user",
+        ids["exit"]: "SystemExit: 1",
+        ids["fail"]: f"ValueError: {hostile[:-1]}",
+    }
     assert site.dead("tasks") == {
         task_ids["forget"]: "its call of bury() was not awaited",
         task_ids["cancel"]: "asyncio.exceptions.CancelledError",
@@ -54,7 +68,7 @@ def test_each_outcome_is_stored_and_logged_once(site):
     log = site.log()
     outcomes = {action: re.findall(rf"threads {job_id} attempt 1/\d (\w+)", log) for action, job_id in ids.items()}
     expected = {"retry": ["retried"], "snooze": ["released"]}
-    expected |= {action: ["done"] for action in ("pass", "count", "enqueue", "children")}
+    expected |= {action: ["done"] for action in ("pass", "count", "enqueue", "children", "succeed")}
     assert outcomes == {action: expected.get(action, ["dead"]) for action in ids}
     assert "\x1b" not in log
     assert not [line for line in log.splitlines() if line.startswith(("forged", "line"))]
@@ -79,7 +93,7 @@ def test_job_that_holds_the_gil_keeps_its_lease(site):
 
 
 def test_time_limit_and_crash_spend_only_the_attempts_of_jobs_that_may_be_at_fault(site):
-    neighbour = site.put("wait", "neighbour", "go", attempts_max=3)
+    neighbour = site.put("wait", "neighbour", "go")
     worker = site.start()
     first_process = site.wait_for_pid("neighbour-1")
     hanging = site.put("hang", queue="limited")
@@ -90,12 +104,13 @@ def test_time_limit_and_crash_spend_only_the_attempts_of_jobs_that_may_be_at_fau
     assert site.queue().get(neighbour).attempts == 1
 
     crashing = site.put("crash")
-    assert site.wait_for_pid("neighbour-2") != second_process
-    assert site.dead() == {crashing: "its process exited with code 3"}
+    wait_until(lambda: site.dead() == {crashing: "its process exited with code 3"})
+    extra_process = wait_until(lambda: site.wait_for_pid("neighbour-1"), accept=lambda pid: pid != second_process)
+    assert site.wait_for_pid("job-1") not in (second_process, extra_process)
 
-    site.put("hang")
     (site.folder / "subprocess").unlink()
-    tree = [site.wait_for_pid("subprocess"), site.wait_for_pid("neighbour-2")]
+    site.put("hang")
+    tree = [site.wait_for_pid("subprocess"), extra_process]
     worker.kill()
     wait_until(lambda: all(map(has_exited, tree)), "the exit of a killed worker's processes")
 
@@ -145,9 +160,99 @@ def test_burst_waits_for_a_rate_but_not_for_a_pause(site):
     assert site.log().count("queue 'limited' is paused") == 1
 
 
-def test_example_of_the_manual(site, capfd):
+SCRIPT_LIKE_MODULE = """
+import sys
+assert not {"ssl", "threading", "socket"} & set(sys.modules), "too late for monkey-patching"
+import atexit, enum, itertools, logging.config, multiprocessing, os, time
+from concurrent.futures import ProcessPoolExecutor
+from flotta import Client, hooks
+
+def note(event):
+    with open("events", "a") as file:
+        print(os.getpid(), event, file=file)
+
+def token(calls=itertools.count()):
+    if next(calls) != 1:
+        raise OSError("the vault is down")
+    return ""
+
+class Name(enum.StrEnum):
+    REPORTS = "reports"
+
+note("import")
+assert multiprocessing.get_start_method(allow_none=True) is None
+pool = ProcessPoolExecutor(1)
+queue = Client(token=token, timeout_ms=60_000).queue(Name.REPORTS, table=os.environ["WORKER_TABLE"])
+logging.getLogger("flotta.worker")
+errors = {"class": "logging.FileHandler", "filename": "errors", "level": "ERROR"}
+logging.config.dictConfig({"version": 1, "handlers": {"errors": errors}, "root": {"handlers": ["errors"]}})
+hooks.on_start(lambda: note(pool.submit(str, "start").result()))
+hooks.on_dead(lambda queue, job: note("dead"))
+hooks.on_stop(lambda: note("stop"))
+atexit.register(note, "exit")
+queue.handler(run_ms_max=100)(lambda job: time.sleep(300))
+"""
+
+
+def test_only_runners_run_the_applications_code(site):
+    (site.folder / "jobs.py").write_text(SCRIPT_LIKE_MODULE)
+    job_id = site.put("", queue="reports")
+    worker = site.start("--burst", module="jobs")
+    assert worker.wait(90) == 0, site.log()
+    pids, events = zip(*map(str.split, (site.folder / "events").read_text().splitlines()), strict=True)
+    assert str(worker.pid) not in pids
+    assert events == ("import", "start", "import", "start", "dead", "stop", "exit")
+    errors = (site.folder / "errors").read_text()
+    assert f"reports {job_id} attempt 1/1 dead" in errors
+    assert "the vault is down" in errors
+
+
+def manual_blocks():
     page = (Path(__file__).parents[3] / "docs" / "workers.md").read_text()
-    blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
+    return dict(re.findall(r"^```(\w+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
+
+
+def probe(port, path):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request("GET", path)
+        return connection.getresponse().status
+
+
+def test_deployment_of_the_manual_is_probed_and_releases_jobs_at_the_stop_timeout(site):
+    (container,) = yaml.safe_load(manual_blocks()["yaml"])["spec"]["template"]["spec"]["containers"]
+    paths = [container[kind]["httpGet"]["path"] for kind in ("livenessProbe", "readinessProbe")]
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    options = container["command"][3:]
+    options[options.index("--health-address") + 1] = f"127.0.0.1:{port}"
+    options[options.index("--stop-timeout") + 1] = "2s"
+    job_ids = [site.put("polite", "polite"), site.put("wait", "endless", "never")]
+    worker = site.start(*options)
+    site.wait_for_pid("polite-1")
+    site.wait_for_pid("endless-1")
+    assert [probe(port, path) for path in (*paths, "/other")] == [200, 200, 404]
+    worker.send_signal(signal.SIGTERM)
+    assert worker.wait(60) == 0
+    assert {job.id: job.attempts for job in site.queue().peek()} == dict.fromkeys(job_ids, 0)
+    assert re.findall(r"(\w+) attempt 1/1 released .* stop timeout", site.log()) == job_ids[1:]
+
+
+def test_unit_file_of_the_manual_gets_its_notifications(site):
+    _, _, _, *options = shlex.split(re.search("ExecStart=(.*)", manual_blocks()["ini"])[1])
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{site.table}")
+        systemd.settimeout(60)
+        states = iter(lambda: systemd.recv(100), b"")
+        worker = site.start(*options, NOTIFY_SOCKET=f"@{site.table}", WATCHDOG_USEC="30000000")
+        assert b"READY=1" in states
+        assert next(states) == b"WATCHDOG=1"
+        worker.terminate()
+        assert b"STOPPING=1" in states
+        assert worker.wait(60) == 0
+
+
+def test_example_of_the_manual(site, capfd):
+    blocks = manual_blocks()
     (site.folder / "jobs.py").write_text(blocks["python"])
     module, *options = blocks["sh"].removeprefix("flotta worker").split()
     job_id = site.client.queue("mail", str).put("ann")

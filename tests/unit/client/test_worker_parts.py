@@ -1,13 +1,13 @@
-"""The parts of `flotta worker` that need no server and no process."""
+"""The parts of `flotta worker` that need no server."""
 
 import sys
-from unittest import mock
 
 import pytest
 from flotta import AsyncClient, Client, InvalidArgumentError, cli
 from flotta._core.queues import handlers
-from flotta._workers import WorkerOptions, feeds, loading
-from flotta._workers.prefetch import AHEAD_MAX, Prefetch
+from flotta._workers.options import LoadError
+from flotta._workers.runner.loading import load_handlers
+from flotta._workers.supervisor.prefetch import AHEAD_MAX, Prefetch
 
 ADDRESS = "unix:/no/such/socket"  # nothing here connects
 QUEUE = f"from flotta import Client\nmail = Client({ADDRESS!r}).queue('mail')\n"
@@ -50,32 +50,47 @@ def test_function_that_cannot_run_a_job_is_refused(client_class, function, messa
 
 
 @pytest.mark.parametrize(
-    ("source", "words", "message"),
+    ("source", "queues", "message"),
     [
         (None, [], "cannot import app_jobs: No module named 'app_jobs'; pass a name such as"),
         ("import app_missing", [], "line 1, in <module>\n    import app_missing\nModuleNotFoundError"),
         ("def (", [], "SyntaxError"),
         ("raise SystemExit(0)", [], "SystemExit: 0"),
-        ("raise OSError('\\x1b[2J')", [], "OSError: \\x1b[2J"),
         (QUEUE, [], "no handler in app_jobs"),
         (QUEUE + HANDLER.replace("()", ""), [], "TypeError: Queue.handler()"),
         (QUEUE + HANDLER + HANDLER.replace("send", "post"), [], "two handlers: app_jobs.send and app_jobs.post"),
-        (QUEUE + HANDLER, ["--queue", "post"], "queue 'post' has no handler; these do: mail"),
-        (QUEUE + HANDLER, ["--processes", "0"], "--processes is 0; it must be from 1 to 256"),
-        (QUEUE + HANDLER, ["--recycle-after", "0"], "--recycle-after is 0"),
+        (QUEUE + HANDLER, ["post"], "queue 'post' has no handler; these do: mail"),
     ],
 )
-def test_bad_command_is_explained(source, words, message, tmp_path, monkeypatch, capsys):
+def test_bad_module_is_explained(source, queues, message, tmp_path, monkeypatch):
     if source is not None:
         (tmp_path / "app_jobs.py").write_text(source)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    monkeypatch.setattr(loading, "set_up_logging", mock.Mock())
     try:
-        with pytest.raises(SystemExit) as ended:
-            cli.build()(["worker", "app_jobs", *words])
+        with pytest.raises(LoadError) as refused:
+            load_handlers(["app_jobs"], queues)
     finally:
         sys.modules.pop("app_jobs", None)
+    assert message in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ([], "OSError: \\x1b[2J"),
+        (["--processes", "0"], "--processes is 0; it must be from 1 to 256"),
+        (["--recycle-after", "0"], "--recycle-after is 0"),
+        (["--stop-timeout", "soon"], "--stop-timeout 'soon' is not a duration"),
+        (["--health-address", "8080"], "it must be host:port"),
+    ],
+)
+def test_bad_command_is_explained(words, message, tmp_path, monkeypatch, capsys):
+    (tmp_path / "app_jobs.py").write_text("raise OSError('\\x1b[2J')")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    with pytest.raises(SystemExit) as ended:
+        cli.build()(["worker", "app_jobs", *words])
     assert ended.value.code == 2
     assert message in capsys.readouterr().err
 
@@ -103,14 +118,3 @@ def test_slow_job_ends_prefetching():
     running = prefetch_after(0, 100)
     running.note_stall()
     assert (finished.jobs_ahead(8), running.jobs_ahead(8)) == (0, 0)
-
-
-@pytest.mark.parametrize(("last_take", "prefetches"), [(1, False), (2, True)])
-def test_busy_worker_takes_no_job_from_a_queue_that_may_be_limited(last_take, prefetches, monkeypatch):
-    consumer = mock.Mock()
-    monkeypatch.setattr(feeds, "BackgroundConsumer", lambda *_: consumer)
-    monkeypatch.setattr(feeds, "Prefetch", lambda: prefetch_after(0, last_take))
-    feed = feeds.QueueFeed(0, mock.Mock(), WorkerOptions(list), mock.Mock(), mock.Mock())
-    feed.start(mock.Mock())
-    feed.take_if_needed(free_slots=0)
-    assert consumer.take.called == prefetches

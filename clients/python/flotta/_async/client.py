@@ -19,11 +19,11 @@ from flotta_runtime.tls.process_tls import TlsFiles
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
-from flotta._async.gateways import AsyncGateways
 from flotta._async.tables import AsyncTable
 from flotta._core import arguments
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, secret, tls_of, token_of
+from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
 from flotta._core.values import values_of
 from flotta.errors import InvalidArgumentError
@@ -99,7 +99,7 @@ class AsyncClient(AsyncTable[bytes]):
         files = tls_of(found if tls is None else tls)
         shown = token_of("" if isinstance(address, _NoGateway) else token)
         ids = WriteIds() if idempotent_writes else None
-        connections = AsyncConnections(partial(AsyncGateways, gateways, files, shown), gateways, address is _GATEWAY)
+        connections = AsyncConnections.to_gateways(GatewayAccess(gateways, files, shown), address is _GATEWAY)
         super().__init__(AsyncCalls(connections, timeout_ms, ids))
 
     @classmethod

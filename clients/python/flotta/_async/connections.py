@@ -10,13 +10,16 @@ import os
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Self, TypeAlias
+
+from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import CLOSED
 from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import current_owner, is_gone, run_all
 from flotta._core import isolation
-from flotta._core.arguments import tls_of, token_of
+from flotta._core.arguments import Token, tls_of, token_of
+from flotta._core.gateway_access import GatewayAccess
 from flotta.errors import UnavailableError
 from flotta.urls import client_url
 
@@ -32,6 +35,8 @@ class AsyncConnections:
     """`make` makes the connections for an owner that has none yet. `is_implicit`: the program gave no address, so the
     pytest fixtures may redirect the client."""
 
+    _access: tuple[Sequence[str], Tls | None, Token] | None = None  # a plain tuple, which any release can unpickle
+
     def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:
         self._is_implicit = is_implicit
         self._redirects: dict[str, AsyncConnections] = {}  # by the URL of a test server
@@ -41,6 +46,19 @@ class AsyncConnections:
         self._by_owner: dict[object, Cluster] = {}
         self._closed = False
         self.on_close: list[Callable[[], object]] = []
+
+    @classmethod
+    def to_gateways(cls, access: GatewayAccess, is_implicit: bool = False) -> Self:
+        make = partial(AsyncGateways, access.addresses, access.tls, access.token)
+        connections = cls(make, access.addresses, is_implicit)
+        connections._access = (access.addresses, access.tls, access.token)
+        return connections
+
+    def gateway_access(self) -> GatewayAccess | None:
+        """None for a smart client."""
+        if isolation.url and self._is_redirected():
+            return self._redirect(isolation.url).gateway_access()
+        return None if self._access is None else GatewayAccess(*self._access)
 
     def __getstate__(self) -> dict[str, object]:
         return {**self.__dict__, "_by_owner": {}, "_redirects": {}, "on_close": []}
@@ -57,7 +75,7 @@ class AsyncConnections:
 
     def here(self) -> Cluster:
         """The connections of the current owner, made if it has none. After `close` none are made: UnavailableError."""
-        if isolation.url and self._is_implicit and self.addresses != isolation.addresses_in(isolation.url):
+        if isolation.url and self._is_redirected():
             return self._redirect(isolation.url).here()
         owner = current_owner()
         found = self._by_owner.get(owner)
@@ -70,12 +88,15 @@ class AsyncConnections:
             found = self._by_owner.setdefault(owner, self._make())
         return found
 
+    def _is_redirected(self) -> bool:
+        return self._is_implicit and self.addresses != isolation.addresses_in(isolation.url)
+
     def _redirect(self, url: str) -> AsyncConnections:
         if url not in self._redirects:
             server = client_url(url)
             addresses = isolation.addresses_in(url).split(",")
-            make = partial(AsyncGateways, addresses, tls_of(server.tls), token_of(server.token))
-            self._redirects.setdefault(url, AsyncConnections(make, addresses))
+            access = GatewayAccess(addresses, tls_of(server.tls), token_of(server.token))
+            self._redirects.setdefault(url, AsyncConnections.to_gateways(access))
         self._redirects[url]._closed = self._closed
         return self._redirects[url]
 

@@ -23,8 +23,13 @@ def call_as_request(handler: Callable[[Any], object], job: object, run: RunOnLoo
     try:
         call_with_hooks(handler, job, run)
     finally:
-        if _is_django_loaded():
-            _call_or_log(_refresh_databases, _close_caches)
+        refresh_connections()
+
+
+def refresh_connections() -> None:
+    """Close this thread's connections that are broken or too old."""
+    if _is_django_loaded():
+        _call_or_log(_refresh_databases, _close_caches)
 
 
 async def await_as_request(handler: Callable[[Any], Awaitable[object]], job: object) -> None:

@@ -21,11 +21,11 @@ from flotta_runtime.tls.process_tls import TlsFiles
 from flotta._core import arguments
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, secret, tls_of, token_of
+from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
 from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
-from flotta._sync.gateways import Gateways
 from flotta._sync.tables import Table
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
@@ -100,7 +100,7 @@ class Client(Table[bytes]):
         files = tls_of(found if tls is None else tls)
         shown = token_of("" if isinstance(address, _NoGateway) else token)
         ids = WriteIds() if idempotent_writes else None
-        connections = Connections(partial(Gateways, gateways, files, shown), gateways, address is _GATEWAY)
+        connections = Connections.to_gateways(GatewayAccess(gateways, files, shown), address is _GATEWAY)
         super().__init__(Calls(connections, timeout_ms, ids))
 
     @classmethod

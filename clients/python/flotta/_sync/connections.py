@@ -11,10 +11,13 @@ import os
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Self, TypeAlias
+
+from flotta_runtime.tls.process_tls import Tls
 
 from flotta._core import isolation
-from flotta._core.arguments import tls_of, token_of
+from flotta._core.arguments import Token, tls_of, token_of
+from flotta._core.gateway_access import GatewayAccess
 from flotta._sync.channels import CLOSED
 from flotta._sync.gateways import Gateways
 from flotta._sync.primitives import current_owner, is_gone, run_all
@@ -33,6 +36,8 @@ class Connections:
     """`make` makes the connections for an owner that has none yet. `is_implicit`: the program gave no address, so the
     pytest fixtures may redirect the client."""
 
+    _access: tuple[Sequence[str], Tls | None, Token] | None = None  # a plain tuple, which any release can unpickle
+
     def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:
         self._is_implicit = is_implicit
         self._redirects: dict[str, Connections] = {}  # by the URL of a test server
@@ -42,6 +47,19 @@ class Connections:
         self._by_owner: dict[object, Cluster] = {}
         self._closed = False
         self.on_close: list[Callable[[], object]] = []
+
+    @classmethod
+    def to_gateways(cls, access: GatewayAccess, is_implicit: bool = False) -> Self:
+        make = partial(Gateways, access.addresses, access.tls, access.token)
+        connections = cls(make, access.addresses, is_implicit)
+        connections._access = (access.addresses, access.tls, access.token)
+        return connections
+
+    def gateway_access(self) -> GatewayAccess | None:
+        """None for a smart client."""
+        if isolation.url and self._is_redirected():
+            return self._redirect(isolation.url).gateway_access()
+        return None if self._access is None else GatewayAccess(*self._access)
 
     def __getstate__(self) -> dict[str, object]:
         return {**self.__dict__, "_by_owner": {}, "_redirects": {}, "on_close": []}
@@ -58,7 +76,7 @@ class Connections:
 
     def here(self) -> Cluster:
         """The connections of the current owner, made if it has none. After `close` none are made: UnavailableError."""
-        if isolation.url and self._is_implicit and self.addresses != isolation.addresses_in(isolation.url):
+        if isolation.url and self._is_redirected():
             return self._redirect(isolation.url).here()
         owner = current_owner()
         found = self._by_owner.get(owner)
@@ -71,12 +89,15 @@ class Connections:
             found = self._by_owner.setdefault(owner, self._make())
         return found
 
+    def _is_redirected(self) -> bool:
+        return self._is_implicit and self.addresses != isolation.addresses_in(isolation.url)
+
     def _redirect(self, url: str) -> Connections:
         if url not in self._redirects:
             server = client_url(url)
             addresses = isolation.addresses_in(url).split(",")
-            make = partial(Gateways, addresses, tls_of(server.tls), token_of(server.token))
-            self._redirects.setdefault(url, Connections(make, addresses))
+            access = GatewayAccess(addresses, tls_of(server.tls), token_of(server.token))
+            self._redirects.setdefault(url, Connections.to_gateways(access))
         self._redirects[url]._closed = self._closed
         return self._redirects[url]
 

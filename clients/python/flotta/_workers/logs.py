@@ -21,6 +21,19 @@ class _PlainFormatter(logging.Formatter):
         return "\n    ".join(printable(super().format(record)).splitlines())
 
 
+def new_stderr_handler() -> logging.Handler:
+    handler = logging.StreamHandler()
+    handler.setFormatter(_PlainFormatter("%(asctime)s %(levelname)s [%(process)d] %(message)s"))
+    return handler
+
+
+def enable_loggers() -> None:
+    """By default, `dictConfig` and `fileConfig` disable all existing loggers, which would hide every failure."""
+    for name in list(logging.root.manager.loggerDict):
+        if name.partition(".")[0] == "flotta":
+            logging.getLogger(name).disabled = False
+
+
 def set_up_logging(*, quiet: bool) -> None:
     """Log to standard error, unless the application has configured logging."""
     if quiet:
@@ -28,9 +41,15 @@ def set_up_logging(*, quiet: bool) -> None:
     elif LOG.level == logging.NOTSET:
         LOG.setLevel(logging.INFO)
     if not LOG.hasHandlers():
-        handler = logging.StreamHandler()
-        handler.setFormatter(_PlainFormatter("%(asctime)s %(levelname)s [%(process)d] %(message)s"))
-        logging.getLogger("flotta").addHandler(handler)
+        logging.getLogger("flotta").addHandler(new_stderr_handler())
+
+
+def log_safely(level: int, line: str, error: BaseException | None) -> None:
+    """`logging` lets the errors of the application's filters through, which must not end the caller's thread."""
+    try:
+        LOG.log(level, "%s", single_line(line.encode(errors="backslashreplace")), exc_info=error)
+    except Exception:
+        traceback.print_exc()
 
 
 def log_job(
@@ -49,20 +68,19 @@ def log_job(
         else:
             outcome = "retried"
         if not is_refunded:
-            level = logging.WARNING
+            level = logging.ERROR if reason else logging.WARNING  # without one, it is the handler's own decision
             reason = reason or marker.error
     if hold.is_lost:
         level = logging.WARNING
         outcome = "lost"
     if error is not None:
         level = logging.ERROR
+    if LOG.disabled:  # a job has configured logging, as Alembic's migrations do
+        enable_loggers()
     if not LOG.isEnabledFor(level):
         return
     attempt = f"{hold.marker.attempts}/{hold.marker.attempts_max}"
     line = f"{queue.name} {hold.id} attempt {attempt} {outcome} after {seconds:.3f} s"
     if reason:
         line += f": {reason[:ERROR_BYTES_MAX]}"
-    try:
-        LOG.log(level, "%s", single_line(line.encode(errors="backslashreplace")), exc_info=error)
-    except Exception:  # `logging` lets the errors of the application's filters through, and the job must be settled
-        traceback.print_exc()
+    log_safely(level, line, error)

@@ -1,12 +1,59 @@
-"""The messages between the supervisor and a runner. The supervisor sends lists of `JobDelivery`, and then None."""
+"""The interface between the supervisor, which sends a `Command`, and a runner, which sends a `Report`.
+
+Invariant: a report holds no object of the application's classes, because unpickling that would import its module.
+"""
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import NamedTuple
 
 from flotta_cluster.queue_txns import NextMarker
+from flotta_runtime.tls.tls_files import TlsFiles
 
-from flotta._core.queues.handlers import JobHandler
+from flotta._core.queues.queue_spec import QueueSpec
+from flotta._core.token_file import TokenFile
+
+
+class ClientSpec(NamedTuple):
+    addresses: tuple[str, ...]
+    tls: TlsFiles | None
+    token: str | TokenFile | None  # None: the application has a function, which `GetToken` calls
+
+
+class HandlerSpec(NamedTuple):
+    client_index: int
+    timeout_ms: float
+    table: str
+    queue: QueueSpec  # its values stay bytes
+    concurrency: int
+    lease_ms: int
+    run_ms_max: int
+    runs_in_tasks: bool
+
+    @property
+    def signature(self) -> tuple[object, ...]:
+        """All that the supervisor and each of its runners must agree on."""
+        return self.client_index, self.table, self.queue.name, self.concurrency, self.run_ms_max, self.runs_in_tasks
+
+
+class Ready(NamedTuple):
+    """The runner has imported the application, and has run its start hooks."""
+
+    clients: list[ClientSpec]
+    handlers: list[HandlerSpec]
+    has_dead_hooks: bool
+
+
+class StartFault(Enum):
+    USAGE = auto()
+    OUTAGE = auto()  # the application has called a cluster that is unavailable
+    OTHER = auto()
+
+
+class StartFailed(NamedTuple):
+    fault: StartFault
+    error: str
 
 
 class JobDelivery(NamedTuple):
@@ -19,26 +66,57 @@ class JobDelivery(NamedTuple):
     body: bytes
 
 
-class Ready(NamedTuple):
-    handlers: list[str]  # from `describe_handlers`
-
-
-class LoadFailed(NamedTuple):
-    error: str
+class RunJobs(NamedTuple):
+    deliveries: list[JobDelivery]
 
 
 class Finished(NamedTuple):
     slot: int
-    decision: NextMarker | None  # for the supervisor to commit; None if the handler has settled the job
+    decision: NextMarker
+    is_settled: bool  # the handler has sent the decision and got an answer; otherwise the supervisor commits it
+    is_lost: bool  # that answer was that the job is no longer held
     may_be_settled: bool  # the handler has sent a request whose outcome is unknown
+    was_cancelled: bool  # at its time limit, which does not stop the threads and subprocesses of a task
 
 
-Report = Ready | LoadFailed | Finished
+class GetToken(NamedTuple):
+    client_index: int
 
 
-def describe_handlers(handlers: list[JobHandler]) -> list[str]:
-    """All that the supervisor and its runners must agree on."""
-    return [
-        repr((each.queue.table, each.queue.name, each.concurrency, each.run_ms_max, each.runs_in_tasks))
-        for each in handlers
-    ]
+class TokenReply(NamedTuple):
+    client_index: int
+    token: str | None  # None: the function has raised an exception, which the runner has logged
+
+
+class LogLine(NamedTuple):
+    level: int
+    attributes: dict[str, object]  # of a LogRecord
+
+
+class DeadJob(NamedTuple):
+    handler_index: int
+    job_id: str
+    group: str
+    enqueued_ms: int
+    marker: bytes  # the dead one
+    body: bytes
+
+
+class Notice(NamedTuple):
+    """An event in the supervisor, for the application's logging or hooks. The runner answers with `NoticeHandled`."""
+
+    number: int
+    event: LogLine | DeadJob
+
+
+class NoticeHandled(NamedTuple):
+    number: int
+
+
+class Shutdown(Enum):
+    STOPPING = auto()  # the worker takes no more jobs
+    EXIT = auto()  # the last command
+
+
+Command = RunJobs | GetToken | Notice | Shutdown
+Report = Ready | StartFailed | Finished | TokenReply | NoticeHandled

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
-from multiprocessing.process import BaseProcess
-from typing import Any
+from collections.abc import Container
 
 if sys.platform == "win32":
     import ctypes
@@ -17,6 +16,7 @@ if sys.platform == "win32":
 
     _EXTENDED_LIMIT_INFORMATION = 9
     _KILL_ON_JOB_CLOSE = 0x2000
+    _SET_QUOTA_AND_TERMINATE = 0x0101  # the access that assigning a process to a job needs
 
     class _BasicLimits(ctypes.Structure):
         _fields_ = (
@@ -37,6 +37,7 @@ if sys.platform == "win32":
 
     _kernel32 = ctypes.WinDLL("kernel32", use_last_error=True)
     _kernel32.CreateJobObjectW.restype = wintypes.HANDLE
+    _kernel32.OpenProcess.restype = wintypes.HANDLE
 
     def _checked(result: int | None) -> int:
         if not result:
@@ -46,21 +47,22 @@ if sys.platform == "win32":
     class ProcessTree:
         """A job object. Windows kills its processes when the supervisor's handle is closed."""
 
-        def __init__(self, process: BaseProcess) -> None:
+        def __init__(self, pid: int) -> None:
             handle = wintypes.HANDLE(_checked(_kernel32.CreateJobObjectW(None, None)))
             self._handle: wintypes.HANDLE | None = handle
             limits = _ExtendedLimits(_BasicLimits(flags=_KILL_ON_JOB_CLOSE))
             size = ctypes.sizeof(limits)
             _checked(_kernel32.SetInformationJobObject(handle, _EXTENDED_LIMIT_INFORMATION, ctypes.byref(limits), size))
-            _checked(_kernel32.AssignProcessToJobObject(handle, wintypes.HANDLE(process.sentinel)))
+            process = wintypes.HANDLE(_checked(_kernel32.OpenProcess(_SET_QUOTA_AND_TERMINATE, False, pid)))
+            try:
+                _checked(_kernel32.AssignProcessToJobObject(handle, process))
+            finally:
+                _kernel32.CloseHandle(process)
 
         def kill(self) -> None:
             if self._handle is not None:
                 _kernel32.CloseHandle(self._handle)
                 self._handle = None
-
-    def enter_own_tree(lifeline: Any) -> None:
-        """The supervisor has done all that is needed."""
 
     def kill_own_tree() -> None:
         os._exit(1)
@@ -73,18 +75,15 @@ else:
     class ProcessTree:
         """The process group of the child."""
 
-        def __init__(self, process: BaseProcess) -> None:
-            assert process.pid is not None
-            self._group = process.pid
+        def __init__(self, pid: int) -> None:
+            self._group = pid
 
         def kill(self) -> None:
             with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a group of zombies
                 os.killpg(self._group, signal.SIGKILL)
 
-    def enter_own_tree(lifeline: Any) -> None:
-        """Start a session, which also keeps a terminal's Ctrl-C from the jobs' subprocesses. `lifeline` is the reading
-        end of a pipe to which the supervisor never writes."""
-        os.setsid()
+    def die_with_supervisor(lifeline: int) -> None:
+        """`lifeline` is the reading end of a pipe to which the supervisor never writes."""
         if sys.platform == "linux":
             # Unlike PR_SET_PDEATHSIG, the signal for a closed pipe can go to a whole group.
             fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpid())
@@ -93,3 +92,13 @@ else:
 
     def kill_own_tree() -> None:
         os.killpg(os.getpid(), signal.SIGKILL)
+
+
+def reap_orphans(own_pids: Container[int]) -> None:
+    """Process 1 of a container inherits the subprocesses of dead runners, which would stay zombies."""
+    if sys.platform == "linux" and os.getpid() == 1:
+        with suppress(ChildProcessError):  # there is no child
+            while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                if exited.si_pid in own_pids:
+                    return
+                os.waitpid(exited.si_pid, 0)

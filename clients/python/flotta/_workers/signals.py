@@ -5,27 +5,30 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
+FORCING_SIGNALS = [signal.SIGINT, signal.SIGTERM]  # a second one of these kills the running jobs
 if sys.platform == "win32":
-    STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK)
-else:
-    STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+    FORCING_SIGNALS.append(signal.SIGBREAK)
 
 
-@contextmanager
-def on_stop_signals(callback: Callable[[], object]) -> Iterator[None]:
-    """Call `callback` for each signal. A job's child processes get the usual behaviour, so it can stop them."""
+def catch_stop_signals(callback: Callable[[int], object]) -> Callable[[], None]:
+    """Call `callback` with the number of each signal, until the returned function is called. A job's child processes
+    get the usual behaviour, so it can stop them."""
+
+    def handle(number: int, _frame: object) -> None:
+        callback(number)
 
     def restore() -> None:
         while previous:
-            signal.signal(*previous.pop())
+            number, handler = previous.pop()
+            if signal.getsignal(number) is handle:  # otherwise the application has set its own
+                signal.signal(number, handler)
 
-    previous = [(number, signal.signal(number, lambda *_: callback())) for number in STOP_SIGNALS]
+    numbers = list(FORCING_SIGNALS)
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:  # `nohup` ignores it
+        numbers.append(signal.SIGHUP)
+    previous = [(number, signal.signal(number, handle)) for number in numbers]
     if sys.platform != "win32":
         os.register_at_fork(after_in_child=restore)
-    try:
-        yield
-    finally:
-        restore()
+    return restore

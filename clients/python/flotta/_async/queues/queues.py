@@ -357,3 +357,12 @@ def _checked(job_id: object) -> str:
     if not isinstance(job_id, str) or not layout.JOB_ID.fullmatch(job_id):
         raise InvalidArgumentError(f"job_id is {job_id!r:.80}; it must be {layout.JOB_ID_CHARS} hexadecimal digits")
     return job_id
+
+
+def calls_of(queue: AsyncQueue[V]) -> AsyncCalls:
+    """For workers. This and `spec_of` are functions, because the class's members are public API."""
+    return queue._calls
+
+
+def spec_of(queue: AsyncQueue[V]) -> QueueSpec:
+    return queue._spec

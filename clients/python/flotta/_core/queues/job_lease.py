@@ -50,6 +50,7 @@ class JobHold:
     is_deferred: bool = False  # the heartbeat has to send the decision
     is_in_doubt: bool = False  # a transaction that acknowledges it may still commit
     is_lost: bool = False
+    enqueued_ms: int = 0
 
     @property
     def is_plain_ack(self) -> bool:
@@ -117,7 +118,7 @@ class JobLedger:
         delivery = self._keys.held(lease.name, job.id), job.token
         if delivery in self._orphans:
             return None
-        hold = self.holds[delivery] = JobHold(lease, job.id, *delivery, job.marker)
+        hold = self.holds[delivery] = JobHold(lease, job.id, *delivery, job.marker, enqueued_ms=job.enqueue_time_ms)
         return hold
 
     def is_only_job(self, hold: JobHold) -> bool:

@@ -139,6 +139,7 @@ class Consumer(Generic[V]):
     def stop(self) -> None:
         """Take no more jobs: a loop ends after its current job. Safe in any thread and in a signal handler."""
         self._is_stopped = True
+        self._keeper.is_stopping = True
         if self._notify is not None and not self._keeper.is_inherited:
             self._notify()
 

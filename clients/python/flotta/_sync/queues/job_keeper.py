@@ -77,6 +77,7 @@ class JobKeeper:
         self.may_create_table = True
         self.may_extend_lease = True  # jobs run in this process, so they can block its renewals
         self.may_have_orphans = False
+        self.is_stopping = False
         self._needed_until_s = 0.0
         self._renewal_due_s = 0.0
         self._heartbeat: Background | None = None

@@ -65,6 +65,12 @@ class Job(Generic[V]):
         """Whether this consumer still holds the job. Becomes False before another consumer can take it."""
         return self._hold.decision is None and self._hold.lease.is_valid(now_s()) and not self._keeper.is_inherited
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether its worker or consumer has been asked to stop. A long job can then save its progress and `release`
+        itself."""
+        return self._keeper.is_stopping
+
     def ack(self) -> None:
         """Delete the job, because it is done."""
         self._settle(lambda _: FINISHED)
@@ -139,6 +145,17 @@ class Job(Generic[V]):
         if self._keeper.is_inherited:
             return LeaseLostError(f"{name} belongs to the parent process")
         return LeaseLostError(f"{name} is no longer held: it is already settled, or another consumer may run it")
+
+
+def find_unfinished_work(job: Job[V]) -> str:
+    """For workers, which settle a job themselves."""
+    return job._find_unfinished_work()
+
+
+def detach_hold(job: Job[V]) -> JobHold:
+    """For a job that runs in another process. It stays held when this object is garbage-collected."""
+    job._hold.job = None
+    return job._hold
 
 
 def _describe(error: BaseException) -> str:

@@ -15,13 +15,14 @@ from traceback import format_exception
 
 import django
 from django.apps import apps
-from django.db import close_old_connections, connections, reset_queries
+from django.conf import settings
+from django.db import connections
 from django.tasks import Task, TaskContext, task_backends
 from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
-from flotta._workers import JobHandler
+from flotta._core.queues.handlers import JobHandler
 from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
 
@@ -79,8 +80,6 @@ class TaskWorker:
             return
         result = self._backend.build_result(task, job.id, record | {"status": "RUNNING"})
         context = [TaskContext(task_result=result)] if task.takes_context else []
-        reset_queries()
-        close_old_connections()
         task_started.send_robust(type(self._backend), task_result=result)
         try:
             value = normalize_json(task.call(*context, *result.args, **result.kwargs))
@@ -90,17 +89,19 @@ class TaskWorker:
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             traceback = "".join(format_exception(error))[:TRACEBACK_CHARACTERS_MAX]
             # Django's `attempts` counts runs; the job's also count deliveries to workers that lack the task's code.
-            if result.attempts <= self._backend.retries and job.attempt < job.attempts_max:
+            has_retries = result.attempts <= self._backend.retries and job.attempt < job.attempts_max
+            has_done_its_work = isinstance(error, SystemExit) and error.code in (0, None)
+            if has_retries and not has_done_its_work:
                 logger.warning("job %s of queue %s failed, and will be retried", job.id, queue_name, exc_info=True)
                 self._retry(queue_name, job, path, traceback)
             else:
                 errors = [*record.get("errors", ()), [path, traceback]]
+                if not settings.DEBUG:  # by default, Django's own record then goes only to the admins' mail
+                    logger.exception("job %s of queue %s failed", job.id, queue_name)
                 # Django's receiver logs the exception that is being handled.
                 self._finish(task, job, record | {"status": "FAILED", "errors": errors})
         else:
             self._finish(task, job, record | {"status": "SUCCESSFUL", "return_value": value})
-        finally:
-            close_old_connections()
 
     def _record_start(self, key: bytes) -> Record:
         def start(t: Transaction[bytes]) -> Record:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from argparse import ArgumentParser
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 from django.tasks import task_backends
+from flotta_runtime.config.addresses import check_address
 
 from flotta import FlottaError
-from flotta._workers import PROCESSES_MAX, WorkerError, WorkerOptions, run_worker
+from flotta._workers.options import PROCESSES_MAX, WorkerError, WorkerOptions
+from flotta._workers.runner.loading import after_main_script
+from flotta._workers.supervisor.main_loop import run_worker
 from flotta.contrib.django_tasks.backend import TaskBackend
 from flotta.contrib.django_tasks.worker import load_handlers, worker_id
 
@@ -26,6 +31,13 @@ class Command(BaseCommand):  # type: ignore[misc]
         parser.add_argument("--threads", type=int, default=1, help="Concurrent tasks for each queue. Default: 1.")
         parser.add_argument("--processes", type=int, help="Run tasks in this many supervised child processes.")
         parser.add_argument("--burst", action="store_true", help="Exit once no task is ready.")
+        parser.add_argument(
+            "--stop-timeout",
+            type=float,
+            metavar="SECONDS",
+            help="Kill and release tasks that still run this long after SIGTERM. Needs --processes.",
+        )
+        parser.add_argument("--health-address", metavar="HOST:PORT", help="Serve /livez and /readyz over HTTP.")
 
     def handle(
         self,
@@ -35,6 +47,8 @@ class Command(BaseCommand):  # type: ignore[misc]
         threads: int,
         burst: bool,
         processes: int | None = None,
+        stop_timeout: float | None = None,
+        health_address: str | None = None,
         **options: Any,
     ) -> None:
         if backend not in task_backends or not isinstance(tasks := task_backends[backend], TaskBackend):
@@ -47,13 +61,21 @@ class Command(BaseCommand):  # type: ignore[misc]
             raise CommandError(f"--threads must be from 1 to {THREADS_MAX}")
         if processes is not None and not 1 <= processes <= PROCESSES_MAX:
             raise CommandError(f"--processes must be from 1 to {PROCESSES_MAX}")
+        _check_deployment(processes, stop_timeout, health_address)
         if processes is None:
             # Each thread gets its own consumer, whose lease can then be extended for a task that holds the GIL.
-            worker = WorkerOptions(partial(load_handlers, backend, names * threads, 1), in_process=True, burst=burst)
+            worker = WorkerOptions(partial(load_handlers, backend, names * threads, 1), in_process=True)
         else:
-            worker = WorkerOptions(partial(load_handlers, backend, names, threads), processes, burst=burst)
+            worker = WorkerOptions(after_main_script(partial(load_handlers, backend, names, threads)), processes)
+        worker = replace(
+            worker,
+            burst=burst,
+            stop_timeout_s=stop_timeout or math.inf,
+            health_address=health_address or "",
+            owns_logging=False,
+        )
         try:
-            is_graceful = run_worker(worker.load(), worker, partial(self._announce, names))
+            is_graceful = run_worker(worker, self._announce)
         except (FlottaError, WorkerError) as error:
             raise CommandError(str(error)) from error
         if not is_graceful:
@@ -62,3 +84,15 @@ class Command(BaseCommand):  # type: ignore[misc]
     def _announce(self, names: list[str]) -> None:
         self.stdout.write(f"Worker {worker_id()} serves {', '.join(names)}.")
         self.stdout.flush()
+
+
+def _check_deployment(processes: int | None, stop_timeout: float | None, health_address: str | None) -> None:
+    if stop_timeout is not None and not stop_timeout > 0:
+        raise CommandError("--stop-timeout must be greater than 0")
+    if stop_timeout is not None and processes is None:
+        raise CommandError("--stop-timeout needs --processes, because a thread cannot be killed")
+    if health_address is not None:
+        try:
+            check_address(health_address)
+        except ValueError as error:
+            raise CommandError(f"--health-address {error}") from None

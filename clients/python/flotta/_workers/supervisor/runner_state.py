@@ -8,60 +8,66 @@ from __future__ import annotations
 import math
 from collections import Counter
 from dataclasses import dataclass
-from typing import Any
 
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import ConsumerLease
-from flotta._workers.feeds import QueueFeed, is_suspect
+from flotta._workers.lease_deadlines import SLOTS_MAX
 from flotta._workers.logs import LOG
-from flotta._workers.messages import Finished, JobDelivery
-from flotta._workers.runner_links import RunnerLink
+from flotta._workers.messages import Finished, HandlerSpec, JobDelivery, RunJobs, Shutdown, StartFailed
+from flotta._workers.supervisor.feeds import QueueFeed
+from flotta._workers.supervisor.held_jobs import HeldJob
+from flotta._workers.supervisor.runner_links import RunnerLink
 
 START_TIMEOUT_S = 600.0
-EXIT_TIMEOUT_S = 10.0  # for atexit functions, and threads that a job has left behind
+EXIT_TIMEOUT_S = 10.0  # for stop hooks, atexit functions, and threads that a job has left behind
 CANCEL_TIMEOUT_S = 2.0  # a runner cancels a task at its time limit, which spares the other jobs
 LAST_REPORTS_S = 1.0  # a process that has left the tree can keep the connection open
 
 
-@dataclass
+@dataclass(slots=True)
 class _Run:
     feed: QueueFeed
-    job: Any
-    kill_at_s: float
+    job: HeldJob
+    busy: Counter[int]
+    kill_at_s: float = math.inf
     is_overdue: bool = False
 
 
 class RunnerState:
-    """`busy` counts running jobs by handler. A recycled runner shares it with its successor, so that together they keep
-    to each handler's concurrency."""
-
-    def __init__(self, link: RunnerLink, busy: Counter[int], jobs_max: float) -> None:
+    def __init__(self, link: RunnerLink, jobs_max: float) -> None:
         self.link = link
         self.jobs_left = jobs_max
         self.ready_s: float | None = None
-        self.load_error = ""
+        self.failure: StartFailed | None = None
         self.is_leaving = False  # the supervisor has asked it to exit, or killed it
-        self._busy = busy
+        self.token_requests: set[int] = set()  # the clients of those without a reply
         self._runs: dict[int, _Run] = {}  # by slot
-        self._free_slots = list(range(len(link.lease_deadlines_s)))
-        self._unsent: list[JobDelivery] = []
+        self._unsent: list[_Run] = []
+        self._freed_slots: list[int] = []
         self._kill_reason = ""
         self._kill_at_s = now_s() + START_TIMEOUT_S
         self._exited_s: float | None = None
         self._is_connected = True
 
     @property
+    def is_live(self) -> bool:
+        """Whether it accepts commands."""
+        return self.ready_s is not None and not self.is_leaving and self._is_connected and self._exited_s is None
+
+    @property
     def is_idle(self) -> bool:
-        return not self._runs
+        return not self._runs and not self._unsent
 
     @property
     def has_suspect(self) -> bool:
-        return any(is_suspect(run.job) for run in self._runs.values())
+        return any(run.job.is_suspect for run in (*self._runs.values(), *self._unsent))
 
-    def count_free_slots(self, feed: QueueFeed) -> int:
-        if self.ready_s is None or self.is_leaving or not self._is_connected or self._exited_s is not None:
+    @property
+    def capacity(self) -> int:
+        """How many more jobs it accepts now, whatever their handlers allow."""
+        if not self.is_live:
             return 0
-        return int(min(feed.handler.concurrency - self._busy[feed.index], self.jobs_left))
+        return int(min(self.jobs_left, SLOTS_MAX - len(self._runs) - len(self._unsent)))
 
     def note_ready(self) -> None:
         self.ready_s = now_s()
@@ -72,32 +78,42 @@ class RunnerState:
         self._is_connected = False
         self._kill_at_s = min(self._kill_at_s, now_s() + EXIT_TIMEOUT_S)
 
-    def start(self, feed: QueueFeed, job: Any) -> None:
-        feed.start(job)
-        hold = job._hold
-        slot = self._free_slots.pop()
-        self._runs[slot] = _Run(feed, job, hold.started_s + _time_limit_s(feed))
-        self._busy[feed.index] += 1
+    def assign(self, feed: QueueFeed, job: HeldJob, busy: Counter[int]) -> None:
+        """`flush` starts the job once the runner is ready. Until it ends, it counts in `busy` for its handler."""
+        feed.assign()
+        busy[feed.index] += 1
         self.jobs_left -= 1
-        self.link.lease_deadlines_s[slot] = _deadline_s(hold.lease)
-        marker = hold.marker.SerializeToString()
-        self._unsent.append(JobDelivery(slot, feed.index, hold.lease.name, job.id, job.token, marker, job.value))
-
-    def finish(self, report: Finished) -> None:
-        if report.slot in self._runs:  # otherwise the report came after LAST_REPORTS_S
-            run = self._end_run(report.slot)
-            run.feed.finish(run.job, report)
+        self._unsent.append(_Run(feed, job, busy))
 
     def flush(self) -> None:
-        if self._unsent:
-            self.link.send(self._unsent)
+        if not self._unsent or not self.is_live:
+            return
+        time_s = now_s()
+        if all(run.job.hold.lease.is_valid(time_s) for run in self._unsent):
+            self.link.send(RunJobs([self._start(run, time_s) for run in self._unsent]))
             self._unsent = []
+        else:
+            self.give_back_unsent_jobs()
+
+    def give_back_unsent_jobs(self) -> None:
+        while self._unsent:
+            run = self._unsent.pop()
+            run.busy[run.feed.index] -= 1
+            run.feed.take_back(run.job)
+
+    def finish(self, report: Finished) -> None:
+        if report.slot not in self._runs:  # the report came after LAST_REPORTS_S
+            return
+        run = self._end_run(report.slot)
+        run.feed.finish(run.job, report)
+        if report.was_cancelled:  # only the end of the process stops the job's threads and subprocesses
+            self.jobs_left = 0
 
     def ask_to_exit(self) -> None:
         if not self.is_leaving:
             self.is_leaving = True
             self._kill_at_s = now_s() + EXIT_TIMEOUT_S
-            self.link.ask_to_exit()
+            self.link.send(Shutdown.EXIT)
 
     def kill(self, reason: str) -> None:
         """`reason` is for the log lines of its jobs."""
@@ -125,18 +141,30 @@ class RunnerState:
         self._give_back_jobs(exit_code)
         return exit_code
 
+    def _start(self, run: _Run, time_s: float) -> JobDelivery:
+        hold = run.job.hold
+        hold.started_s = time_s
+        run.kill_at_s = time_s + _time_limit_s(run.feed.handler)
+        slot = self._freed_slots.pop() if self._freed_slots else len(self._runs)
+        self._runs[slot] = run
+        self.link.deadlines.seconds_by_slot[slot] = _deadline_s(hold.lease)
+        marker = hold.marker.SerializeToString()
+        return JobDelivery(slot, run.feed.index, hold.lease.name, hold.id, hold.version, marker, run.job.body)
+
     def _watch_jobs(self, time_s: float) -> None:
         for slot, run in self._runs.items():
-            self.link.lease_deadlines_s[slot] = _deadline_s(run.job._hold.lease)
+            self.link.deadlines.seconds_by_slot[slot] = _deadline_s(run.job.hold.lease)
         if self._kill_reason:
             return
         # Only the first counts, because it may have kept the others from running by holding the GIL.
         first = min(self._runs.values(), key=lambda run: run.kill_at_s, default=None)
         if first is not None and time_s >= first.kill_at_s:
             first.is_overdue = True
-            self.kill(f"job {first.job.id} in the same process reached its time limit")
+            self.kill(f"job {first.job.hold.id} in the same process reached its time limit")
 
     def _give_back_jobs(self, exit_code: int) -> None:
+        self.give_back_unsent_jobs()
+        was_alone = len(self._runs) == 1
         for slot in list(self._runs):
             run = self._end_run(slot)
             if run.is_overdue:
@@ -144,12 +172,12 @@ class RunnerState:
             elif self._kill_reason:
                 run.feed.note_kill(run.job, self._kill_reason)
             else:
-                run.feed.note_crash(run.job, f"its process {describe_exit(exit_code)}")
+                run.feed.note_crash(run.job, f"its process {describe_exit(exit_code)}", was_alone=was_alone)
 
     def _end_run(self, slot: int) -> _Run:
         run = self._runs.pop(slot)
-        self._free_slots.append(slot)
-        self._busy[run.feed.index] -= 1
+        self._freed_slots.append(slot)
+        run.busy[run.feed.index] -= 1
         return run
 
 
@@ -161,8 +189,7 @@ def _deadline_s(lease: ConsumerLease) -> float:
     return 0.0 if lease.is_lost else lease.valid_until_s
 
 
-def _time_limit_s(feed: QueueFeed) -> float:
-    handler = feed.handler
+def _time_limit_s(handler: HandlerSpec) -> float:
     if not handler.run_ms_max:
         return math.inf
     grace_s = CANCEL_TIMEOUT_S if handler.runs_in_tasks else 0.0

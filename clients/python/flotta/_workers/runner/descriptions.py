@@ -1,0 +1,113 @@
+"""Describes the application's handlers and clients in terms that the supervisor can use without importing it."""
+
+from __future__ import annotations
+
+import io
+import os
+import pickle
+
+from flotta_runtime.tls.tls_files import TlsFiles
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.queues import queues as async_queues
+from flotta._core.gateway_access import GatewayAccess
+from flotta._core.queues.handlers import JobHandler
+from flotta._core.queues.queue_spec import QueueSpec
+from flotta._core.token_file import TokenFile
+from flotta._hooks.registry import HOOKS
+from flotta._sync.calls import Calls
+from flotta._sync.queues import queues as sync_queues
+from flotta._workers.messages import ClientSpec, HandlerSpec, Ready
+from flotta._workers.options import LoadError
+
+
+def calls_of(handler: JobHandler) -> Calls | AsyncCalls:
+    if handler.has_async_client:
+        return async_queues.calls_of(handler.queue)
+    return sync_queues.calls_of(handler.queue)
+
+
+def spec_of(handler: JobHandler) -> QueueSpec:
+    if handler.has_async_client:
+        return async_queues.spec_of(handler.queue)
+    return sync_queues.spec_of(handler.queue)
+
+
+def list_clients(handlers: list[JobHandler]) -> list[GatewayAccess]:
+    """By `client_index`."""
+    clients: list[GatewayAccess] = []
+    for access in map(_access_of, handlers):
+        if access not in clients:
+            clients.append(access)
+    return clients
+
+
+def describe_application(handlers: list[JobHandler]) -> Ready:
+    clients = list_clients(handlers)
+    specs = [_describe_handler(handler, clients.index(_access_of(handler))) for handler in handlers]
+    pickled = io.BytesIO()
+    _PlainPickler(pickled).dump(Ready(list(map(_describe_client, clients)), specs, bool(HOOKS.dead)))
+    plain: Ready = pickle.loads(pickled.getvalue())
+    return plain
+
+
+def plain_text(text: str) -> str:
+    """The same characters in a `str`, also for a subclass whose `__str__` returns others."""
+    return str.__str__(text)
+
+
+class _PlainPickler(pickle.Pickler):
+    """A name or a number may be a member of one of the application's enums."""
+
+    def reducer_override(self, value: object) -> object:
+        """Not called for exact instances of the built-in types."""
+        if isinstance(value, str):
+            return str, (plain_text(value),)
+        if isinstance(value, int):
+            return int, (int(value),)
+        if isinstance(value, float):
+            return float, (float(value),)
+        return NotImplemented
+
+
+def _access_of(handler: JobHandler) -> GatewayAccess:
+    access = calls_of(handler).connections.gateway_access()
+    if access is None:
+        raise LoadError(f"queue {handler.queue.name!r} belongs to a smart client, but queues need a gateway")
+    return access
+
+
+def _describe_handler(handler: JobHandler, client_index: int) -> HandlerSpec:
+    calls = calls_of(handler)
+    return HandlerSpec(
+        client_index=client_index,
+        timeout_ms=calls.timeout_ms,
+        table=calls.table,
+        queue=spec_of(handler).without_type(),
+        concurrency=handler.concurrency,
+        lease_ms=handler.lease_ms,
+        run_ms_max=handler.run_ms_max,
+        runs_in_tasks=handler.runs_in_tasks,
+    )
+
+
+def _describe_client(access: GatewayAccess) -> ClientSpec:
+    tls = None if access.tls is None else _with_absolute_paths(access.tls.files)
+    token = access.token if isinstance(access.token, str | TokenFile) else None
+    return ClientSpec(tuple(access.addresses), tls, token)
+
+
+def _with_absolute_paths(files: TlsFiles) -> TlsFiles:
+    """The application may have changed its directory, before or after it made the client."""
+
+    def resolve(path: str | os.PathLike[str] | None) -> str | None:
+        if path is None:
+            return None
+        return os.path.abspath(path) if os.path.exists(path) else os.fspath(path)
+
+    return TlsFiles(
+        cert_file=resolve(files.cert_file),
+        key_file=resolve(files.key_file),
+        ca_file=resolve(files.ca_file),
+        server_name=files.server_name,
+    )
