@@ -29,6 +29,7 @@ COMMANDS = {
     "records": Command("bench.clients.records", "the rate and memory of `flotta load` for records and for rows"),
     "contention": Command("bench.throughput.contention", "transactions beside writers, hot keys and a dead table"),
     "indexes": Command("bench.throughput.indexes", "puts, pages and builds of a table with a secondary index"),
+    "list-pages": Command("bench.throughput.list_pages", "counts, offsets and AnyOf, compared with a page of 20 rows"),
     "bookings": Command("bench.throughput.bookings", "transactions that query an index, compared with a get"),
     "self-check": Command("bench.cluster.self_check", "puts during a background check, compared with puts without"),
     "quiet-table": Command("bench.cluster.quiet_table", "the latency of a quiet table beside a saturated one"),

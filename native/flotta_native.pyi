@@ -51,6 +51,7 @@ __all__ = [
     "GroupStatus",
     "HostFailed",
     "IndexEncoder",
+    "KeyMerge",
     "LinkHub",
     "LinkStats",
     "LogCorruption",
@@ -181,6 +182,16 @@ class RowStream:
         the empty range and the duration of each step that takes `slow_ns`. `errors` is a `ReadErrors`."""
     def __iter__(self) -> RowStream: ...
     def __next__(self) -> tuple[bytes, bytes]: ...
+
+@final
+class KeyMerge:
+    """Merges the keys of a `flotta_replica.merged_keys.KeyRanges`. `space` begins each stored key, and is left out."""
+
+    def __new__(
+        cls, space: bytes, prefix: bytes, heads: Sequence[bytes], start: bytes, end: bytes, reverse: bool
+    ) -> KeyMerge: ...
+    def take(self, rows: object, count: int) -> tuple[list[bytes], list[tuple[bytes, bytes]]]:
+        """The next keys from a `RdictIter`, and the ranges in which it was slow to find the first key."""
 
 @final
 class RowMerge:

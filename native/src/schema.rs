@@ -220,6 +220,7 @@ pub mod kind {
     pub const DECIDE: u64 = 20;
     pub const FINISH: u64 = 21;
     pub const SCAN_INDEX: u64 = 60;
+    pub const SCAN_EXTENDED: u64 = 62;
 }
 /// flotta.takeentry.v1.MarkerMove
 pub mod marker_move {

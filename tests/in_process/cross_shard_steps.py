@@ -99,14 +99,18 @@ def request_at(node, kind, key):
     if kind in (pb.SCAN_INDEX, pb.SCAN_INDEX_VIEW):
         scan |= {"index_id": 1, "start": b"-:#" + key, "end": b"-:#" + key + b"\0"}
         node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
+    if kind in (pb.SCAN_EXTENDED, pb.SCAN_EXTENDED_VIEW):
+        scan |= {"index_id": 1, "heads": [b"-:#", b"s:other#"], "count_only": True}
+        node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
     if kind in (pb.PREPARE_QUERIED, pb.DECIDE_QUERIED):
         node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
-    if kind in (pb.SCAN_VIEW, pb.SCAN_INDEX_VIEW, pb.CLOSE_VIEW, pb.CONFIRM_VIEW):
+    if kind in (pb.SCAN_VIEW, pb.SCAN_INDEX_VIEW, pb.SCAN_EXTENDED_VIEW, pb.CLOSE_VIEW, pb.CONFIRM_VIEW):
         return {"scan": scan, "view": pb.ViewOpened.FromString(node.ask(pb.OPEN_VIEW).value).view}
     at_home = cross.Attempt(id=bytes(16), home_group=node.replica().group, fence=node.replica().ledger().fence)
     return {
         pb.SCAN: {"scan": scan},
         pb.SCAN_INDEX: {"scan": scan},
+        pb.SCAN_EXTENDED: {"scan": scan},
         pb.SCAN_SHARDS: {"scan": scan},
         pb.CLEAR: {"scan": scan},
         pb.TXN: {"key": key, "message": Txn(success=[{"add": {"key": key, "number": 1}}])},

@@ -88,6 +88,7 @@ async def _keys(cluster: MatrixCluster, service: str, method: str, kind: list[st
     if method == "Batch":  # the first item must not decide for the others
         fields = {"items": [{"get": {"key": ABSENT}}, {kind[1]: await _key_request(cluster, table, kind[1])}]}
         return fields if table == "default" else {"table": table, **fields}
+    method = method.removesuffix("Extended")
     fields = {"prefix": ROW} if method == "Scan" else await _key_request(cluster, table, method.lower())
     return fields if table == "default" else {"table": table, method.lower(): fields}
 
@@ -135,7 +136,7 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
     match name:
         case "GET" | "PUT" | "DELETE":
             fields = await _key_request(cluster, table, name.lower())
-        case "SCAN" | "SCAN_VIEW":
+        case "SCAN" | "SCAN_VIEW" | "SCAN_EXTENDED" | "SCAN_EXTENDED_VIEW":
             fields = {"scan": {"start": ROW, "rows_max": 100, "bytes_max": 10_000}}
         case "SCAN_SHARDS":
             epoch = cluster.state.shards[cluster.shard(table)].epoch
@@ -177,7 +178,7 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
             if name.endswith("QUERIED"):
                 asked.queries.add(index_id=1, digest=bytes(16))
             fields = {"value": asked.SerializeToString()}
-    if name in ("SCAN_VIEW", "SCAN_INDEX_VIEW", "CONFIRM_VIEW", "CLOSE_VIEW"):
+    if name in ("SCAN_VIEW", "SCAN_INDEX_VIEW", "SCAN_EXTENDED_VIEW", "CONFIRM_VIEW", "CLOSE_VIEW"):
         fields["view"] = storage_pb2.ViewOpened.FromString((await cluster.execute(table, kind="OPEN_VIEW")).value).view
     return table, {"kind": name, **fields}
 
@@ -232,7 +233,7 @@ async def _flotta(cluster: MatrixCluster, method: str, kind: list[str], variant:
             return {"table": TABLE, "start": key, "end": key + b"\0"}
         case "OpenTables":
             return {"tables": [TABLE], "strict": True}
-        case "Scan" | "Read" | "Close":
+        case "Scan" | "ScanExtended" | "Read" | "Close":
             return await _snapshot(cluster, method, variant)
         case "Watch" if variant:
             await _held_lock(cluster, "admin")
@@ -278,7 +279,7 @@ async def _indexes(cluster: MatrixCluster, method: str, variant: str) -> Fields 
         return {"table": TABLE, "index": index, "rows": [{"key": b"ann", "value": b"{}"}]}
     table = await cluster.new_table() if method == "Drop" else TABLE
     await cluster.index_id(table)
-    if method == "Query":
+    if method in ("Query", "QueryExtended"):
         snapshot = await _snapshot(cluster, "Scan", "") if variant else {}
         return {**snapshot, "table": table, "index": INDEX["name"], "scan": {}}
     return {"table": table, "name": INDEX["name"]} if method == "Drop" else GrpcRequest([{"table": table}], b"$created")

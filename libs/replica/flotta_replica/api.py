@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
+from flotta_replica.merged_keys import KeyRanges, NextKeys, SlowRange
 from flotta_replica.overlay import Layer
 from flotta_replica.view import Row as Row
 from flotta_replica.view import View as View
@@ -31,6 +32,9 @@ class LiveView(View, Protocol):
 
 class FrozenView(View, Protocol):
     """A view that no later write changes. It must be closed."""
+
+    def merge_keys(self, ranges: KeyRanges) -> NextKeys:
+        """Like `merged_keys.merge_scans`, but faster."""
 
     def close(self) -> None: ...
 
@@ -99,7 +103,8 @@ class LiveEngineView(EngineView, Protocol):
         """The first `limit` keys with low <= key < high."""
 
 
-class FrozenEngineView(EngineView, FrozenView, Protocol): ...
+class FrozenEngineView(EngineView, FrozenView, Protocol):
+    def merge_keys(self, ranges: KeyRanges, on_slow: SlowRange | None = None) -> NextKeys: ...
 
 
 class Writes(Protocol):

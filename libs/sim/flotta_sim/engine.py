@@ -20,6 +20,7 @@ from itertools import chain
 from flotta_consensus.api import Failpoints, NoFailpoints
 from flotta_replica.api import GapSource, Row, SlicedView, SlowStep
 from flotta_replica.engine.gaps import LONG_SEARCH_NS
+from flotta_replica.merged_keys import KeyRanges, NextKeys, SlowRange, merge_scans
 
 LEARNT_ROWS_MAX = 8
 SLICE_ROWS = 256
@@ -167,6 +168,9 @@ class SimFrozenView(SimView):
         if self._frozen is None:
             raise ValueError("the snapshot is closed: read inside its `with` block")
         return self._frozen
+
+    def merge_keys(self, ranges: KeyRanges, on_slow: SlowRange | None = None) -> NextKeys:
+        return merge_scans(self, ranges)
 
     def close(self) -> None:
         self._frozen = None

@@ -6,6 +6,7 @@ mod get_run;
 mod hash;
 mod host;
 mod index;
+mod key_merge;
 mod lanes;
 mod link;
 mod parts;
@@ -126,6 +127,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<index::IndexEncoder>()?;
     module.add_class::<row_streams::RowStream>()?;
     module.add_class::<row_streams::RowMerge>()?;
+    module.add_class::<key_merge::KeyMerge>()?;
     module.add_class::<Peer>()?;
     module.add_class::<writes::WriteRun>()?;
     module.add_class::<txn_runs::TxnRuns>()?;

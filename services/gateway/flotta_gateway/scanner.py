@@ -30,7 +30,17 @@ from flotta_proto.flotta.storage_pb2 import Operation, ScanPart, ScanRange
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
 
-from flotta_gateway.core.scans import PagePlan, PageRows, Residue, Row, frontier, missing_residues, page_of
+from flotta_gateway.core.scans import (
+    PagePlan,
+    PageRows,
+    Residue,
+    Row,
+    frontier,
+    missing_residues,
+    page_of,
+    share_of,
+    skip_positions,
+)
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
 from flotta_gateway.dispatch.call import Caller, Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
@@ -88,14 +98,16 @@ class _LiveShards:
         count = await self.scanner.shards(self.table, deadline_ms)
         return [(index, count) for index in range(count)]
 
-    def tag_hash(self, plan: PagePlan) -> int | None:
-        """The hash of all keys in the range, if it lies within one tag."""
+    def tag_hashes(self, plan: PagePlan) -> set[int] | None:
+        """The hashes of all keys that the plan can find, if it fixes their tags."""
+        if plan.heads is not None:
+            return set(map(key_hash, plan.heads.values())) if all(plan.heads.values()) else None
         if plan.tag is not None:
-            return key_hash(plan.tag) if plan.tag else None
+            return {key_hash(plan.tag)} if plan.tag else None
         table = self.scanner.maps.current.table(self.table)
         if table is None or not has_tags(table.table_id) or not is_within_one_tag(plan.start, plan.end):
             return None
-        return key_hash(tag_of(plan.start))
+        return {key_hash(tag_of(plan.start))}
 
     async def ask(
         self, residues: Sequence[Residue], requests: Sequence[Operation], deadline_ms: float
@@ -215,7 +227,7 @@ class _PageWork:
     _permit: Permit | None = None
     _row_bytes: int = 0  # reserved for one large row
     _bytes: int = 0
-    _tag_hash: int | None = None  # set if all keys of the range have this hash
+    _tag_hashes: set[int] | None = None  # set if each key of the range has one of these hashes
 
     def end(self) -> None:
         """Release the memory of the page."""
@@ -228,6 +240,10 @@ class _PageWork:
     async def page(self, plan: PagePlan) -> ScanPage | None:
         """The page; None if shards were split or merged meanwhile."""
         try:
+            if plan.skip:
+                return await self.skip(plan)
+            if plan.count_limit:
+                return await self.count_to_limit(plan)
             return await (self.count(plan) if plan.count_only else self.rows(plan))
         except _ShardsChanged:
             return None
@@ -238,7 +254,7 @@ class _PageWork:
     async def rows(self, plan: PagePlan) -> ScanPage:
         every = await self._residues(plan)
         piece = plan.piece(len(every))
-        await self._reserve(every, len(every) * piece.bytes_max + self._row_bytes)
+        await self._reserve(every, len(every) * (piece.bytes_max + plan.heads_bytes) + self._row_bytes)
         parts = await self._complete(every, piece)
         page = page_of(plan, parts)
         if not page.rows and page.rest:
@@ -249,7 +265,7 @@ class _PageWork:
         """Count the rows up to one key. A shard stops counting after a while. The page ends at the first key, in the
         order of the scan, at which a shard has stopped. Shards that got further count again, up to that key."""
         every = await self._residues(plan)
-        await self._reserve(every, 0)
+        await self._reserve(every, len(every) * plan.heads_bytes)
         parts = await self._complete(every, plan.piece(len(every)))
         while (least := frontier(plan, parts)) is not None:
             bound, _ = least
@@ -264,6 +280,29 @@ class _PageWork:
                 parts[residue] = part
         rest = least[0] if least is not None else b""
         return ScanPage(parts.values(), (), sum(part.count for part in parts.values()), rest)
+
+    async def count_to_limit(self, plan: PagePlan) -> ScanPage:
+        """Any rows can reach the limit, so each shard first counts only its share of it."""
+        every = await self._residues(plan)
+        await self._reserve(every, len(every) * plan.heads_bytes)
+        parts = await self._complete(every, plan.count_of(share_of(plan.count_limit, len(every))))
+        page = ScanPage(parts.values(), (), sum(part.count for part in parts.values()))
+        if page.count < plan.count_limit and frontier(plan, parts) is not None:
+            page = await self.count(plan)
+        return page if page.count < plan.count_limit else ScanPage(page.parts, (), plan.count_limit)
+
+    async def skip(self, plan: PagePlan) -> ScanPage:
+        """A single shard counts the rows to skip. Several send their positions, since only a merge finds the first."""
+        every = await self._residues(plan)
+        piece = plan.positions(len(every))
+        await self._reserve(every, len(every) * (piece.bytes_max + plan.heads_bytes))
+        if len(every) == 1:
+            parts = await self._complete(every, plan.count_of(plan.skip))
+            if len(parts) == 1:  # otherwise it has just split
+                (only,) = parts.values()
+                return ScanPage([only], (), only.count, only.rest)
+        parts = await self._complete(every, piece)
+        return ScanPage(parts.values(), (), *skip_positions(plan, parts))
 
     async def _with_next_row(self, plan: PagePlan, parts: Parts) -> tuple[Parts, PageRows]:
         """Get the next row alone. This is needed if the row is larger than the share of its shard, or lies behind many
@@ -283,12 +322,15 @@ class _PageWork:
     async def _residues(self, plan: PagePlan) -> list[Residue]:
         """The shards to ask first. All shards of a snapshot are asked, because it ends if one of them is not used."""
         every = await self.source.residues(self.deadline_ms)
-        self._tag_hash = self.source.tag_hash(plan) if isinstance(self.source, _LiveShards) else None
+        self._tag_hashes = self.source.tag_hashes(plan) if isinstance(self.source, _LiveShards) else None
         return self._in_range(every)
 
     def _in_range(self, residues: list[Residue]) -> list[Residue]:
-        hashed = self._tag_hash
-        return residues if hashed is None else [(index, count) for index, count in residues if hashed % count == index]
+        if self._tag_hashes is None:
+            return residues
+        counts = {count for _, count in residues}
+        wanted = {(hashed % count, count) for hashed in self._tag_hashes for count in counts}
+        return [residue for residue in residues if residue in wanted]
 
     async def _complete(self, residues: list[Residue], piece: ScanRange) -> Parts:
         """Answers that have each key once. A shard that has split names the keys that it still has, and its children
@@ -296,7 +338,7 @@ class _PageWork:
         parts: Parts = {}
         while residues:
             for part in await self._ask(residues, piece):
-                if self._tag_hash is not None and not has_tags(table_of(part.shard_id)):
+                if self._tag_hashes is not None and not has_tags(table_of(part.shard_id)):
                     raise _ShardsChanged  # a table without tags has taken the name
                 parts[part.shard_index, part.shard_count] = part
             missing = missing_residues(parts)

@@ -231,6 +231,12 @@ def _is_whole(snapshot: Snapshot) -> bool:
     return is_partition([(part.shard_index, part.shard_count) for part in snapshot.parts])
 
 
+def _view_kind(scan: pb.Operation) -> pb.OperationKind.ValueType:
+    if scan.kind == pb.SCAN_EXTENDED:
+        return pb.SCAN_EXTENDED_VIEW
+    return pb.SCAN_INDEX_VIEW if scan.scan.index_id else pb.SCAN_VIEW
+
+
 def _parts_of(snapshot: Snapshot) -> Mapping[Residue, Snapshot.Part]:
     return {(part.shard_index, part.shard_count): part for part in snapshot.parts}
 
@@ -258,7 +264,7 @@ class SnapshotShards:
             if route is None:
                 text = f"{part.node_id[:64]!r}, which kept a part of the snapshot, has left the cluster"
                 raise Unavailable(text) if self.is_own else PreconditionFailed(text)
-            request.kind = pb.SCAN_INDEX_VIEW if request.scan.index_id else pb.SCAN_VIEW
+            request.kind = _view_kind(request)
             request.view = part.view
             make.append(partial(_ViewCall, route, request, deadline_ms))
         try:

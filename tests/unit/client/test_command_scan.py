@@ -120,7 +120,7 @@ async def test_interrupt_message_accounts_for_printed_rows(
         (("--limit", "0"), "--limit"),
         (("--limit", "-5"), "--limit"),
         (("--token", "%%%"), "--token is not a token"),
-        (("--count", "--limit", "3"), "--count prints a number"),
+        (("--count", "--offset", "3"), "--count prints a number"),
         (("--timeout", "soon"), "'soon' is not a duration"),
     ],
 )

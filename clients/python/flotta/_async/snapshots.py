@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
+_SCAN_EXTENDED = _SNAPSHOTS["ScanExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
 T = TypeVar("T")
 
 
@@ -43,7 +45,8 @@ class AsyncSnapshotPager(AsyncPager):
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(scan=request)
         scan.MergeFrom(self._template)
-        return await self._calls.cluster.exchange(self._method, scan, attempts)
+        method = _SCAN_EXTENDED if is_extended_scan(request) else self._method
+        return await self._calls.cluster.exchange(method, scan, attempts)
 
 
 async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts: Attempts) -> dict[str, pb.Snapshot]:
@@ -124,6 +127,7 @@ class AsyncSnapshot(Generic[V]):
         end: Data = b"",
         reverse: bool = False,
         limit: int = 0,
+        offset: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -133,15 +137,21 @@ class AsyncSnapshot(Generic[V]):
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)
         request.keys_only = bool(keys_only)
-        return AsyncScan(self._pager(timeout_ms), request, limit, page_size, on_decode_error)
+        return AsyncScan(self._pager(timeout_ms), request, limit, page_size, on_decode_error, offset)
 
     async def count(
-        self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", timeout_ms: Duration | None = None
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        limit: int = 0,
+        timeout_ms: Duration | None = None,
     ) -> int:
-        """The number of keys that a scan of the range would return."""
+        """The number of keys that a scan of the range would return with this `limit`."""
         request = scan_request(prefix, start, end)
         request.count_only = True
-        return await self._pager(timeout_ms).count(request)
+        return await self._pager(timeout_ms).count(request, limit)
 
     def index(self, name: str) -> AsyncIndex[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""

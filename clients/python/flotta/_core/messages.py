@@ -266,6 +266,10 @@ def sizes(limit: int, page_size: int) -> tuple[int, int]:
     )
 
 
+def checked_offset(offset: int) -> int:
+    return arguments.count("offset", offset, arguments.UINT64_MAX, "to skip no rows")
+
+
 class EntryDraft(Generic[V]):
     """A mutable object with the layout of `Entry`, which it becomes by assignment to `__class__`. The constructor of a
     frozen dataclass takes several times as long, because it sets each field with `object.__setattr__`."""

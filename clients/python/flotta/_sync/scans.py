@@ -10,15 +10,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Generic
 
+from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
+from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.messages import raise_unless_ok
+from flotta._core.messages import checked_offset, raise_unless_ok
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta._sync.calls import Calls
-from flotta.errors import DecodeError
+from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Duration, Entry, Page, V
+from flotta.transport.methods import service
+
+_SCAN_EXTENDED = service(kv_tables_pb2, "Kv", SCAN_OPTIONS)["ScanExtended"]._replace(parse=ScanReply)
 
 
 class Pager:
@@ -36,9 +41,12 @@ class Pager:
         reply: ScanReply = self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         return reply
 
-    def count(self, request: ScanRequest) -> int:
+    def count(self, request: ScanRequest, limit: int = 0) -> int:
+        limit = arguments.count("limit", limit, arguments.UINT64_MAX, "to count all rows")
         total = 0
         while True:
+            if limit:
+                request.count_limit = limit - total
             reply = self.ask(request)
             raise_unless_ok(reply.status)
             total += reply.columns.count
@@ -46,11 +54,30 @@ class Pager:
                 return total
             request.page_token = reply.columns.next_page_token
 
+    def skip(self, scan: ScanRequest, rows: int) -> ScanReply:
+        """A page without entries, whose token resumes the scan after so many rows."""
+        request = ScanRequest()
+        request.CopyFrom(scan)
+        request.keys_only = False
+        request.count_only = True
+        request.skip = rows
+        while True:
+            reply = self.ask(request)
+            raise_unless_ok(reply.status)
+            request.skip -= reply.columns.count
+            request.page_token = reply.columns.next_page_token
+            if not request.skip or not request.page_token:
+                return reply
+
     def _page_attempts(self) -> Attempts:
         return self._attempts or self._calls.attempts(self._timeout_ms)
 
     def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
-        return self._calls.cluster.scan(self._calls.table, request, attempts)
+        table = self._calls.table
+        if is_extended_scan(request):
+            in_table = kv_tables_pb2.ScanRequest(table=table, scan=request)
+            return self._calls.cluster.exchange(_SCAN_EXTENDED, in_table, attempts, table=table)
+        return self._calls.cluster.scan(table, request, attempts)
 
 
 class Scan(Generic[V]):
@@ -64,7 +91,11 @@ class Scan(Generic[V]):
         rows_max: int,
         page_rows: int,
         on_decode_error: Callable[[DecodeError], object] | None = None,
+        offset: int = 0,
     ) -> None:
+        self._offset = checked_offset(offset)
+        if offset and request.page_token:
+            raise InvalidArgumentError("offset cannot be combined with token, which already says where to resume")
         if on_decode_error is not None:
             arguments.callback("on_decode_error", on_decode_error, "that takes a DecodeError")
         self._on_decode_error = on_decode_error
@@ -76,7 +107,7 @@ class Scan(Generic[V]):
     def __iter__(self) -> Iterator[Entry[V]]:
         position = ScanPosition(self._request, self._rows_max, self._page_rows)
         while not position.is_at_end:
-            reply = self._pager.ask(position.request)
+            reply = self._next_page(position.request)
             for entry in self._take_entries(reply, position):
                 yield entry
 
@@ -88,11 +119,16 @@ class Scan(Generic[V]):
         """
         position = ScanPosition(self._request, self._rows_max, self._page_rows)
         while not position.is_at_end:
-            reply = self._pager.ask(position.request)
+            reply = self._next_page(position.request)
             entries = self._take_entries(reply, position)
             token = reply.columns.next_page_token
             if entries or not token:
                 yield Page(tuple(entries), token, reply.revisions())
+
+    def _next_page(self, request: ScanRequest) -> ScanReply:
+        if self._offset and not request.page_token:
+            return self._pager.skip(request, self._offset)
+        return self._pager.ask(request)
 
     def _take_entries(self, reply: ScanReply, position: ScanPosition) -> list[Entry[V]]:
         position.check_within_range(reply)

@@ -41,6 +41,7 @@ class Table(KeyCalls[V]):
         end: Data = b"",
         reverse: bool = False,
         limit: int = 0,
+        offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
@@ -52,7 +53,7 @@ class Table(KeyCalls[V]):
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order.
 
         `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
-        values.
+        values. `offset` skips so many entries first; its cost grows with it, and it cannot be combined with `token`.
 
         Entries are fetched in pages as you iterate. `page_size` is the maximum number of entries per page; 0 lets the
         gateway decide. Within a page, each shard is read at a single point in time; different shards and pages are read
@@ -68,7 +69,7 @@ class Table(KeyCalls[V]):
         )
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
-        return Scan(Pager(self._calls, timeout_ms), request, limit, page_size, on_decode_error)
+        return Scan(Pager(self._calls, timeout_ms), request, limit, page_size, on_decode_error, offset)
 
     def count(
         self,
@@ -76,14 +77,16 @@ class Table(KeyCalls[V]):
         *,
         start: Data = b"",
         end: Data = b"",
+        limit: int = 0,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
     ) -> int:
-        """The number of keys that `scan` would return for the same range. `timeout_ms` applies to each page."""
+        """The number of keys that `scan` would return for the same range and `limit`. `timeout_ms` applies to each
+        page."""
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return Pager(self._calls, timeout_ms).count(request)
+        return Pager(self._calls, timeout_ms).count(request, limit)
 
     def index(self, name: str) -> Index[V]:
         """Return a secondary index of the table, without checking that it exists."""

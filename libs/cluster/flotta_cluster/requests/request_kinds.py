@@ -43,6 +43,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.DELETE: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
     pb.SCAN: RequestKind(KEYS, Right.READ, AtLock.WAITS),
     pb.SCAN_INDEX: RequestKind(KEYS, Right.READ, AtLock.WAITS),
+    pb.SCAN_EXTENDED: RequestKind(KEYS, Right.READ, AtLock.WAITS),
     pb.SCAN_SHARDS: RequestKind(MERGED_SCANS, Right.READ, AtLock.REPORTS),
     pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.TRANSACTIONS),
     pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, feature=Feature.TRANSACTIONS),
@@ -58,6 +59,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.SCAN_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     pb.SCAN_INDEX_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
+    pb.SCAN_EXTENDED_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     pb.CLOSE_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     # Not `is_write`: a repetition changes nothing. Transactions across shards are refused in namespaces.
     pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES, feature=Feature.TRANSACTIONS),

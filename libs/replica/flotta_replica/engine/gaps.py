@@ -19,9 +19,11 @@ from time import perf_counter_ns
 from typing import Final
 
 from flotta_replica.api import FrozenEngineView, LiveEngineView, Row, View
+from flotta_replica.merged_keys import KeyRanges, NextKeys, merge_scans
 
 GAPS_MAX: Final = 256  # most gaps that are remembered for one replica
 TOMBSTONE_NS: Final = 100  # the time that a scan takes to pass one deleted row
+SCAN_NS: Final = 20_000  # the time that a short scan takes
 LONG_SEARCH_NS: Final = 1_000_000
 """When a search in a frozen state took this long, and the live state has changed since, that one is searched too."""
 UNREPEATED_NS: Final = 50_000_000  # a step of a stream that took this long is taken for a gap without a second search
@@ -165,6 +167,10 @@ class Gaps:
     def touch(self, low: bytes, high: bytes) -> bool:
         at = bisect_left(self._highs, low)
         return at < len(self._lows) and self._lows[at] <= high
+
+    def worth_ns(self, low: bytes, high: bytes) -> int:
+        """About how long it takes to pass the tombstones in the gaps that touch this range."""
+        return sum(self._worths[bisect_left(self._highs, low) : bisect_right(self._lows, high)])
 
     def cleared(self, stretches: Sequence[tuple[bytes, bytes]]) -> None:
         """Called before `wrote` for a batch that deletes whole ranges."""
@@ -334,3 +340,13 @@ class FrozenGapView:
 
     def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
         return self._view.scan(low, high, reverse=reverse, limit=limit, gaps=lambda: self._gaps)
+
+    def merge_keys(self, ranges: KeyRanges) -> NextKeys:
+        """The engine's merge knows no gaps, so scans replace it where they save more than they cost."""
+        if self._gaps.worth_ns(*ranges.outer_bounds()) > LONG_SEARCH_NS + SCAN_NS * len(ranges.heads):
+            return merge_scans(self, ranges)
+        return self._view.merge_keys(ranges, partial(self._check_gap, reverse=ranges.reverse))
+
+    def _check_gap(self, low: bytes, high: bytes, *, reverse: bool) -> None:
+        """As in `GapView`."""
+        next(self.scan(low, high, reverse=reverse, limit=1), None)

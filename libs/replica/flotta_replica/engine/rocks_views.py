@@ -14,12 +14,14 @@ from dataclasses import dataclass, field
 from itertools import chain, islice, repeat
 from typing import Any
 
+from flotta_native import KeyMerge
 from rocksdict import ColumnFamily, Rdict, RdictIter, ReadOptions
 
 from flotta_replica.api import GapSource, Row, SlowStep
 from flotta_replica.engine.block_scans import scan_down, scan_up
 from flotta_replica.engine.read_errors import ReadErrors
 from flotta_replica.engine.row_streams import stream_rows
+from flotta_replica.merged_keys import KeyRanges, NextKeys, SlowRange
 
 BLOCK_ROWS = 256
 
@@ -188,10 +190,26 @@ class RocksFrozenView:
         rows = chain.from_iterable(self._blocks(low, high, limit, gaps, reverse=reverse))
         return rows if limit is None else islice(rows, limit)
 
+    def merge_keys(self, ranges: KeyRanges, on_slow: SlowRange | None = None) -> NextKeys:
+        merge = KeyMerge(self._space_prefix(), *ranges)
+
+        def next_keys(count: int) -> list[bytes]:
+            with self._lock, self._errors.reading("scanning a frozen view"):
+                keys, slow_ranges = merge.take(self._live(), count)
+            if on_slow is not None:
+                for low, high in slow_ranges:
+                    on_slow(low, high)
+            return keys
+
+        return next_keys
+
     def close(self) -> None:
         with self._lock:
             self._rows = None
             self._family = None
+
+    def _space_prefix(self) -> bytes:
+        return b""
 
     def _live(self) -> RdictIter:
         if self._rows is None:

@@ -118,6 +118,9 @@ class SmallFrozenView(RocksFrozenView):
         rows = super().scan(location.prefix + low, end, reverse=reverse, limit=limit, gaps=placed)
         return ((key[PREFIX_BYTES:], value) for key, value in rows)
 
+    def _space_prefix(self) -> bytes:
+        return self._location.prefix
+
 
 def _prefixed(gaps: GapSource, location: SpaceLocation) -> KnownGaps | None:
     known = gaps()

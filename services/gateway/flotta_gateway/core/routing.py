@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from flotta_cluster.shard_map import Route
-from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_INDEX, Operation
+from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_MODE_UNSPECIFIED, READ_YOUR_WRITES, STRONG
 
 
@@ -28,7 +28,7 @@ def any_replica_may_serve(request: Operation) -> bool:
     that the session has seen."""
     return (
         request.consistency == EVENTUAL
-        and request.kind in (GET, SCAN, SCAN_INDEX)
+        and request.kind in (GET, SCAN, SCAN_INDEX, SCAN_EXTENDED)
         and (request.read_mode != READ_YOUR_WRITES or request.session_revision > 0)
     )
 

@@ -12,15 +12,19 @@ rows, makes progress, or is the last; answers whose keys overlap or leave a gap 
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Collection, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
+from flotta_cluster.requests.request_limits import POSITION_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 
 SHARDS_MAX: Final = 4096
 COUNT_ROWS: Final = 1 << 16  # most rows that each shard counts for one page
 SHARE_BYTES_MIN: Final = 64 << 10
+SKIP_ROWS: Final = 1 << 14  # about the most positions that the gateway merges for one page
+SKIP_BYTES: Final = 1 << 20
 
 Residue = tuple[int, int]
 """(index, count): the keys whose hash is `index` modulo `count`."""
@@ -41,10 +45,23 @@ class PagePlan:
     keys_only: bool = False
     count_only: bool = False
     tag: bytes | None = None  # set for a range of an index: the tag of all its rows, or empty if they differ
+    heads: Mapping[bytes, bytes] | None = None  # as in `QueryRanges`, for several ranges; the bounds are tails then
+    count_limit: int = 0  # this and the next are as in a `ScanRequest`
+    skip: int = 0
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether older storage nodes have to refuse it."""
+        return self.heads is not None or bool(self.count_limit or self.skip)
+
+    @property
+    def heads_bytes(self) -> int:
+        """In the request to each shard."""
+        return sum(map(len, self.heads or ()))
 
     @property
     def empty(self) -> bool:
-        return bool(self.end) and self.start >= self.end
+        return self.heads == {} or (bool(self.end) and self.start >= self.end)
 
     def rest(self, bound: bytes) -> PagePlan:
         """The plan for what a scan that has come to `bound` still has to read."""
@@ -60,23 +77,45 @@ class PagePlan:
 
     def piece(self, shards: int) -> ScanRange:
         """The range to request from each of `shards`. Together their rows most likely fill the page."""
-        scan = ScanRange(start=self.start, end=self.end, reverse=self.reverse, keys_only=self.keys_only)
         if self.count_only:
-            scan.count_only = True
-            scan.rows_max = COUNT_ROWS
-            scan.bytes_max = 1
-            return scan
-        share = self.rows / shards
-        # A shard has about its share of the hashed keys, and hardly ever three standard deviations more.
-        scan.rows_max = min(self.rows, math.ceil(share + 3 * math.sqrt(share) + 3))
-        scan.bytes_max = min(self.page_bytes, max(4 * self.page_bytes // shards, SHARE_BYTES_MIN))
-        return scan
+            return self.count_of(self.count_limit or COUNT_ROWS)
+        bytes_max = min(self.page_bytes, max(4 * self.page_bytes // shards, SHARE_BYTES_MIN))
+        return self._range(share_of(self.rows, shards), bytes_max)
 
     def next_row(self) -> ScanRange:
         """The next row of one shard, however large it is."""
+        return self._range(1, 0)
+
+    def count_of(self, rows: int) -> ScanRange:
+        """A count of one shard that stops after at most so many rows."""
+        scan = self._range(min(rows, COUNT_ROWS), 1)
+        scan.count_only = True
+        return scan
+
+    def positions(self, shards: int) -> ScanRange:
+        """Like `piece`, for only the positions of the rows to skip."""
+        rows = share_of(min(self.skip, SKIP_ROWS), shards)
+        scan = self._range(rows, min(rows * POSITION_BYTES_MAX, max(SKIP_BYTES // shards, SHARE_BYTES_MIN)))
+        scan.keys_only = True
+        scan.positions_only = True
+        return scan
+
+    def _range(self, rows_max: int, bytes_max: int) -> ScanRange:
         return ScanRange(
-            start=self.start, end=self.end, reverse=self.reverse, keys_only=self.keys_only, rows_max=1, bytes_max=0
+            start=self.start,
+            end=self.end,
+            heads=list(self.heads or ()),
+            reverse=self.reverse,
+            keys_only=self.keys_only,
+            rows_max=rows_max,
+            bytes_max=bytes_max,
         )
+
+
+def share_of(rows: int, shards: int) -> int:
+    """A shard has about its share of the hashed keys, and hardly ever three standard deviations more."""
+    share = rows / shards
+    return min(rows, math.ceil(share + 3 * math.sqrt(share) + 3))
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +153,23 @@ def frontier(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> tuple[bytes, 
     if not rests:
         return None
     return max(rests) if plan.reverse else min(rests)
+
+
+def skip_positions(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> tuple[int, bytes]:
+    """Skips positions before the frontier. Returns their number, and the `rest` as in `PageRows`."""
+    least = frontier(plan, parts)
+    bound = least[0] if least is not None else b""
+    positions: list[bytes] = []
+    for part in parts.values():
+        positions += part.keys[:]
+    positions.sort()
+    if bound:
+        at = bisect_left(positions, bound)
+        positions = positions[at:] if plan.reverse else positions[:at]
+    if len(positions) <= plan.skip:
+        return len(positions), bound
+    rest = positions[-1 - plan.skip] + b"\x00" if plan.reverse else positions[plan.skip]
+    return plan.skip, rest
 
 
 def page_of(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> PageRows:

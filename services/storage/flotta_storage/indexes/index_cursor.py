@@ -72,8 +72,7 @@ class IndexCursor(Cursor):
 
     def _next_rows(self) -> tuple[list[Row], bool]:
         wanted = min(STEP_ROWS, self._scan.rows_max - self.part.count + 1)
-        found = self._view.scan(self._low, self._high, reverse=self._scan.reverse, limit=wanted)
-        entries = [entry for entry, _ in found]
+        entries = self._next_entries(wanted)
         self._positions = []
         rows: list[Row] = []
         size = 0
@@ -89,6 +88,13 @@ class IndexCursor(Cursor):
             size += sum(len(row) for _, row in batch_rows)
         return rows, len(entries) < wanted
 
+    def _next_entries(self, count: int) -> list[bytes]:
+        """The entries after the last one that a step has used."""
+        return [entry for entry, _ in self._view.scan(self._low, self._high, reverse=self._scan.reverse, limit=count)]
+
+    def _position_in(self, entry: bytes) -> bytes:
+        return entry[POSITION_AT:]
+
     def _read_rows(self, entries: list[bytes]) -> list[Row]:
         """Also notes their positions and locks."""
         has_entry = encoder_of(self._spec).has_entry
@@ -99,7 +105,7 @@ class IndexCursor(Cursor):
             # An entry outlives a row that was replaced while it was corrupt.
             if row is not None and has_entry(row_key, row, entry):
                 rows.append((row_key, row))
-                self._positions.append(entry[POSITION_AT:])
+                self._positions.append(self._position_in(entry))
         if self._checks_locks:
             votes = writers_of(self._view, user_keys, self._group_time_ms)
             self._locked += [entry for entry, vote in zip(entries, votes, strict=True) if vote]

@@ -9,7 +9,7 @@ from typing import Final
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX
 from flotta_consensus.api import AnswerPlan
-from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, SCAN_INDEX, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation, Reply
 
 from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core import limits as checks
@@ -23,7 +23,7 @@ from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted, scan_bytes
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import check_scan
 
-_SCANS: Final = (SCAN, SCAN_INDEX)
+_SCANS: Final = (SCAN, SCAN_INDEX, SCAN_EXTENDED)
 _NO_CONDITIONS: Final = (0, 0, False)
 _SHORT_ID: Final = REQUEST_ID_BYTES_MAX // 4
 """A character has at most four bytes, so an id of at most this many characters is never too long."""

@@ -27,6 +27,7 @@ from flotta_storage.requests import replies
 from flotta_storage.requests.budget import scan_bytes
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.scans.merged_count import MergedCount
 from flotta_storage.scans.merged_cursor import MergedCursor, MergeDeclined, MergeLocked
 from flotta_storage.scans.scan_cursor import check_scan
 
@@ -43,9 +44,11 @@ class _MergedScan:
     size: int  # taken from the budget
     stop_ms: int
     barriers_left: int = 0  # negative once one has failed
-    cursor: MergedCursor | None = None
+    cursor: MergedCursor | MergedCount | None = None
 
     def finish(self, reply: Reply) -> None:
+        if isinstance(self.cursor, MergedCount):
+            self.cursor.close()
         self.cursor = None
         self.answer([reply], self.size)
 
@@ -163,7 +166,7 @@ class MergedScans:
             scan.finish(replies.done(request, b"".join((*cursor.blocks, cursor.part.SerializeToString()))))
         return False
 
-    def _open_cursor(self, scan: _MergedScan) -> MergedCursor:
+    def _open_cursor(self, scan: _MergedScan) -> MergedCursor | MergedCount:
         request = scan.request
         stamps = FrameStamps(self._shards.stamps)
 
@@ -172,10 +175,13 @@ class MergedScans:
             return stamps.ms(replica)
 
         guarantee = replies.GUARANTEES[demand_of(request).guarantee]
-        cursor = MergedCursor(scan.replicas, [request.epoch, *request.more_epochs], request.scan, guarantee, stamp_ms)
-        cursor.part.revisions.extend([replica.applied_revision() for replica in scan.replicas])
+        epochs = [request.epoch, *request.more_epochs]
         for replica in scan.replicas:
             replica.reads += 1
+        if request.scan.index_id and request.scan.count_only:
+            return MergedCount(scan.replicas, epochs, request.scan, guarantee, stamp_ms)
+        cursor = MergedCursor(scan.replicas, epochs, request.scan, guarantee, stamp_ms)
+        cursor.part.revisions.extend([replica.applied_revision() for replica in scan.replicas])
         return cursor
 
 

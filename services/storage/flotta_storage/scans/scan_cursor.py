@@ -10,8 +10,12 @@ Invariants:
 
 from __future__ import annotations
 
+import operator
+from functools import lru_cache
 from typing import Final
 
+from flotta_cluster.indexes.queries import ANY_OF_MAX
+from flotta_cluster.indexes.values import PARTS_BYTES_MAX
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX
 from flotta_native import take_rows
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
@@ -40,7 +44,25 @@ def check_scan(scan: ScanRange) -> Refusal | None:
     for name, bound in (("start", scan.start), ("end", scan.end)):
         if len(bound) > limit:
             return Refusal(f"scan.{name}", f"scan.{name} has {len(bound)} bytes, the limit is {limit}")
+    if scan.positions_only and not scan.keys_only:
+        return Refusal("scan.positions_only", "scan.positions_only needs scan.keys_only")
+    return _check_heads(scan) if scan.heads else None
+
+
+def _check_heads(scan: ScanRange) -> Refusal | None:
+    if not scan.index_id or len(scan.heads) > ANY_OF_MAX:
+        return Refusal("scan.heads", f"scan.heads needs scan.index_id, and the limit is {ANY_OF_MAX} heads")
+    if not _are_valid_heads(tuple(scan.heads[:])):
+        text = f"scan.heads must ascend, each with the same number of key parts in at most {PARTS_BYTES_MAX} bytes"
+        return Refusal("scan.heads", text)
     return None
+
+
+@lru_cache(maxsize=1)  # the shards of a node get the same heads, one after the other
+def _are_valid_heads(heads: tuple[bytes, ...]) -> bool:
+    parts = heads[0].count(b"#")
+    are_alike = all(head.count(b"#") == parts and head.endswith(b"#") for head in heads)
+    return are_alike and max(map(len, heads)) <= PARTS_BYTES_MAX and all(map(operator.lt, heads, heads[1:]))
 
 
 def end_of(scan: ScanRange) -> bytes:
@@ -101,7 +123,12 @@ class Cursor:
             self._advance(rows)
 
     def serialised(self) -> bytes:
-        return b"".join((*self._blocks, self.part.SerializeToString()))
+        data = b"".join((*self._blocks, self.part.SerializeToString()))
+        if not self._scan.positions_only:
+            return data
+        part = ScanPart.FromString(data)
+        part.ClearField("entries")
+        return part.SerializeToString()
 
     def has_passed(self, key: bytes) -> bool:
         """Whether an ended piece says something about this key of the scan's range."""

@@ -19,7 +19,15 @@ from functools import partial
 from typing import Final
 
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
-from flotta_proto.flotta.storage_pb2 import ANY, SCAN_INDEX, SCAN_INDEX_VIEW, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import (
+    ANY,
+    SCAN_EXTENDED,
+    SCAN_EXTENDED_VIEW,
+    SCAN_INDEX,
+    SCAN_INDEX_VIEW,
+    Operation,
+    Reply,
+)
 from flotta_replica.api import FrozenView
 
 from flotta_storage.core.key_locks import Footprint, first_unreadable
@@ -28,8 +36,10 @@ from flotta_storage.core.limits import Refusal
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.catalog import read_catalog
-from flotta_storage.indexes.index_cursor import IndexCursor, entry_bounds, readable_index
+from flotta_storage.indexes.entry_cursor import IndexState, open_index_cursor
+from flotta_storage.indexes.index_cursor import readable_index
 from flotta_storage.indexes.invalid_rows import count_invalid_rows
+from flotta_storage.indexes.ranges_cursor import entries_end
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.replica_table import Replica
@@ -191,7 +201,7 @@ class ShardScanner:
         replica = scan.replica
         request = scan.request
         kept = scan.kept
-        if kept is not None and request.kind == SCAN_INDEX_VIEW:
+        if kept is not None and _reads_index(request):
             return self._open_kept_index(scan, kept)
         if kept is not None:
             rows = KeyFilter(kept.frozen, request.keys) if request.keys else kept.frozen
@@ -225,12 +235,12 @@ class ShardScanner:
         now_ms = replica.machine.group_time_ms()
         may_pass = guarantee is ReadConsistency.EVENTUAL or scan.has_waited
         checks_locks = bool(ledger.parts) and (guarantee is ReadConsistency.LINEARIZABLE or not may_pass)
-        if request.kind != SCAN_INDEX:
+        if not _reads_index(request):
             if checks_locks:
                 scan.locked = first_unreadable(live, ledger, wanted.start, wanted.end, now_ms, reverse=wanted.reverse)
             cursor = Cursor(view, state, wanted, now_ms, scan.wall_ms)
         elif spec := readable_index(replica.indexes(), wanted):
-            cursor = IndexCursor(view, state, spec, wanted, now_ms, scan.wall_ms, checks_locks=checks_locks)
+            cursor = open_index_cursor(IndexState(view, live, state, spec, now_ms, scan.wall_ms, checks_locks), wanted)
             cursor.part.has_invalid_rows = replica.has_invalid_rows(spec, state.table)
         else:
             self._answer(scan, replies.unavailable(request, f"the index is not built yet in {replica.shard_id}"))
@@ -247,7 +257,8 @@ class ShardScanner:
             refusal = Refusal("view", "the index was not built yet when the snapshot was taken", unmet=True)
             self._answer(scan, replies.refused(scan.request, refusal))
             return None
-        cursor = scan.cursor = IndexCursor(kept.frozen, kept.state, spec, wanted, kept.time_ms, checks_locks=has_locks)
+        index = IndexState(kept.frozen, kept.frozen, kept.state, spec, kept.time_ms, None, has_locks)
+        cursor = scan.cursor = open_index_cursor(index, wanted)
         cursor.part.has_invalid_rows = bool(count_invalid_rows(kept.frozen, spec, kept.state.table, limit=1))
         cursor.part.revision = kept.revision
         cursor.part.guarantee = ANY
@@ -293,12 +304,18 @@ class ShardScanner:
         scan.answer([reply], scan.size)
 
 
+def _reads_index(request: Operation) -> bool:
+    if request.kind in (SCAN_EXTENDED, SCAN_EXTENDED_VIEW):
+        return bool(request.scan.index_id)
+    return request.kind in (SCAN_INDEX, SCAN_INDEX_VIEW)
+
+
 def _view_end(scan: _Scan) -> bytes:
     """The key below which the scan finds all that it reads."""
     wanted = scan.request.scan
-    if scan.request.kind != SCAN_INDEX:
+    if not _reads_index(scan.request):
         return end_of(wanted)
-    return NAMED_END if scan.replica.ledger().parts else entry_bounds(wanted.index_id, wanted.start, wanted.end)[1]
+    return NAMED_END if scan.replica.ledger().parts else entries_end(wanted)
 
 
 def _locked_footprint(scan: _Scan, cursor: Cursor) -> Footprint | None:

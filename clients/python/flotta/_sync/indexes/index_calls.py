@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from flotta_cluster.indexes.definitions import is_extended
+from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -22,11 +23,13 @@ _CREATE_EXTENDED = _METHODS["CreateExtended"]._replace(
     feature="strict indexes, or indexes over lists, decimals, naive datetimes or strings that ignore case"
 )
 _QUERY = _METHODS["Query"]._replace(parse=ScanReply)
+_QUERY_EXTENDED = _METHODS["QueryExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
 _NOT_FOUND = Status.NOT_FOUND
 
 
 def send_query(calls: Calls, query: pb.QueryRequest, attempts: Attempts) -> ScanReply:
-    reply: ScanReply = calls.cluster.exchange(_QUERY, query, attempts, table=query.table)
+    method = _QUERY_EXTENDED if query.any_of or is_extended_scan(query.scan) else _QUERY
+    reply: ScanReply = calls.cluster.exchange(method, query, attempts, table=query.table)
     if reply.status.code == _NOT_FOUND:
         raise NoIndexError(reply.status.message)
     return reply

@@ -73,6 +73,7 @@ class Index(Generic[V]):
         prefix: str | None = None,
         reverse: bool = False,
         limit: int = 0,
+        offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
@@ -87,6 +88,8 @@ class Index(Generic[V]):
         be null. With `prefix`, it must be a string that begins so. The value for `$tag` is the text between the braces,
         or a key with that tag, such as `flotta.key(tag="ann")`. The other arguments are as in the table's `scan`.
 
+        An `AnyOf` in place of a value matches any of its values. The fields after `values` then give the order.
+
         The value for a list field is one item. A query that does not fix it returns a row once for each matching item.
 
         A row whose fields change between two pages may appear twice or never, unless you read a snapshot.
@@ -97,7 +100,7 @@ class Index(Generic[V]):
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
         pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
-        return Scan(pager, request, *sizes(limit, page_size), on_decode_error)
+        return Scan(pager, request, *sizes(limit, page_size), on_decode_error, offset)
 
     def count(
         self,
@@ -105,14 +108,16 @@ class Index(Generic[V]):
         start: object = None,
         end: object = None,
         prefix: str | None = None,
+        limit: int = 0,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
     ) -> int:
-        """The number of entries that `scan` would return."""
+        """The number of entries that `scan` would return. With `limit`, counting stops there."""
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix)).count(request)
+        pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
+        return pager.count(request, limit)
 
     def get(
         self,

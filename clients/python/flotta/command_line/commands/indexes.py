@@ -18,10 +18,11 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta._sync.tables import Table as TableHandle
+from flotta.any_of import AnyOf
 from flotta.command_line import tables
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
-from flotta.command_line.commands.scan import Count, KeysOnly, Limit, Token, check_count, print_rows
+from flotta.command_line.commands.scan import Count, KeysOnly, Limit, Offset, Token, check_count, print_rows
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import INDEX_HINT, Exit, explained, fail, find, gateway_hint, token_bytes
 from flotta.errors import IndexWarning, InvalidArgumentError
@@ -122,10 +123,14 @@ def drop(
 def scan(
     name: Name,
     values: Annotated[list[str] | None, Argument(metavar="[VALUE]...", help="Values of the leading fields.")] = None,
+    any_of: Annotated[
+        list[str] | None, Option("--any-of", metavar="VALUE", help="A value of the next field; repeat it to match any.")
+    ] = None,
     start: Annotated[str | None, Option("--start", metavar="VALUE", help="Start of the range (inclusive).")] = None,
     end: Annotated[str | None, Option("--end", metavar="VALUE", help="End of the range (exclusive).")] = None,
     prefix: Annotated[str | None, Option("--prefix", metavar="TEXT", help="Beginning of a string.")] = None,
     limit: Limit = None,
+    offset: Offset = 0,
     keys_only: KeysOnly = False,
     count: Count = False,
     reverse: Annotated[bool, Option("--reverse", help="Scan in descending order.")] = False,
@@ -139,36 +144,42 @@ def scan(
     r"""List or count the rows with given field values.
 
     Prints rows as `flotta scan` does, in index order. --start, --end and --prefix apply to the field after the last
-    VALUE. The VALUE `\N` matches null. Put `--` before negative values.
+    VALUE, or after that of --any-of. The VALUE `\N` matches null. Put `--` before negative values.
 
     Examples:
         flotta index scan recent ann --reverse --limit 20
+        flotta index scan recent --any-of ann --any-of bob --count
     """
     texts = values or []
     has_range = start is not None or end is not None or prefix is not None
-    check_count(count, keys_only, reverse, limit, token)
-    if invalid and (texts or has_range or count or reverse):
+    check_count(count, keys_only, reverse, offset, token)
+    if invalid and (texts or any_of or has_range or offset or count or reverse):
         fail(
             "--invalid lists all invalid rows",
             Exit.USAGE,
-            "omit VALUE, --start, --end, --prefix, --count and --reverse",
+            "omit VALUE, --any-of, --start, --end, --prefix, --offset, --count and --reverse",
         )
     paging: dict[str, Any] = {"limit": limit or 0, "keys_only": keys_only, "token": token_bytes(token, "--token")}
     with _open_table(table, gateway, timeout) as handle:
         index = handle.index(name)
         fields = index.info().fields
-        if len(texts) + has_range > len(fields):
+        if len(texts) + bool(any_of) + has_range > len(fields):
             fail(f"too many values: the fields are {' '.join(map(_format_field, fields))}", Exit.USAGE, INDEX_HINT)
-        fixed = [None if text == NULL_TEXT else _parse(field, text) for field, text in zip(fields, texts, strict=False)]
+        fixed = [_parse_or_null(field, text) for field, text in zip(fields, texts, strict=False)]
+        if any_of:
+            fixed.append(AnyOf(_parse_or_null(fields[len(texts)], text) for text in any_of))
         bounds: dict[str, Any] = {"prefix": prefix}
         for bound, text in (("start", start), ("end", end)):
             if text is not None:
-                bounds[bound] = _parse(fields[len(texts)], text)
+                bounds[bound] = _parse(fields[len(fixed)], text)
         if count:
-            number = index.count(*fixed, **bounds)
+            number = index.count(*fixed, **bounds, limit=limit or 0)
             print(json.dumps({"count": number}) if json_ else number)
             return
-        rows = index.invalid(**paging) if invalid else index.scan(*fixed, **bounds, reverse=reverse, **paging)
+        if invalid:
+            rows = index.invalid(**paging)
+        else:
+            rows = index.scan(*fixed, **bounds, reverse=reverse, offset=offset, **paging)
         print_rows(rows, paging["token"], keys_only, json_)
 
 
@@ -228,6 +239,10 @@ def _parse(field: IndexField, text: str) -> Any:
         return parse_value(str(field.type), text)
     except InvalidArgument as error:
         raise InvalidArgumentError(f"{field.path}: {error.message}") from None
+
+
+def _parse_or_null(field: IndexField, text: str) -> Any:
+    return None if text == NULL_TEXT else _parse(field, text)
 
 
 def _details(info: IndexInfo) -> str:

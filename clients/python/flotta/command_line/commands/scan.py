@@ -31,6 +31,7 @@ Prefix = Annotated[str, Option("--prefix", "-p", metavar="KEY", help="Only keys 
 Start = Annotated[str, Option("--start", metavar="KEY", help="Start of the range (inclusive).")]
 End = Annotated[str, Option("--end", metavar="KEY", help="End of the range (exclusive).")]
 Limit = Annotated[int | None, Option("--limit", "-n", min=1, metavar="N", help="Maximum number of rows.")]
+Offset = Annotated[int, Option("--offset", min=0, metavar="N", help="Number of rows to skip.")]
 KeysOnly = Annotated[bool, Option("--keys-only", "-k", help="Print keys without values.")]
 Count = Annotated[bool, Option("--count", help="Print only the number of keys.")]
 Token = Annotated[
@@ -44,6 +45,7 @@ def scan(
     start: Start = "",
     end: End = "",
     limit: Limit = None,
+    offset: Offset = 0,
     keys_only: KeysOnly = False,
     count: Count = False,
     reverse: Annotated[bool, Option("--reverse", help="Scan in descending key order.")] = False,
@@ -63,7 +65,7 @@ def scan(
         flotta scan --prefix user: --limit 10
         flotta scan --table orders --count
     """
-    check_count(count, keys_only, reverse, limit, token)
+    check_count(count, keys_only, reverse, offset, token)
     where = find(gateway=gateway)
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
     low = os.fsencode(start)
@@ -72,7 +74,7 @@ def scan(
     reached = token_bytes(token, "--token")
     with client_of(where, timeout) as client, explained(gateway_hint(where), "the rows were not read; try again"):
         if count:
-            number = client.table(table).count(begins, start=low, end=high, consistency=consistency)
+            number = client.table(table).count(begins, start=low, end=high, limit=limit or 0, consistency=consistency)
             print(json.dumps({"count": number}) if json_ else number)
             return
         rows = client.table(table).scan(
@@ -81,6 +83,7 @@ def scan(
             end=high,
             reverse=reverse,
             limit=limit or 0,
+            offset=offset,
             keys_only=keys_only,
             consistency=consistency,
             token=reached,
@@ -88,9 +91,9 @@ def scan(
         print_rows(rows, reached, keys_only, json_)
 
 
-def check_count(count: bool, keys_only: bool, reverse: bool, limit: int | None, token: str) -> None:
-    if count and (keys_only or reverse or limit is not None or token):
-        fail("--count prints a number", Exit.USAGE, "omit --keys-only, --reverse, --limit and --token")
+def check_count(count: bool, keys_only: bool, reverse: bool, offset: int, token: str) -> None:
+    if count and (keys_only or reverse or offset or token):
+        fail("--count prints a number", Exit.USAGE, "omit --keys-only, --reverse, --offset and --token")
 
 
 def print_rows(rows: Scan[bytes], reached: bytes, keys_only: bool, json_: bool) -> None:

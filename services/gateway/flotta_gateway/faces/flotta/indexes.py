@@ -5,12 +5,13 @@ The gateway checks the values of a query against the definition on its map, so c
 
 from __future__ import annotations
 
+import zlib
 from typing import Any
 
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError, Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import check_index_name, is_extended
-from flotta_cluster.indexes.queries import range_of, ranges_of
+from flotta_cluster.indexes.queries import ranges_of
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import check_context
 from flotta_cluster.shard_map import TableRoutes
@@ -91,11 +92,15 @@ class IndexQueriesService(IndexQueriesServicer):
             if scan.prefix or scan.start or scan.end:
                 raise InvalidArgument("scan must have no prefix, start or end: use those of the query")
             index = await self._ready_index(table, request.index, self._gateway.deadline_ms(context))
-            scan.start, scan.end, tag = range_of(index, request)
+            ranges = ranges_of(index, request)
+            scan.start = ranges.start
+            scan.end = ranges.end
             source = self._snapshots.shards_of(request.snapshot) if request.HasField("snapshot") else None
             token_head = b"%d:" % index.id
+            if request.any_of:
+                token_head += b"%08x:" % zlib.crc32(b"\n".join(ranges.heads))
             if scan.page_token and not scan.page_token[:-1].startswith(token_head):
-                raise InvalidArgument("page_token is corrupt or from another index: start over without it")
+                raise InvalidArgument("page_token is corrupt or from another index or query: start over without it")
         except ServiceError as error:
             return ScanResponse(status=status_after(error))
         scan.page_token = scan.page_token.removeprefix(token_head)
@@ -109,13 +114,14 @@ class IndexQueriesService(IndexQueriesServicer):
             table,
             source,
             index_id=index.id,
-            tag=tag,
+            tag=ranges.heads.get(b"", b""),
+            heads=ranges.heads if request.any_of else None,
             wants_position=request.wants_position,
             wants_positions=request.wants_positions,
         )
         if needs_heads:
             try:
-                add_heads(response, index, ranges_of(index, request), keys_only=keys_only)
+                add_heads(response, index, ranges, keys_only=keys_only)
             except InvalidArgument as error:
                 return ScanResponse(status=status_after(error))
         if response.status.code == Status.OK:
@@ -123,6 +129,9 @@ class IndexQueriesService(IndexQueriesServicer):
         if response.next_page_token:
             response.next_page_token = token_head + response.next_page_token
         return response
+
+    async def QueryExtended(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
+        return await self.Query(request, context)
 
     async def Extract(self, request: pb.ExtractRequest, context: Any) -> pb.ExtractResponse:
         table = checked(request.table or DEFAULT_TABLE)

@@ -46,3 +46,6 @@ class TableKvHandlers(TableHandlers):
 
     async def Scan(self, request: kv_tables_pb2.ScanRequest, context: Any) -> kv_pb2.ScanResponse:
         return await page(self._gateway, request.scan, context, checked(request.table))
+
+    async def ScanExtended(self, request: kv_tables_pb2.ScanRequest, context: Any) -> kv_pb2.ScanResponse:
+        return await self.Scan(request, context)

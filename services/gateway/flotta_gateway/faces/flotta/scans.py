@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import zlib
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final, cast
 
-from flotta_cluster.errors import InvalidArgument, ServiceError
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.requests.request_checks import check_scan_options, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.scan_options import SCAN_OPTIONS
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse, ShardRead
-from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_INDEX, Operation, ScanPart
+from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation, ScanPart
 from flotta_proto.kvdb.gateway_pb2 import READ_YOUR_WRITES, ServedGuarantee, Status
 
 from flotta_gateway.core.routing import make_strong
@@ -46,17 +48,22 @@ async def page(
     *,
     index_id: int = 0,
     tag: bytes = b"",
+    heads: Mapping[bytes, bytes] | None = None,
     wants_position: bool = False,
     wants_positions: bool = False,
 ) -> ScanResponse:
     """One page. Errors are in the status of the response. With `index_id`, the range is one of positions in that
-    index. `tag`: as in `PagePlan`. `wants_position` and `wants_positions`: as in a `QueryRequest`."""
+    index. `tag`, `heads`: as in `PagePlan`. `wants_position` and `wants_positions`: as in a `QueryRequest`."""
     deadline_ms = gateway.deadline_ms(context)
     try:
         plan = plan_of(request, gateway.settings)
         template = _node_request(request)
         if index_id:
-            plan, template.kind, template.scan.index_id = replace(plan, tag=tag), SCAN_INDEX, index_id
+            plan = replace(plan, tag=tag, heads=heads)
+            template.kind = SCAN_INDEX
+            template.scan.index_id = index_id
+        if plan.is_extended:
+            template.kind = SCAN_EXTENDED
         caller = (request.ctx.tenant_id, request.ctx.principal)
         client = context.peer()
         async with gateway.scanner.page(plan, template, caller, deadline_ms, table, source, client=client) as found:
@@ -68,6 +75,9 @@ async def page(
                 response.positions.extend(position for position, _ in found.rows)
             return response
     except (ServiceError, RequestFailed) as error:
+        if isinstance(error, RequestFailed) and error.failure.unknown_kind:
+            text = f"storage node {error.failure.address} runs a release without {SCAN_OPTIONS}: upgrade it first"
+            return ScanResponse(status=status_after(PreconditionFailed(text)))
         return ScanResponse(status=status_after(error))
 
 
@@ -80,6 +90,10 @@ def plan_of(request: ScanRequest, settings: GatewaySettings) -> PagePlan:
         raise InvalidArgument("start comes after end; the smaller key must come first, even in a reverse scan")
     if request.keys_only and request.count_only:
         raise InvalidArgument("keys_only and count_only are mutually exclusive")
+    if (request.count_limit or request.skip) and not request.count_only:
+        raise InvalidArgument("count_limit and skip need count_only")
+    if request.count_limit and request.skip:
+        raise InvalidArgument("count_limit and skip are mutually exclusive")
     for name, value, most in (
         ("limit", request.limit, settings.scan_rows_max),
         ("limit_bytes", request.limit_bytes, settings.scan_page_bytes_max),
@@ -93,6 +107,8 @@ def plan_of(request: ScanRequest, settings: GatewaySettings) -> PagePlan:
         reverse=request.reverse,
         keys_only=request.keys_only,
         count_only=request.count_only,
+        count_limit=request.count_limit,
+        skip=request.skip,
         rows=request.limit or min(ROWS_DEFAULT, settings.scan_rows_max),
         page_bytes=request.limit_bytes or min(PAGE_BYTES_DEFAULT, settings.scan_page_bytes_max),
     )

@@ -83,6 +83,9 @@ class SnapshotsService(SnapshotsServicer):
             return ScanResponse(status=status_after(error))
         return await page(self._gateway, request.scan, context, source=source)
 
+    async def ScanExtended(self, request: ScanRequest, context: Any) -> ScanResponse:
+        return await self.Scan(request, context)
+
     async def Close(self, request: CloseRequest, context: Any) -> CloseResponse:
         if request.snapshot.parts:
             self._snapshots.close(request.snapshot, self._gateway.deadline_ms(context))
