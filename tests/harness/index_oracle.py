@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 import flotta
-from flotta import IndexField
+from flotta import AnyOf, IndexField
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 FIELD_BYTES_MAX = 512
@@ -236,7 +236,7 @@ class IndexQuery(NamedTuple):
         if self.invalid:
             return frozenset([(key,)] if None in entries else [])
         matching = (values for values in entries if values is not None and self._matches(values))
-        return frozenset((*map(_sort_key, values), key) for values in matching)
+        return frozenset((*map(_sort_key, values[len(self.values) :]), key) for values in matching)
 
     def arguments(self, fields: Sequence[IndexField]) -> tuple[list[Any], dict[str, Any]]:
         """Those of `count`, in upper case where the index ignores case."""
@@ -246,7 +246,7 @@ class IndexQuery(NamedTuple):
         return values, {name: _as_typed(fields[len(values)], value) for name, value in given.items()}
 
     def _matches(self, values: tuple[Any, ...]) -> bool:
-        if values[: len(self.values)] != self.values:
+        if any(value not in choices_of(wanted) for value, wanted in zip(values, self.values, strict=False)):
             return False
         if self.start is None and self.end is None and self.prefix is None:
             return True
@@ -258,6 +258,10 @@ class IndexQuery(NamedTuple):
         return (self.start is None or bounded >= self.start) and (self.end is None or bounded < self.end)
 
 
+def choices_of(value: Any) -> tuple[Any, ...]:
+    return value.values if isinstance(value, AnyOf) else (value,)
+
+
 def _sort_key(value: Any) -> tuple[Any, ...]:
     if value is MISFIT:
         return (0,)
@@ -265,7 +269,19 @@ def _sort_key(value: Any) -> tuple[Any, ...]:
 
 
 def _as_typed(field: IndexField, value: Any) -> Any:
+    if isinstance(value, AnyOf):
+        return AnyOf(_as_typed(field, choice) for choice in value.values)
     return value.encode().upper().decode() if field.ignore_case and value is not None else value
+
+
+def draw_any_of(rng: Random, values: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[Any, ...]:
+    """Replaces some of a query's values by an AnyOf, which also has values of other rows."""
+    widened = list(values)
+    for at, value in enumerate(values):
+        if rng.random() < 0.5:
+            others = [row[at] for row in rng.choices(rows, k=rng.randint(0, 4))]
+            widened[at] = AnyOf([value, *others] if rng.random() < 0.95 else [])
+    return tuple(widened)
 
 
 def draw_query(rng: Random, rows: Sequence[tuple[Any, ...]]) -> IndexQuery:

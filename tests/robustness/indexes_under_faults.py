@@ -17,7 +17,7 @@ from random import Random
 from uuid import UUID
 
 import pytest
-from flotta import AsyncClient, DuplicateError, IndexField, OutcomeUnknownError
+from flotta import AnyOf, AsyncClient, DuplicateError, IndexField, OutcomeUnknownError
 from index_oracle import (
     CITY,
     DAY,
@@ -32,7 +32,9 @@ from index_oracle import (
     SEEN,
     TAGS,
     IndexRules,
+    choices_of,
     complete,
+    draw_any_of,
     draw_document,
     draw_query,
     extract,
@@ -94,18 +96,28 @@ class SqliteRows:
         with self.db:
             self.db.execute("DELETE FROM t WHERE key >= ? AND key < ?", (start, end))
 
-    def scan(self, name, query):
+    def scan(self, name, query, limit=0, offset=0):
         fixed = len(query.values)
-        terms = {f"f{at} IS ?": value for at, value in enumerate(query.values)}
+        terms = []
+        parameters = []
+        for at, choices in enumerate(map(choices_of, query.values)):
+            terms.append(f"(FALSE{f' OR f{at} IS ?' * len(choices)})")
+            parameters += choices
         bounds = {f"f{fixed} >= ?": query.start, f"f{fixed} < ?": query.end}
         if query.prefix is not None:
             bounds = {f"f{fixed} >= ?": query.prefix, f"f{fixed} < ?": query.prefix + "\U0010ffff"}
-        terms |= {term: value for term, value in bounds.items() if value is not None}
-        where = " AND ".join([f"fitting >= {max(fixed, 1)}", *terms])
+        bounds = {term: value for term, value in bounds.items() if value is not None}
+        where = " AND ".join([f"fitting >= {max(fixed, 1)}", *terms, *bounds])
         order = [term for at, column in enumerate(self._columns[name]) for term in (f"fitting > {at}", column)]
-        order_by = ", ".join(term + " DESC" * query.reverse for term in (*order, "key"))
-        sql = f"SELECT key, value FROM {name} JOIN t USING (key) WHERE {where} ORDER BY {order_by}"
-        return self.db.execute(sql, [*map(to_sql, terms.values())]).fetchall()
+        order = [*order[2 * fixed :], "key"]
+        order_by = ", ".join(term + " DESC" * query.reverse for term in order)
+        sql = f"SELECT key, value FROM {name} JOIN t USING (key) WHERE {where} GROUP BY {', '.join(order)}"
+        sql += f" ORDER BY {order_by} LIMIT {limit or -1} OFFSET {offset}"
+        return self.db.execute(sql, [*map(to_sql, (*parameters, *bounds.values()))]).fetchall()
+
+    def scan_keys(self, reverse, limit, offset):
+        sql = f"SELECT key FROM t ORDER BY key {'DESC' * reverse} LIMIT {limit} OFFSET {offset}"
+        return [key for (key,) in self.db.execute(sql)]
 
     def invalid(self, name):
         sql = f"SELECT key, value FROM {name} JOIN t USING (key) WHERE fitting = 0 ORDER BY key"
@@ -143,20 +155,29 @@ async def write_both(table, reference, random):
 
 
 async def query_both(table, reference, random):
-    """Returns the number of rows that were compared."""
+    """Returns counts of what was compared."""
     name = random.choice(list(INDEXES))
     rows = [(random.choice(KEYS), draw_value(random, code)) for code in range(12)]
-    query = draw_query(random, [values for row in rows for values in complete(extract(INDEXES[name], *row))])
-    expected = reference.scan(name, query)
+    samples = [values for row in rows for values in complete(extract(INDEXES[name], *row))]
+    query = draw_query(random, samples)
+    query = query._replace(values=draw_any_of(random, query.values, samples))
+    total = len(reference.scan(name, query))
+    offset = random.choice((0, random.randint(0, total + 1)))
+    count_limit = random.randint(1, 2 * total + 1)
     values, bounds = query.arguments(INDEXES[name].fields)
     limit = random.choice((0, 9))
     index = table.index(name)
-    scan = index.scan(*values, **bounds, reverse=query.reverse, limit=limit, page_size=random.choice((0, 70)))
+    page_size = random.choice((0, 1 + total // 4))
+    scan = index.scan(*values, **bounds, reverse=query.reverse, limit=limit, offset=offset, page_size=page_size)
     rows = [(entry.key, entry.value) async for entry in scan]
-    assert rows == expected[: limit or None], (name, query)
-    assert await index.count(*values, **bounds) == len(expected), (name, query)
+    assert rows == reference.scan(name, query, limit, offset), (name, query, offset)
+    assert await index.count(*values, **bounds) == total, (name, query)
+    assert await index.count(*values, **bounds, limit=count_limit) == min(total, count_limit), (name, query)
+    paging = {"reverse": query.reverse, "limit": 3, "offset": offset}
+    assert [entry.key async for entry in table.scan(**paging)] == reference.scan_keys(**paging), paging
     assert [(entry.key, entry.value) async for entry in index.invalid()] == reference.invalid(name)
-    return len(rows)
+    has_any_of = any(isinstance(value, AnyOf) for value in values)
+    return {"queries": 1, "rows": len(rows), "with AnyOf": int(has_any_of), "with an offset": int(offset > 0)}
 
 
 async def leader_of(cluster, table, random):
@@ -205,10 +226,11 @@ async def test_queries_match_sqlite_through_kills_and_splits(tmp_path):
                 faults = tasks.create_task(reshard_and_kill(cluster, Random(SEED), counts))
                 while not faults.done():
                     counts[await write_both(table, reference, random)] += 1
-                    counts.update(queries=1, rows=await query_both(table, reference, random))
+                    counts.update(await query_both(table, reference, random))
             await check_agrees(cluster)
     print("equal to SQLite:", ", ".join(f"{number} {what}" for what, number in sorted(counts.items())))
     assert counts["rows"] and counts["duplicates"] and counts["deletes"]
+    assert counts["with AnyOf"] and counts["with an offset"]
 
 
 async def register(client, user, email, delay_s):

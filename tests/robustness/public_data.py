@@ -26,11 +26,12 @@ from random import Random
 
 import pytest
 from dev_process import dev
-from flotta import Client, IndexField, key
+from flotta import AnyOf, Client, IndexField, key
+from index_oracle import choices_of, draw_any_of
 
 SEED = int(os.environ.get("PUBLIC_DATA_SEED", "7"))
 QUERIES = 100  # for each index
-QUERIES_OF_LARGE_TABLE = 15  # a count may read every row
+QUERIES_OF_LARGE_TABLE = 15  # SQLite returns every matching key
 LARGE_ROWS = 100_000
 ROWS_COMPARED = 300  # of each query; its count covers the rest
 PACKAGES = Path(__file__).resolve().parents[2] / "build" / "public-data"
@@ -216,7 +217,11 @@ class SqliteIndex:
         self.db.execute(f"CREATE INDEX ordered ON entries ({', '.join(self.columns)}, key)")
 
     def keys(self, query):
-        conditions = [f"{column} IS ?" for column in self.columns[: len(query.values)]]
+        conditions = []
+        fixed = []
+        for column, choices in zip(self.columns, map(choices_of, query.values), strict=False):
+            conditions.append(f"(FALSE{f' OR {column} IS ?' * len(choices)})")
+            fixed += choices
         for bound in query.bounds:
             column = self.columns[len(query.values)]
             if bound == "prefix":
@@ -225,9 +230,9 @@ class SqliteIndex:
             else:
                 conditions.append(f"{column} >= ?" if bound == "start" else f"{column} < ?")
         direction = "DESC" if query.reverse else "ASC"
-        order = ", ".join(f"{column} {direction}" for column in (*self.columns, "key"))
-        statement = f"SELECT key FROM entries WHERE {' AND '.join(conditions) or 'TRUE'} ORDER BY {order}"
-        parameters = [to_sql(value) for value in (*query.values, *query.bounds.values())]
+        order = ", ".join(f"{column} {direction}" for column in (*self.columns[len(query.values) :], "key"))
+        statement = f"SELECT DISTINCT key FROM entries WHERE {' AND '.join(conditions) or 'TRUE'} ORDER BY {order}"
+        parameters = [to_sql(value) for value in (*fixed, *query.bounds.values())]
         return [row_key for (row_key,) in self.db.execute(statement, parameters)]
 
     def close(self):
@@ -239,7 +244,7 @@ def draw_query(random, fields, entries):
     entry = random.choice(entries)
     fixed = random.randint(1 if fields[0].is_list else 0, len(fields))
     values = [respell(random, value) for value in entry[:fixed]]
-    query = Query(values, {}, reverse=random.random() < 0.3)
+    query = Query(list(draw_any_of(random, values, entries)), {}, reverse=random.random() < 0.3)
     if fixed == len(fields) or entry[fixed] is None or random.random() < 0.1:
         return query
     if fields[fixed].type == "str" and random.random() < 0.5:
@@ -262,15 +267,20 @@ def save_with_pandas(source, target, data_file):
 
 
 def compare_queries(index, oracle, random, queries):
-    """Returns the number of queries, and of those that found rows."""
+    """Returns the number of queries, and of those with rows, an AnyOf or an offset."""
     tally = Counter()
     for _ in range(queries):
         query = draw_query(random, oracle.fields, oracle.entries)
         expected = oracle.keys(query)
-        rows = index.scan(*query.values, **query.bounds, reverse=query.reverse, limit=ROWS_COMPARED, keys_only=True)
-        assert [entry.key for entry in rows] == expected[:ROWS_COMPARED], (oracle.fields, query)
+        offset = random.choice((0, random.randint(0, len(expected) + 1)))
+        paging = {"reverse": query.reverse, "limit": ROWS_COMPARED, "offset": offset}
+        rows = index.scan(*query.values, **query.bounds, **paging, keys_only=True)
+        assert [entry.key for entry in rows] == expected[offset:][:ROWS_COMPARED], (oracle.fields, query, offset)
         assert index.count(*query.values, **query.bounds) == len(expected), (oracle.fields, query)
-        tally.update(queries=1, with_rows=bool(expected))
+        limit = random.randint(1, 2 * len(expected) + 1)
+        assert index.count(*query.values, **query.bounds, limit=limit) == len(expected[:limit]), (query, limit)
+        has_any_of = any(isinstance(value, AnyOf) for value in query.values)
+        tally.update(queries=1, with_rows=bool(expected), with_any_of=has_any_of, with_offset=offset > 0)
     assert tally["with_rows"] > queries / 2
     return tally
 
@@ -305,3 +315,4 @@ def test_queries_equal_sqlite(packages, gateway, tmp_path, name, form):
                 tally += compare_queries(index, oracle, random, queries)
         client.drop_table(table_name)
     print(f"\n{table_name}: {rows} rows, {tally['queries']} queries equal SQLite's, {tally['with_rows']} not empty")
+    print(f"{tally['with_any_of']} had an AnyOf, and {tally['with_offset']} an offset")

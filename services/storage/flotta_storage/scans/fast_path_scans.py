@@ -36,6 +36,8 @@ def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) 
     It is assembled by hand, because protobuf would copy the rows three times."""
     if check_scan(request.scan) is not None:
         return None
+    if request.scan.index_id and request.scan.count_only:
+        return None  # the request handler counts without reading rows
     try:
         cursor = MergedCursor((replica,), (request.epoch,), request.scan, LINEARIZABLE, stamp_ms)
         if not cursor.step():

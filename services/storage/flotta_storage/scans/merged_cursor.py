@@ -54,7 +54,7 @@ class MergedCursor:
         guarantee: ReadGuarantee.ValueType,
         stamp_ms: StampSource,
     ) -> None:
-        if scan.heads or scan.positions_only or (scan.index_id and scan.count_only):
+        if scan.heads or scan.positions_only:
             raise MergeDeclined("the scan needs another cursor")
         self._scan = scan
         self._stamp_ms = stamp_ms

@@ -8,9 +8,11 @@ which writes were rejected.
 from __future__ import annotations
 
 import math
+import operator
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 from flotta import Entry
@@ -121,12 +123,34 @@ class TableHistory:
             return positions
         raise SafetyViolation(f"a page has {problem} row: {entry}; {index}, {query}, {period}")
 
-    def check_count(self, index: str, query: IndexQuery, period: Period, count: int) -> None:
+    def check_count(self, index: str, query: IndexQuery, period: Period, count: int, limit: int = 0) -> None:
+        low, high = self._count_bounds(index, query, period, lambda _: True)
+        most = limit or math.inf
+        if not min(low, most) <= count <= min(high, most):
+            raise SafetyViolation(f"a count is {count}, not {low} to {high}: {index}, {query}, {limit=}, {period}")
+
+    def check_offset(
+        self, index: str, query: IndexQuery, period: Period, offset: int, entries: Sequence[Entry[bytes]]
+    ) -> None:
+        """`entries`: the first row after the offset, if there was one."""
+        if entries:
+            follows = operator.lt if query.reverse else operator.gt
+            positions = self._check_entry(index, query, entries[0], period)
+            skipped = [self._count_bounds(index, query, period, partial(follows, at)) for at in sorted(positions)]
+        else:
+            low, _ = self._count_bounds(index, query, period, lambda _: True)
+            skipped = [(low, offset)]
+        if not any(low <= offset <= high for low, high in skipped):
+            raise SafetyViolation(f"offset {offset} has skipped {skipped} rows: {index}, {query}, {period}")
+
+    def _count_bounds(
+        self, index: str, query: IndexQuery, period: Period, is_counted: Callable[[Any], bool]
+    ) -> tuple[int, int]:
+        """The min and max number of positions that a read in the period can have counted."""
         possible = [set(self._positions(index, query, key, period)) for key in self.writes]
-        low = sum(len(*states) for states in possible if len(states) == 1)
-        high = sum(len(NOWHERE.union(*states)) for states in possible)
-        if not low <= count <= high:
-            raise SafetyViolation(f"a count is {count}, not {low} to {high}: {index}, {query}, {period}")
+        low = sum(is_counted(at) for states in possible if len(states) == 1 for at in NOWHERE.union(*states))
+        high = sum(is_counted(at) for states in possible for at in NOWHERE.union(*states))
+        return low, high
 
     def check_duplicate(self, index: str, rows: Mapping[bytes, bytes | None], period: Period) -> None:
         """A write of `rows` was rejected, so another row held one of their values."""

@@ -12,7 +12,7 @@ from flotta_consensus.api import LogEntry
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
 from flotta_storage.core.rows import RowHeader, header_of, value_of
-from flotta_storage.indexes import build_commands, builder, index_cursor
+from flotta_storage.indexes import build_commands, builder, entry_cursor, index_cursor
 from flotta_storage.indexes.catalog import IndexPhase, ShardIndex
 from flotta_storage.replicas.replica_table import Replica
 from index_oracle import Entry, complete, encode, extract
@@ -30,6 +30,7 @@ def small_steps(seed: int) -> Iterator[None]:
         patch.multiple(builder, STEP_ROWS=step_rows, SHORT_STEP_ROWS=step_rows, PAUSE_MS=rng.choice((2, 30))),
         patch.object(build_commands, "STEP_ENTRIES", rng.choice((2, build_commands.STEP_ENTRIES))),
         patch.object(index_cursor, "STEP_ROWS", rng.choice((3, index_cursor.STEP_ROWS))),
+        patch.multiple(entry_cursor, STEP_ENTRIES=rng.choice((2, 100)), SPECIAL_KEYS_MAX=rng.choice((2, 100, 100))),
     ):
         yield
 

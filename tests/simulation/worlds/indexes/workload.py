@@ -19,7 +19,7 @@ from flotta_runtime.saved_rows import SavedRow, encode_row
 from flotta_sim.clock import US_PER_MS, stream
 from flotta_sim.rpc import TOKEN, SimChannel
 from flotta_storage.core.rows import RowHeader
-from index_oracle import BROKEN_VALUES, IndexQuery, complete, draw_document, draw_query, extract
+from index_oracle import BROKEN_VALUES, IndexQuery, complete, draw_any_of, draw_document, draw_query, extract
 
 from worlds.cluster.world import ClusterWorld
 from worlds.indexes.history import CLOCK_SLACK_MS, Period, ReadPage, TableHistory
@@ -41,6 +41,7 @@ class IndexWorkload:
         self._cluster, self._process = cluster, process
         self._transcript = cluster.world.transcript
         self._rng = rng = stream(cluster.world.seed, "indexes/workload")
+        self._options_rng = stream(cluster.world.seed, "indexes/options")
         self.unique = {table: rng.choice(names) for table, names in UNIQUE.items()}
         self.once_strict: set[str] = set()  # tables on which the strict index was created
         self._serials = count(1)
@@ -203,21 +204,37 @@ class IndexWorkload:
         extracted = (extract(INDEXES[name], *row, next(times_ms), next(times_ms)) for row in self._recent[table])
         samples = [values for entries in extracted for values in complete(entries)]
         query = draw_query(rng, samples) if samples and rng.random() < 0.9 else IndexQuery(invalid=True)
+        query = query._replace(values=draw_any_of(self._options_rng, query.values, samples))
         try:
             if rng.random() < 0.1:
                 async with client.table(table).snapshot() as view:
                     await self.scan(table, view.index(name), query, Period(began_ms, self.now_ms()))
             elif rng.random() < 0.2 and not query.invalid:
-                values, bounds = query.arguments(INDEXES[name].fields)
-                total = await client.table(table).index(name).count(*values, **bounds)
-                period = Period(began_ms, self.now_ms())
-                self.checks.append(partial(self.histories[table].check_count, name, query, period, total))
-                self._transcript.count("counts")
+                await self.count(table, client.table(table).index(name), query, self._options_rng.choice((0, 0, 1, 4)))
+            elif self._options_rng.random() < 0.2 and not query.invalid:
+                await self._skip(table, client.table(table).index(name), query, self._options_rng.randint(1, 5))
             else:
                 await self.scan(table, client.table(table).index(name), query)
         except (*FAULTS, *REFUSALS) as error:
             self._transcript.note("indexes", f"query of {table}/{name}: {error!r}")
             self._transcript.count("queries_failed")
+
+    async def count(self, table: str, index: Any, query: IndexQuery, limit: int = 0) -> None:
+        began_ms = self.now_ms()
+        values, bounds = query.arguments(INDEXES[index.name].fields)
+        total = await index.count(*values, **bounds, limit=limit)
+        period = Period(began_ms, self.now_ms())
+        self.checks.append(partial(self.histories[table].check_count, index.name, query, period, total, limit))
+        self._transcript.count("counts")
+
+    async def _skip(self, table: str, index: Any, query: IndexQuery, offset: int) -> None:
+        began_ms = self.now_ms()
+        values, bounds = query.arguments(INDEXES[index.name].fields)
+        scan = index.scan(*values, **bounds, reverse=query.reverse, offset=offset, limit=1)
+        entries = [entry async for entry in scan]
+        period = Period(began_ms, self.now_ms())
+        self.checks.append(partial(self.histories[table].check_offset, index.name, query, period, offset, entries))
+        self._transcript.count("rows_at_offsets", len(entries))
 
     async def scan(self, table: str, index: Any, query: IndexQuery, snapshot: Period | None = None) -> None:
         """`snapshot`: when the snapshot that `index` reads was taken."""
@@ -234,6 +251,8 @@ class IndexWorkload:
             self._transcript.count("snapshot_pages" if snapshot else "pages")
             self._transcript.count("invalid_rows_listed" if query.invalid else "rows_read", len(keys))
             self._transcript.count("rows_repeated_by_lists", len(keys) - len(set(keys)))
+            if any(isinstance(value, flotta.AnyOf) for value in values):
+                self._transcript.count("rows_of_several_values", len(keys))
             shard_counts.add(len(page.revisions))
             await asyncio.sleep(self._rng.choice((0, 0, 0.1)) if page.token else 0)
             began_ms = self.now_ms()

@@ -204,7 +204,9 @@ class IndexWorld:
             await self._scan_all(table, name)
 
     async def _scan_all(self, table: str, name: str) -> None:
-        await self._retry(partial(self._workload.scan, table, self._clients[1].table(table).index(name), IndexQuery()))
+        index = self._clients[1].table(table).index(name)
+        reads = (self._workload.scan, self._workload.count)
+        await asyncio.gather(*(self._retry(partial(read, table, index, IndexQuery())) for read in reads))
 
     async def _await_replica(self, condition: Callable[[Replica], bool], poll_s: float) -> StorageProcess | None:
         """The first node that gets such a replica, which is usually its leader."""

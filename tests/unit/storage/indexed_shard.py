@@ -1,0 +1,130 @@
+"""The state machine of a shard with one index, and every way to write to it."""
+
+import json
+
+from flotta_consensus.api import Members
+from flotta_embedded.testing import SimEngine
+from flotta_proto.flotta import cross_shard_pb2 as cross
+from flotta_proto.flotta.calls_pb2 import CallRound
+from flotta_proto.flotta.storage_pb2 import ScanRange
+from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_replica.machine import Machine
+from flotta_runtime import saved_rows
+from flotta_storage.backups.restored_rows import load_payload
+from flotta_storage.calls.calls_command import calls_payload, done_of, round_name
+from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.writes import write_payload
+from flotta_storage.cross_shard.home_commands import decide_payloads
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
+from flotta_storage.deletion.clear_command import clear_payload
+from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.indexes.build_commands import build_payload, define_payload
+from flotta_storage.indexes.catalog import IndexSpec
+from flotta_storage.indexes.index_cursor import IndexCursor
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.txns.txn_command import txn_payload
+from split_children import REGISTRY, T0, VOTERS, entry
+
+PLAIN = IndexSpec(ord("#"), "name", False, (("a", 1, b""),))
+
+
+def document(field):
+    return json.dumps({"a": field}).encode()
+
+
+def txn_of(ttl_ms=0, **rows):
+    return Txn(success=[{"put": {"key": k.encode(), "value": document(v), "ttl_ms": ttl_ms}} for k, v in rows.items()])
+
+
+class Shard:
+    def __init__(self, spec=None):
+        self.engine, self.log, self.now_ms = SimEngine(1), [], T0
+        rows = new_shard_rows("shard-0", "default", 0, 1, has_timed_ids=True)
+        self.machine = Machine.create(self.engine, "group-10", REGISTRY, members=Members(VOTERS), rows=rows)
+        self.replica = Replica("shard-0", 10, VOTERS[0], self.machine)
+        if spec:
+            self.do(define_payload(1, [spec]))
+            self.build()
+
+    def do(self, *payloads):
+        entries = [entry(index, payload) for index, payload in enumerate(payloads, 2 + len(self.log))]
+        self.log += payloads
+        return self.machine.apply_many(entries)[-1]
+
+    @property
+    def index(self):
+        return self.replica.indexes().indexes[0]
+
+    def build(self, rows_max=2):
+        while self.do(build_payload(0, PLAIN.id, rows_max)):
+            pass
+        return self.index.phase
+
+    def put(self, key, field, ttl_ms=0, request_id=""):
+        return self.do(
+            write_payload(self.now_ms, key.encode(), document(field), False, 1, ttl_ms, 0, False, request_id)
+        )
+
+    def txn(self, request_id="", **rows):
+        return self.do(txn_payload(self.now_ms, 1, b"k", request_id, txn_of(**rows).SerializeToString()))
+
+    def call(self, key, field, request_id="", is_single=True):
+        name = round_name(1, len(self.log), is_single=is_single)
+        done = [done_of(b"k", request_id, b"", b"")] if request_id else []
+        calls = CallRound(epoch=1, put=[key.encode()], values=[document(field)], name=name, done=done)
+        return self.do(calls_payload(self.now_ms, calls))
+
+    def prepare(self, **rows):
+        asked = cross.Prepare(attempt={"id": b"%016d" % (len(self.log) + 2)}, group=10, epoch=1, txn=txn_of(**rows))
+        return self.do(prepare_payloads[2](self.now_ms, asked.SerializeToString()))
+
+    def finish(self, vote, commits=True):
+        asked = cross.Finish(attempt_id=b"%016d" % vote.revision, decision={"votes": [vote] * commits})
+        self.do(finish_payload(self.now_ms, asked.SerializeToString()))
+
+    def decide(self, request_id, **rows):
+        asked = cross.Decide(attempt={"id": bytes(16)}, key=b"k", epoch=1, txn=txn_of(**rows), fingerprint=bytes(16))
+        asked.request_id = request_id.encode()
+        return self.do(decide_payloads[2](self.now_ms, asked.SerializeToString()))
+
+    def load(self, **fields):
+        times = {"version": 1, "create_ms": 1, "update_ms": 1, "expire_ms": 0}
+        rows = [saved_rows.SavedRow(key=key.encode(), value=document(field), **times) for key, field in fields.items()]
+        self.do(load_payload(self.now_ms, b"".join(map(saved_rows.encode_row, rows))))
+
+    def cursor(self, **fields):
+        scan = ScanRange(**{"rows_max": 1_000, "bytes_max": 1 << 20} | fields)
+        view, state = self.machine.view(), self.replica.state()
+        cursor = IndexCursor(view, state, self.index.spec, scan, self.now_ms, checks_locks=True)
+        while not cursor.ended:
+            cursor.step()
+        return cursor
+
+    def churn(self, random, steps):
+        """Write in all ways, and yield after each step."""
+        votes = []
+        for _ in range(steps):
+            self.now_ms += random.randrange(5)
+            rows = {f"k{random.randrange(12)}": random.choice([*"abcdefghijklmn", None, 7]) for _ in range(3)}
+            (key, field), ttl_ms, request_id = rows.popitem(), random.choice((0, 20)), f"id{len(self.log)}"
+            match random.randrange(16):
+                case 0:
+                    self.txn(request_id, ttl_ms=ttl_ms, **rows)
+                case 1:
+                    self.call(key, field)
+                case 2:
+                    verdict = self.prepare(ttl_ms=ttl_ms, **rows)
+                    votes += [verdict.vote] if isinstance(verdict, cross.Verdict) and verdict.vote.revision else []
+                case 3 | 4 if votes:
+                    self.finish(votes.pop(0), random.random() < 0.8)
+                case 5:
+                    self.decide(request_id, **rows)
+                case 6:
+                    self.do(expire_payload(self.now_ms, 1), build_payload(0, PLAIN.id, 1))
+                case 7:
+                    self.do(clear_payload(self.now_ms, 1, key.encode(), key.encode() + b"9"))
+                case _:
+                    self.put(key, field, ttl_ms, request_id)
+            yield
+        for vote in votes:
+            self.finish(vote)
