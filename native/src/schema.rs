@@ -529,11 +529,13 @@ pub mod write_response {
 pub enum IdCommand {
     Write1,
     Txn1,
+    Txn2,
     Calls1,
     Take1,
     Decide1,
     Decide2,
     Decide3,
+    Decide4,
 }
 /// See `Effect` in `flotta_storage/core/log_commands.py`.
 pub struct Effects {
@@ -546,15 +548,18 @@ pub fn effects_of(name: &[u8]) -> Option<Effects> {
     let (ids, locks_keys, passes_locks) = match name {
         b"kv.write@1" => (Some(IdCommand::Write1), false, false),
         b"kv.txn@1" => (Some(IdCommand::Txn1), false, false),
+        b"kv.txn@2" => (Some(IdCommand::Txn2), false, false),
         b"kv.calls@1" => (Some(IdCommand::Calls1), false, false),
         b"kv.take@1" => (Some(IdCommand::Take1), false, false),
         b"kv.clear@1" => (None, false, false),
         b"kv.prepare@1" => (None, true, true),
         b"kv.prepare@2" => (None, true, true),
         b"kv.prepare@3" => (None, true, true),
+        b"kv.prepare@4" => (None, true, true),
         b"kv.decide@1" => (Some(IdCommand::Decide1), false, true),
         b"kv.decide@2" => (Some(IdCommand::Decide2), false, true),
         b"kv.decide@3" => (Some(IdCommand::Decide3), false, true),
+        b"kv.decide@4" => (Some(IdCommand::Decide4), false, true),
         b"kv.finish@1" => (None, false, true),
         b"kv.fence@1" => (None, false, false),
         b"kv.expire@1" => (None, false, false),

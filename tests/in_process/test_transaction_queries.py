@@ -28,6 +28,7 @@ from flotta_storage.replicas.replica_table import Replica
 from queue_steps import enqueue, job, lease
 
 BLUE = b'{"room": "blue"}'
+RED = b'{"room": "red"}'
 
 
 @pytest.fixture
@@ -82,12 +83,32 @@ def test_an_open_lane_acknowledges_no_put_behind_a_prepare(node, monkeypatch):
     assert put(node, key).status.message.endswith("which waits for shard-0")
     assert node.cluster.call(KvGatewayStub, "Get", GetRequest(key=key)).status.code == Status.NOT_FOUND
     assert put(node, new_key(0)).status.code == Status.OK, "the home has no lock"
+    assert put(node, new_key(), RED).status.code == Status.OK
     monkeypatch.undo()
     node.cluster.wait(3_000)
     assert put(node, key).status.code == Status.OK
 
 
-def test_a_take_waits_for_the_lock_of_a_query(node, monkeypatch):
+def test_a_reserved_query_delays_only_writers_of_its_range(node):
+    blue = blue_query(node)
+    red = IndexRead(index_id=blue.index_id, index="by_room", start=b"s:red#", end=b"s:red$")
+    reservation = request_of(node, blue, puts(new_key(0), value=BLUE), ticket=7, hold_ms=1_000)
+    assert node.cluster.call(CrossShardStub, "Reserve", reservation).status.code == Status.OK
+    kv = KvGatewayStub(node.cluster.channel())
+    rival = node.cluster.begin(kv.Put(PutRequest(key=new_key(), value=BLUE), timeout=5))
+    booking = send(node, request_of(node, red, puts(new_key(0), value=RED)))
+    assert booking.succeeded and not booking.queued
+    assert put(node, new_key(), RED).status.code == Status.OK
+    assert not rival.done()
+    assert send(node, reservation).succeeded
+    node.cluster.wait(200)
+    assert rival.result().status.code == Status.OK
+
+
+@pytest.mark.parametrize("has_older_replica", [False, True])
+def test_a_take_waits_only_for_the_lock_of_a_whole_shard(node, monkeypatch, has_older_replica):
+    if has_older_replica:
+        monkeypatch.setattr(Replica, "level", lambda *_: Feature.QUERY_LOCKS.level - 1)
     cluster = node.cluster
     cluster.call(TablesStub, "CreateWithTags", tables_pb2.CreateTableRequest(name="queues", num_shards=1))
     query = blue_query(node, "queues")
@@ -99,7 +120,7 @@ def test_a_take_waits_for_the_lock_of_a_query(node, monkeypatch):
     request = TakeRequest(queue="mail", consumer="a", jobs_max=1, wait_ms=9_000)
     take = cluster.begin(QueuesStub(cluster.channel()).Take(request, timeout=10))
     cluster.wait(500)
-    assert not take.done()
+    assert take.done() != has_older_replica
     monkeypatch.undo()
     cluster.wait(3_000)
     assert [taken.id for taken in take.result().jobs] == [job(1)]
@@ -203,6 +224,27 @@ def test_a_shard_with_an_older_replica_refuses_only_queries(node, monkeypatch, i
     plain = CrossShardRequest(tables=[{"txn": puts(new_key(0), new_key())}])
     assert node.cluster.call(CrossShardStub, "Commit", plain, timeout=0.5).succeeded
     assert value_in(node, "default", key) == b""
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
+def test_a_shard_with_an_older_replica_refuses_extended_puts(node, monkeypatch, index):
+    older = node.replica(index)
+    monkeypatch.setattr(Replica, "level", lambda replica, *_: Feature.EXTENDED_PUTS.level - (replica is older))
+    keys = [new_key(0), new_key(1)]
+    steps = [{"rewrite": {"key": key, "value": BLUE}} for key in keys]
+    alone = node.cluster.call(TransactionsStub, "Commit", CommitRequest(txn={"success": [steps[index]]}))
+    across = node.cluster.call(CrossShardStub, "Commit", CrossShardRequest(tables=[{"txn": {"success": steps}}]))
+    for status in (alone.status, across.status):
+        assert status.code == Status.PRECONDITION_FAILED and Feature.EXTENDED_PUTS.label in status.message
+    assert [value_in(node, "default", key) for key in keys] == [b"", b""]
+
+
+def test_put_unless_needs_its_key_in_the_same_shard(node):
+    keys = [new_key(0), new_key(1)]
+    steps = [{"put_unless": {"key": key, "value": BLUE, "unless_key": keys[1]}} for key in keys]
+    response = node.cluster.call(CrossShardStub, "Commit", CrossShardRequest(tables=[{"txn": {"success": steps}}]))
+    assert response.status.code == Status.INVALID_ARGUMENT and "unless_key" in response.status.message
+    assert [value_in(node, "default", key) for key in keys] == [b"", b""]
 
 
 @pytest.mark.parametrize("kind", [pb.PREPARE_QUERIED, pb.DECIDE_QUERIED], ids=pb.OperationKind.Name)

@@ -533,6 +533,24 @@ def queues(random: Random, folder: Path) -> Recorded:
 
 def transaction_queries(random: Random, folder: Path) -> Recorded:
     """Prepares and decides compare ranges of an index, beside open parts, rows that expire, and a drop."""
+    yield "transaction-queries", _book_rooms(random, folder, version=3)
+
+
+def query_locks(random: Random, folder: Path) -> Recorded:
+    """The same with locks on ranges of the index, and with the steps `rewrite` and `put_unless`."""
+    yield "query-locks", _book_rooms(random, folder, version=4)
+
+
+def _extended_puts(random: Random, first: PutStep, second: PutStep) -> Txn:
+    if random.random() < 0.6:
+        return Txn(success=[Step(rewrite=first)])
+    txn = Txn()
+    for put in (first, second):
+        txn.success.add(put_unless={"key": put.key, "value": put.value, "ttl_ms": put.ttl_ms, "unless_key": second.key})
+    return txn
+
+
+def _book_rooms(random: Random, folder: Path, version: int) -> RecordedLog:
     clock = Clock()
     shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "queries")
     by_room = [1, "by_room", False, [["room", 1, b""]]]
@@ -561,20 +579,25 @@ def transaction_queries(random: Random, folder: Path) -> Recorded:
         shard.do(wire.write(shard.stamp(), wire.Write(put.key, put.value, ttl_ms=put.ttl_ms)))
         attempt = cross.Attempt(id=b"%016d" % number, home_group=7)
         txn = Txn(success=[Step(put=booking())] * random.randrange(2))
+        if version >= 4:
+            steps = _extended_puts(random, booking(), booking()).SerializeToString()
+            shard.do(wire.txn(shard.stamp(), 1, put.key, b"txn-%d" % number, steps, version=2))
+            txn = random.choice((txn, _extended_puts(random, booking(), booking())))
         if number % 3:
             decide = cross.Decide(attempt=attempt, key=put.key, epoch=1, txn=txn, queries=[query()])
-            shard.do(*[wire.command("kv.decide", shard.stamp(), decide.SerializeToString(), 3)] * 2)
+            shard.do(*[wire.command("kv.decide", shard.stamp(), decide.SerializeToString(), version)] * 2)
             continue
         queries = [query() for _ in range(random.randrange(3))]
         prepare = cross.Prepare(attempt=attempt, group=7, epoch=1, txn=txn, queries=queries).SerializeToString()
-        verdict = shard.do(wire.command("kv.prepare", shard.stamp(), prepare, 3 if queries else 2))[0]
+        prepare_version = version if queries or version >= 4 else 2
+        verdict = shard.do(wire.command("kv.prepare", shard.stamp(), prepare, prepare_version))[0]
         open_attempts.append((attempt.id, cross.Verdict.FromString(plain(verdict)).vote))
         shard.do(wire.expire(shard.stamp(), version=2))
         while open_attempts and random.random() < 0.7:
             attempt_id, vote = open_attempts.pop()
             finish = cross.Finish(attempt_id=attempt_id, decision=cross.Decision(votes=[vote]))
             shard.do(wire.command("kv.finish", shard.stamp(), finish.SerializeToString()))
-    yield "transaction-queries", shard.finish()
+    return shard.finish()
 
 
 SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
@@ -587,5 +610,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     7: queues,
     24: second_extraction,
     250: transaction_queries,
+    264: query_locks,
 }
 """By seed."""

@@ -123,7 +123,7 @@ def load(stamp_ms: int, rows: Sequence[Saved]) -> bytes:
     return command("kv.load", stamp_ms, b"".join(parts))
 
 
-def txn(stamp_ms: int, epoch: int, key: bytes, request_id: bytes, steps: bytes) -> bytes:
+def txn(stamp_ms: int, epoch: int, key: bytes, request_id: bytes, steps: bytes, version: int = 1) -> bytes:
     """`steps`: a serialised `flotta.txn.v1.Txn`."""
     mark = b""
     if request_id:
@@ -131,7 +131,8 @@ def txn(stamp_ms: int, epoch: int, key: bytes, request_id: bytes, steps: bytes) 
         for part in (b"txn", key, request_id, steps):
             digest.update(_U64.pack(len(part)) + part)
         mark = digest.digest()
-    return command("kv.txn", stamp_ms, _TXN.pack(0, epoch, len(key), len(request_id)) + key + request_id + mark + steps)
+    header = _TXN.pack(0, epoch, len(key), len(request_id))
+    return command("kv.txn", stamp_ms, header + key + request_id + mark + steps, version)
 
 
 def calls(stamp_ms: int, entry: bytes) -> bytes:

@@ -24,9 +24,9 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
     let is_well_formed = match effects.ids {
         None => Some(()),
         Some(IdCommand::Write1) => Write::of(entry).map(|write| note(write.key, write.request_id)),
-        Some(IdCommand::Txn1) => txn_id(args).map(|(key, request_id)| note(key, request_id)),
+        Some(IdCommand::Txn1 | IdCommand::Txn2) => txn_id(args).map(|(key, request_id)| note(key, request_id)),
         Some(IdCommand::Calls1) => note_calls(args, note),
-        Some(IdCommand::Decide1 | IdCommand::Decide2 | IdCommand::Decide3) => {
+        Some(IdCommand::Decide1 | IdCommand::Decide2 | IdCommand::Decide3 | IdCommand::Decide4) => {
             note(bytes_in(args, decide::KEY), bytes_in(args, decide::REQUEST_ID));
             Some(())
         }
@@ -118,7 +118,7 @@ mod tests {
             [&b"kv.expire@1"[..], b"kv.expire@4", b"kv.clear@1", b"kv.finish@1", b"kv.build_index@1"];
         assert!(rows_only.iter().all(|name| ids(&named(name)) == Some(vec![])));
         let others =
-            [&b"kv.split@1"[..], b"kv.expire@3", b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@2", b""];
+            [&b"kv.split@1"[..], b"kv.expire@3", b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@9", b""];
         assert!(others.iter().all(|name| ids(&named(name)).is_none()));
         assert!(ids(b"").is_none() && ids(b"\x01").is_none() && ids(&named(b"kv.expire@1")[..15]).is_none());
         let mut other_format = named(b"kv.expire@1");

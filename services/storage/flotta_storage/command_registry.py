@@ -82,6 +82,7 @@ COMMANDS: Final = (
     # Requests of clients
     LogCommand(WRITE, 1, Feature.BASE, Effect.RECORDS_IDS, apply_writes),
     LogCommand(TXN, 1, Feature.TRANSACTIONS, Effect.RECORDS_IDS, apply_txns),
+    LogCommand(TXN, 2, Feature.EXTENDED_PUTS, Effect.RECORDS_IDS, apply_txns),
     LogCommand(CALLS, 1, Feature.CALLS, Effect.RECORDS_IDS, apply_calls),
     LogCommand(TAKE, 1, Feature.QUEUES, Effect.RECORDS_IDS, one_by_one(apply_take)),
     LogCommand(CLEAR, 1, Feature.CLEARS, Effect.CLEARS_RANGES, apply_clears),
@@ -89,9 +90,11 @@ COMMANDS: Final = (
     LogCommand(PREPARE, 1, Feature.CROSS_SHARD, _PREPARE_EFFECTS, _prepares(1)),
     LogCommand(PREPARE, 2, Feature.WAITING_PARTS, _PREPARE_EFFECTS, _prepares(2)),
     LogCommand(PREPARE, 3, Feature.TRANSACTION_QUERIES, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(3)),
+    LogCommand(PREPARE, 4, Feature.QUERY_LOCKS, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(4)),
     LogCommand(DECIDE, 1, Feature.CROSS_SHARD, _DECIDE_EFFECTS, _decides(1)),
     LogCommand(DECIDE, 2, Feature.WAITING_PARTS, _DECIDE_EFFECTS, _decides(2)),
     LogCommand(DECIDE, 3, Feature.TRANSACTION_QUERIES, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(3)),
+    LogCommand(DECIDE, 4, Feature.EXTENDED_PUTS, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(4)),
     LogCommand(FINISH, 1, Feature.CROSS_SHARD, Effect.PASSES_LOCKS, partial(apply_parts, FINISH, finish)),
     LogCommand(FENCE, 1, Feature.CROSS_SHARD, Effect.NONE, one_by_one(fence)),
     # Expiry

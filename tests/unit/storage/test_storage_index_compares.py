@@ -19,6 +19,7 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.key_locks import writers_of
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.rows import encode_row
+from flotta_storage.core.writes import WriteKind
 from flotta_storage.cross_shard import index_compares
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
@@ -27,6 +28,7 @@ from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.indexes.catalog import IndexSpec, SecondRules
 from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from shard_entries import write_entry
 
 BY_ROOM = IndexSpec(1, "by_room", False, (("room", 1, b""),), SecondRules())
 NAMES = [b"k%d" % number for number in range(8)]
@@ -45,7 +47,8 @@ def blue(*rows):
 class Shard:
     """The second of two shards, which still stores a blue booking of the first."""
 
-    def __init__(self):
+    def __init__(self, version=4):
+        self._version = version
         self.now_ms = 1_700_000_000_000
         self._numbers = itertools.count()
         foreign = (keys.data_key(FOREIGN), encode_row(1, 1, 1, 0, b'{"room": "blue"}'))
@@ -66,7 +69,7 @@ class Shard:
     def payload(self, step, *queries, txn=None):
         fields = {"attempt": {"id": b"%016d" % next(self._numbers)}, "epoch": 1, "txn": txn, "queries": queries}
         encoders, message = (prepare_payloads, pb.Prepare) if step == "prepare" else (decide_payloads, pb.Decide)
-        return encoders[3 if queries else 2](self.now_ms, message(**fields).SerializeToString())
+        return encoders[self._version if queries else 2](self.now_ms, message(**fields).SerializeToString())
 
     def check(self, step, *queries, txn=None):
         return summary(self.apply(self.payload(step, *queries, txn=txn))[0])
@@ -84,9 +87,9 @@ def summary(result):
     return {Verdict.PREPARED: "holds", Verdict.COMMITTED: "holds", Verdict.CONFLICT: "conflict"}[result.kind]
 
 
-@pytest.fixture
-def shard():
-    return Shard()
+@pytest.fixture(params=[3, 4])
+def shard(request):
+    return Shard(request.param)
 
 
 @pytest.fixture(params=["prepare", "decide"])
@@ -126,7 +129,45 @@ def test_only_an_open_part_that_changes_the_range_is_a_lock(shard, step, written
     assert shard.check(step, blue(row)) == expected
 
 
-def test_a_prepare_blocks_all_writes_but_no_read_and_a_decide_blocks_nothing(shard):
+@pytest.mark.parametrize(
+    ("written", "is_locked"),
+    [
+        (booking(B, "blue"), True),
+        (booking(A, "red"), True),
+        (booking(A, "blue"), True),
+        (Txn(success=[{"delete": {"key": A}}]), True),
+        (booking(B, "blues"), False),
+    ],
+    ids=["moves in", "moves out", "stays", "deletes", "elsewhere"],
+)
+def test_a_query_locks_only_its_range(step, written, is_locked):
+    shard = Shard()
+    assert shard.check("prepare", blue(shard.book(A))) == "holds"
+    assert shard.write(written).kind is (TxnKind.LOCKED if is_locked else TxnKind.DONE)
+    assert shard.check(step, txn=written) == ("locked" if is_locked else "holds")
+    shard.abort_all()
+    assert shard.write(written).kind is TxnKind.DONE
+
+
+def test_each_put_of_a_batch_meets_the_lock_by_itself():
+    shard = Shard()
+    assert shard.check("prepare", blue()) == "holds"
+    puts = [write_entry(shard.now_ms, 1, A, b'{"room": "%s"}' % room) for room in (b"red", b"blue", b"green")]
+    assert [result.kind for result in shard.apply(*puts)] == [WriteKind.OK, WriteKind.LOCKED, WriteKind.OK]
+
+
+def test_a_query_blocks_clears_and_after_a_drop_of_its_index_all_writes():
+    shard = Shard()
+    assert shard.check("prepare", blue()) == "holds"
+    assert shard.apply(clear_payload(shard.now_ms, 1, b"x", b"y"))[0].kind is ClearKind.LOCKED
+    shard.apply(define_payload(2, []))
+    assert shard.write(booking(A, "red")).kind is TxnKind.LOCKED
+    assert shard.apply(write_entry(shard.now_ms, 1, A))[0].kind is WriteKind.LOCKED
+    assert shard.write(Txn(success=[{"get": {"key": A}}])).kind is TxnKind.DONE
+
+
+def test_a_prepare_of_version_3_blocks_all_writes_but_no_read_and_a_decide_blocks_nothing():
+    shard = Shard(3)
     assert shard.check("decide", blue()) == "holds"
     assert not read_ledger(shard.machine.view()).parts
     assert shard.check("prepare", blue()) == shard.check("prepare", blue()) == "holds"

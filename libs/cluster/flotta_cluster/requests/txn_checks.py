@@ -30,13 +30,17 @@ NUMBER_BYTES_MAX: Final = 20  # of the decimal number that an `add` stores
 _TARGETS: Final = frozenset(Compare.Target.values())
 _RELATIONS: Final = frozenset(Compare.Relation.values())
 _EXACT: Final = frozenset((Compare.EQUAL, Compare.NOT_EQUAL))
-_WRITES: Final = frozenset(("put", "delete", "add", "touch"))
+_EXTENDED_PUTS: Final = frozenset(("rewrite", "put_unless"))
+PUT_KINDS: Final = _EXTENDED_PUTS | {"put"}
+_ROW_MAKERS: Final = PUT_KINDS | {"add", "touch"}
+_WRITES: Final = _ROW_MAKERS | {"delete"}
 
 
 @dataclass(frozen=True, slots=True)
 class TxnEffects:
     writes: bool
     makes_rows: bool  # or rewrites existing ones
+    has_extended_puts: bool = False  # see `Feature.EXTENDED_PUTS`
 
 
 def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
@@ -47,7 +51,7 @@ def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
     if count > STEPS_MAX:
         raise InvalidArgument(f"txn has {count} compares and steps; the limit is {STEPS_MAX}")
     range_count = 0
-    writes = makes_rows = False
+    kinds = set[str]()
     for field, compare in _named("compares", txn.compares):
         _check_compare(field, compare)
         _check_keys(field, compare)
@@ -62,11 +66,12 @@ def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
             _check_keys(field, found, ranged=ranged)
             _check_sizes(field, step, kind, limits)
             range_count += ranged
-            writes = writes or kind in _WRITES
-            makes_rows = makes_rows or kind in ("put", "add", "touch")
+            kinds.add(kind)
+        if "put_unless" in kinds:
+            _check_unless_keys(name, getattr(txn, name))
     if range_count > RANGES_MAX:
         raise InvalidArgument(f"txn has {range_count} ranges; the limit is {RANGES_MAX}")
-    return TxnEffects(writes, makes_rows)
+    return TxnEffects(bool(kinds & _WRITES), bool(kinds & _ROW_MAKERS), bool(kinds & _EXTENDED_PUTS))
 
 
 def check_part(txn: Txn, limits: RequestLimits, *, has_queries: bool = False) -> TxnEffects:
@@ -81,7 +86,8 @@ def check_part(txn: Txn, limits: RequestLimits, *, has_queries: bool = False) ->
             raise InvalidArgument(f"{field}.target must be ROWS for a range in a transaction across shards")
     for field, step in _named("success", txn.success):
         is_plain_delete = step.HasField("delete") and not step.delete.HasField("range_end")
-        if not (step.HasField("put") or is_plain_delete) or step.put.previous or step.delete.previous:
+        returns_row = step.put.previous or step.rewrite.previous or step.delete.previous
+        if not (step.WhichOneof("step") in PUT_KINDS or is_plain_delete) or returns_row:
             text = "must be a put or a delete of one key, without `previous`, in a transaction across shards"
             raise InvalidArgument(f"{field} {text}")
     return effects
@@ -97,6 +103,16 @@ def check_label(kind: int, effects: TxnEffects) -> None:
 def writes_rows(txn: Txn) -> bool:
     """Whether the transaction may write: it has more than reads."""
     return any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
+
+
+def has_extended_puts(txn: Txn) -> bool:
+    """Whether the transaction needs `Feature.EXTENDED_PUTS`."""
+    return any(step.WhichOneof("step") in _EXTENDED_PUTS for step in (*txn.success, *txn.failure))
+
+
+def step_key(step: Step) -> bytes:
+    key: bytes = getattr(step, step.WhichOneof("step") or "get").key
+    return key
 
 
 def first_key(txn: Txn) -> bytes:
@@ -164,11 +180,19 @@ def _check_keys(field: str, part: Any, *, ranged: bool | None = None) -> None:
         raise InvalidArgument(f"{field}.key comes after its range_end; the smaller key must come first")
 
 
+def _check_unless_keys(name: str, steps: Sequence[Step]) -> None:
+    """A key that is also written needs no check of its own for locks, ownership or permissions."""
+    written = {step.put_unless.key for step in steps if step.HasField("put_unless")}
+    for field, step in _named(name, steps):
+        if step.HasField("put_unless") and step.put_unless.unless_key not in written:
+            raise InvalidArgument(f"{field}.unless_key must be the key of a put_unless in the same list and shard")
+
+
 def _check_sizes(field: str, step: Step, kind: str, limits: RequestLimits) -> None:
-    if kind == "put":
-        check_size(f"{field}.value", len(step.put.value), limits.value_bytes_max, PayloadTooLarge)
+    if kind in PUT_KINDS:
+        check_size(f"{field}.value", len(getattr(step, kind).value), limits.value_bytes_max, PayloadTooLarge)
     if kind == "add" and limits.value_bytes_max < NUMBER_BYTES_MAX:
         text = f"{field}.value may need {NUMBER_BYTES_MAX} bytes, and the limit is {limits.value_bytes_max}"
         raise PayloadTooLarge(text)
-    if kind in ("put", "touch"):
+    if kind in PUT_KINDS or kind == "touch":
         check_ttl(f"{field}.ttl_ms", getattr(step, kind).ttl_ms)

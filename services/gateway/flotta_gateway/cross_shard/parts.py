@@ -20,6 +20,7 @@ from flotta_cluster.requests.txn_checks import (
     SCANNED_ROWS_MAX,
     STEPS_MAX,
     check_part,
+    step_key,
 )
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_cluster.tables.table_names import table_name_fault
@@ -173,7 +174,7 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
                 bounds = {"key": compare.key, "range_end": compare.range_end}
                 part_of(name, route, compare.key).txn.compares.add(**bounds, target=Compare.ROWS, value=digest)
         for step in table.txn.success:
-            key = step.put.key or step.delete.key
+            key = step_key(step)
             part_of(name, routes.route_of(key), key).txn.success.append(step)
         for query in table.queries:
             for route, index_compare in _index_compares(name, routes, query):
@@ -184,7 +185,7 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
 
 
 def reserved_txn(request: CrossShardRequest, part: ShardPart) -> Txn:
-    """The keys that a part reserves. Transactions that query and write one table all conflict, but each in
+    """The keys that a part reserves. Transactions that query and write one table may conflict, but each in
     other shards. So they also reserve a common key, and queue at the first shard while they hold nothing."""
     writes_table = any(table.name == part.table and table.txn.success for table in request.tables)
     if not part.queries or not writes_table:
@@ -199,7 +200,7 @@ def _queried_key(table: CrossShardRequest.Table) -> bytes:
     if tag := table.queries[0].tag:
         return key_with_tag(tag)
     for step in table.txn.success:
-        return step.put.key or step.delete.key
+        return step_key(step)
     return _ANY_KEY
 
 

@@ -3,6 +3,7 @@
 A locked key has a row with the mode and the votes of its holders. A part's ranges are in one row of their own, and are
 always shared. A shared lock blocks writes; an exclusive one blocks reads, too. A shared lock of a row with a TTL
 also has the row's expiry time, from which it blocks reads: no request sees the row expire before its reader is decided.
+The ranges of its queries have another row (`cross_shard/query_locks.py`).
 `now_ms` is always the group time by which the request reads.
 
 Invariant: everything here defines what log entries do, so it never changes.
@@ -22,6 +23,7 @@ from flotta_replica.api import Overlay, View
 from flotta_replica.codec import decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.entry_ranges import IndexFootprint
 from flotta_storage.core.ledger import Ledger
 
 Range = tuple[bytes, bytes]
@@ -42,7 +44,8 @@ class Footprint(NamedTuple):
     writes: Collection[bytes] = ()
     scans: Sequence[Range] = ()
     clears: Sequence[Range] = ()
-    queries: Sequence[IndexCompare] = ()  # only in claims; a write to any key may change their results
+    queries: Sequence[IndexCompare] = ()  # only in claims
+    entries: IndexFootprint | None = None  # likewise; None: any write may change the result of any query
 
     def conflicts(self, other: Footprint) -> bool:
         """Whether one of the two may write a key that the other uses."""
@@ -54,8 +57,15 @@ class Footprint(NamedTuple):
             or _intersect(self.writes, other.reads)
             or _hits([*other.scans, *other.clears], self.writes, self.clears)
             or _hits(self.clears, other.reads, ())
-            or bool(other.queries and (self.writes or self.clears))
+            or self._changes_queries(other)
         )
+
+    def _changes_queries(self, other: Footprint) -> bool:
+        if not other.queries:
+            return False
+        if self.entries is None or other.entries is None:
+            return bool(self.writes or self.clears)
+        return self.entries.changed.overlaps(other.entries.queried)
 
 
 def footprint_of(txn: Txn) -> Footprint:
@@ -95,7 +105,13 @@ def blocker(view: View, ledger: Ledger, wanted: Footprint, now_ms: float = math.
         for part in ledger.parts:
             if part.has_ranges and _hits(_ranges_of(view, part.vote), wanted.writes, wanted.clears):
                 return part.vote
+            if part.has_ranges and wanted.clears and view.get(query_lock_key(part.vote)) is not None:
+                return part.vote  # a clear does not read its rows, so their entries are unknown
     return 0
+
+
+def query_lock_key(vote: int) -> bytes:
+    return keys.RANGE_LOCK_PREFIX + _VOTE.pack(vote) + b"q"
 
 
 def writers_of(view: View, wanted: Sequence[bytes], now_ms: int) -> list[int]:
@@ -135,6 +151,7 @@ def unlock(overlay: Overlay, vote: int, locked: Iterable[bytes], *, has_ranges: 
             overlay.delete(row_key)
     if has_ranges:
         overlay.delete(keys.RANGE_LOCK_PREFIX + _VOTE.pack(vote))
+        overlay.delete(query_lock_key(vote))
 
 
 def _first_holder(row: bytes) -> int:

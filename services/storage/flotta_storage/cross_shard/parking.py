@@ -21,6 +21,7 @@ from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN
 
 from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.cross_shard.index_compares import query_blocker
+from flotta_storage.cross_shard.query_locks import blocking_query, read_query_locks
 from flotta_storage.cross_shard.waiters import Blocked, Done, Waiter, WaitState
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
@@ -34,6 +35,10 @@ def blocking_vote(replica: Replica, wanted: Footprint) -> int:
     ledger = replica.ledger()
     now_ms = replica.machine.group_time_ms()
     vote = blocker(view, ledger, wanted, now_ms)
+    if not vote and wanted.writes and (locks := read_query_locks(view, ledger)):
+        if wanted.entries is None:
+            return min(locks)
+        vote = blocking_query(locks, replica.indexes(), wanted.entries.changed)
     if not vote and wanted.queries and (state := replica.state()) is not None:
         return query_blocker(view, state, ledger, wanted.queries, now_ms)
     return vote
@@ -58,7 +63,7 @@ class Parking:
         self, replica: Replica, wanted: Footprint, until_ms: int, done: Done, after_vote: int = 0
     ) -> None:
         """Wait until no lock blocks the footprint, nor an earlier reservation its writes. `after_vote`: also wait for
-        this part, which has locked a unique value."""
+        this part, which has locked a unique value or a range of an index."""
         last_poll_ms = until_ms - POLL_MS  # the write needs the time after `until_ms`
         waiter = Waiter(until_ms, done, partial(blocking_vote, replica, wanted), claim=wanted, vote=after_vote)
         if wanted.writes or wanted.clears:

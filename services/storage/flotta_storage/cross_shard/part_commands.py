@@ -2,7 +2,8 @@
 
 Version 1 of prepares and decides reports a lock as a conflict, locks rows with a TTL exclusively, and needs all keys of
 a range in the shard. In version 2, a range stands for those of its keys that the shard owns. Version 3 adds index
-compares (`index_compares.py`). Any write could change their results, so their part locks all keys, shared.
+compares (`index_compares.py`), whose part locks all keys, shared. Version 4 locks only their ranges (`query_locks.py`),
+and adds the steps `rewrite` and `put_unless`.
 
 Invariants:
 - From its prepare to its finish, nothing that a part has read or will write changes, or is seen to change.
@@ -29,13 +30,14 @@ from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, headers_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
 from flotta_storage.cross_shard.index_compares import compare_queries, query_blocker
+from flotta_storage.cross_shard.query_locks import lock_queries
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, owns_all, run_steps
 from flotta_storage.txns.txn_steps import KEPT_ANSWER_BYTES_MAX, TxnRows, UncachedView
 
 PREPARE: Final = "kv.prepare"
 FINISH: Final = "kv.finish"
 VERSION: Final = 1  # of finishes and fences
-VERSIONS: Final = (1, 2, 3)  # of prepares and decides
+VERSIONS: Final = (1, 2, 3, 4)  # of prepares and decides
 PARTS_MAX: Final = 1_000  # open ones of a shard
 PARTS_BYTES_MAX: Final = 64 << 20
 
@@ -71,7 +73,7 @@ def prepare(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOu
         return changes
     expiry_ms = _expiry_times(overlay, rows, wanted, command.now_ms)
     expiry_ms.update((key, time_ms) for key, time_ms in queried.items() if key not in wanted.writes)
-    locked_ranges = [ALL_KEYS] if asked.queries else wanted.scans
+    locked_ranges = [ALL_KEYS] if asked.queries and version < 4 else wanted.scans
     held = Footprint({*wanted.reads, *expiry_ms}, wanted.writes, locked_ranges)
     if version == 1:
         held = Footprint({*wanted.reads} - {*expiry_ms}, {*wanted.writes, *expiry_ms}, wanted.scans)
@@ -87,7 +89,11 @@ def prepare(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOu
     ).SerializeToString()
     overlay.put(keys.part_key(command.revision), row)
     lock(overlay, command.revision, held, expiry_ms)
-    opened = OpenPart(command.revision, asked.attempt.id, len(row), bool(held.scans))
+    size = len(row)
+    if asked.queries and version >= 4:
+        lock_queries(overlay, command.revision, asked.queries)
+        size += sum(len(query.start) + len(query.end) for query in asked.queries)
+    opened = OpenPart(command.revision, asked.attempt.id, size, bool(held.scans or asked.queries))
     write_ledger(overlay, state, ledger._replace(last_revision=command.revision, parts=(*ledger.parts, opened)))
     return Verdict(kind=Verdict.PREPARED, vote=vote)
 

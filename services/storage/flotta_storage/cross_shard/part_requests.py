@@ -15,7 +15,7 @@ from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.features import Feature
 from flotta_cluster.requests.query_checks import check_index_compares
 from flotta_cluster.requests.request_checks import RequestLimits
-from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, check_part, writes_rows
+from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, check_part, has_extended_puts, writes_rows
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
 from flotta_proto.flotta.storage_pb2 import (
@@ -40,6 +40,7 @@ from flotta_storage.core.limits import Refusal, check_key
 from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.cross_shard.home_commands import decide_payloads
+from flotta_storage.cross_shard.index_claims import with_entries
 from flotta_storage.cross_shard.part_commands import PARTS_MAX, finish_payload, prepare_payloads
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -121,7 +122,7 @@ class PartRequests:
             declined = Verdict(kind=Verdict.STALE, is_locked=True)
         parking = self._shards.parking
         may_yield = declined is None and parking.has_claims(replica)
-        yields = may_yield and parking.is_claimed(replica, _claim_of(asked), request.ticket)
+        yields = may_yield and parking.is_claimed(replica, _claim_of(asked, replica, gate), request.ticket)
         if isinstance(asked, Decide):
             if asked.attempt.home_group != replica.group:  # the home has merged, and a later shard has its name
                 return replies.moved(request, self._shards.hints)
@@ -129,6 +130,8 @@ class PartRequests:
                 self._shards.note_locked(replica, request)
                 return replies.locked(request)
             asked.is_declined = declined is not None
+            if asked.is_declined:
+                asked.ClearField("txn")  # it may have steps that a replica does not know
             stamp_ms = stamps.of(replica) if asked.request_id else upkeep_stamp_ms(stamps.of, replica)
             return _Entry(request, decide_payloads[version](stamp_ms, asked.SerializeToString()), declined)
         if asked.group != replica.group:
@@ -171,15 +174,20 @@ class PartRequests:
 
 
 def _version_of(asked: Prepare | Decide, gate: WriteGate) -> int:
+    if isinstance(asked, Prepare) and asked.queries and gate.knows(Feature.QUERY_LOCKS):
+        return 4
+    if gate.knows(Feature.EXTENDED_PUTS) and has_extended_puts(asked.txn):
+        return 4
     if asked.queries:
         return 3
     return 2 if gate.knows(Feature.WAITING_PARTS) else 1
 
 
-def _claim_of(asked: Prepare | Decide) -> Footprint:
+def _claim_of(asked: Prepare | Decide, replica: Replica, gate: WriteGate) -> Footprint:
     """The queries of a decide lock nothing, so they delay no waiting write."""
-    footprint = footprint_of(asked.txn)
-    return footprint._replace(queries=asked.queries) if isinstance(asked, Prepare) else footprint
+    footprint = footprint_of(asked.txn)._replace(queries=asked.queries)
+    claim = with_entries(footprint, asked.txn, replica, gate.level)
+    return claim if isinstance(asked, Prepare) else claim._replace(queries=())
 
 
 def _declined(request: Operation, gate: WriteGate, asked: Prepare | Decide) -> Verdict | None:
@@ -190,6 +198,8 @@ def _declined(request: Operation, gate: WriteGate, asked: Prepare | Decide) -> V
     except (InvalidArgument, PayloadTooLarge) as error:
         invalid = Refusal("txn", error.message, too_large=isinstance(error, PayloadTooLarge))
         return _refusal(replies.refused(request, invalid))
+    if effects.has_extended_puts and not gate.knows(Feature.EXTENDED_PUTS):
+        return _refusal(replies.needs_upgrade(request, Feature.EXTENDED_PUTS.label))
     # A queried table may decide without being written. Once it moves, the new cluster would lack the request id.
     would_lose_id = gate.rule.moved and isinstance(asked, Decide) and bool(asked.queries and asked.request_id)
     if gate.read_only is not None and (effects.writes or gate.rule.is_copying or would_lose_id):

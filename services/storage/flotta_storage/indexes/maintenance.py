@@ -1,7 +1,8 @@
 """Keeps index entries in step with rows, by wrapping the handlers of all commands. Pure.
 
 On a shard with indexes, a handler writes to a layer of its own. Its rows are compared with the previous ones, and the
-changed entries join the same engine write. If a unique or strict index objects, the layer is dropped instead.
+changed entries join the same engine write. If a unique or strict index objects, or an open part has locked one of the
+entries, the layer is dropped instead.
 
 Invariant: the result does not depend on how log entries are batched.
 """
@@ -17,15 +18,18 @@ from flotta_replica.api import BulkHandler, BulkResult, Command, LiveView, Overl
 from flotta_replica.overlay import Layer
 
 from flotta_storage.core import keys
-from flotta_storage.core.ledger import decode_ledger
+from flotta_storage.core.entry_ranges import EntryRanges
+from flotta_storage.core.ledger import decode_ledger, read_ledger
 from flotta_storage.core.log_commands import Effect, LogCommand
 from flotta_storage.core.rows import READ_AT_ONCE
 from flotta_storage.core.write_runs import WriteResults
+from flotta_storage.cross_shard.query_locks import QueryLocks, blocking_query, changed_entries, read_query_locks
 from flotta_storage.deletion.clear_command import has_rows_outside
 from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, Rows, ShardIndex, decode_catalog, read_catalog
 from flotta_storage.indexes.refusals import REFUSALS
-from flotta_storage.indexes.write_checks import find_obstacle, is_uncontended
+from flotta_storage.indexes.write_checks import WriteObstacle, find_obstacle, is_uncontended
 from flotta_storage.merge.merge_target import MERGE
+from flotta_storage.txns.txn_steps import UncachedView
 
 Writes = Mapping[bytes, bytes | None]
 ReadRows = Callable[[Sequence[bytes]], list[bytes | None]]
@@ -47,11 +51,19 @@ def pending_entries(catalog: IndexCatalog, parts: Iterable[bytes | None]) -> lis
 
 def _apply(declared: LogCommand, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     row = overlay.get(keys.INDEXES_KEY)
+    if row is not None and _query_locks_for(declared, overlay):
+        return [_apply_run(declared, overlay, [command])[0] for command in commands]
     if row is None or not (catalog := decode_catalog(row)).indexes:
         return declared.handler(overlay, commands)
     if catalog.checking or declared.effects & _NEEDS_OWN_LAYER:
         return [_apply_run(declared, overlay, [command])[0] for command in commands]
     return _apply_run(declared, overlay, commands)
+
+
+def _query_locks_for(declared: LogCommand, overlay: Overlay) -> QueryLocks:
+    """Of the other commands, clears and sweeps check the locks themselves, a finish was checked as a prepare, and takes
+    change only rows that no query returns."""
+    return read_query_locks(overlay, read_ledger(overlay)) if declared.name in REFUSALS else {}
 
 
 def _apply_run(declared: LogCommand, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
@@ -66,6 +78,11 @@ def _apply_run(declared: LogCommand, overlay: Overlay, commands: Sequence[Comman
         proposed = dict(_rows_of_part(parts[0][1]) if parts else rows)
         if obstacle := find_obstacle(overlay, catalog.checking, proposed, last.now_ms):
             return [REFUSALS[name](overlay, last, obstacle)]
+    if locks := _query_locks_for(declared, overlay):
+        written = _rows_of_part(parts[0][1]) if parts else rows
+        entries = EntryRanges(changed_entries(UncachedView(overlay), catalog, written))
+        if written and (vote := blocking_query(locks, catalog, entries)):
+            return [REFUSALS[name](overlay, last, WriteObstacle(vote=vote))]
     changed = []
     if Effect.ADDS_UNCHECKED_ROWS in declared.effects and (rows or name == MERGE):
         complete = (index for index in catalog.indexes if index.phase is not IndexPhase.FILLING)
@@ -84,8 +101,10 @@ def _apply_run(declared: LogCommand, overlay: Overlay, commands: Sequence[Comman
 def _apply_bulk(
     handler: BulkHandler, view: LiveView, kept: Writes, payloads: Sequence[bytes], revision: int, now_ms: int
 ) -> BulkResult | None:
-    made = handler(view, kept, payloads, revision, now_ms)
     row = kept[keys.INDEXES_KEY]
+    if row is not None and any(part.has_ranges for part in decode_ledger(kept[keys.LEDGER_KEY]).parts):
+        return None  # the ranges may be those of queries
+    made = handler(view, kept, payloads, revision, now_ms)
     if row is None or made is None or not (catalog := decode_catalog(row)).indexes:
         return made
     writes = dict.fromkeys(made.deletes) | dict(made.puts)

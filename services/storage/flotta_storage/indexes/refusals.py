@@ -1,5 +1,5 @@
-"""The results of commands that a unique or strict index has stopped. A violation is recorded under the request id;
-a lock is not. Pure."""
+"""The results of commands that a unique or strict index, or the lock of a query, has stopped. A violation is recorded
+under the request id; a lock is not. Pure."""
 
 from __future__ import annotations
 
@@ -85,4 +85,4 @@ REFUSALS: Final[dict[str, Callable[[Overlay, Command, WriteObstacle], object]]] 
     PREPARE: _refuse_prepare,
     DECIDE: _refuse_decide,
 }
-"""The commands that unique and strict indexes check."""
+"""The commands that unique and strict indexes and the locks of queries check."""

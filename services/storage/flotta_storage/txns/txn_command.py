@@ -1,5 +1,5 @@
-"""The command `kv.txn@1`: compares, and then one of two lists of steps. All changes happen at one revision, or none
-does. Pure.
+"""The command `kv.txn`: compares, and then one of two lists of steps. All changes happen at one revision, or none
+does. Version 2 adds the steps `rewrite` and `put_unless`. Pure.
 
 The entry has the bytes of a `flotta.txn.v1.Txn`. Each step sees the changes of those before it. A transaction that
 cannot be done (a value is not a number, or there are too many rows, or the answer is too large) changes nothing, and
@@ -46,11 +46,10 @@ from flotta_storage.txns.txn_steps import (
 )
 
 TXN: Final = "kv.txn"
-TXN_VERSION: Final = 1
 _HEADER = struct.Struct(">BQHH")  # flags, epoch, bytes of the key, bytes of the request id
 _AGAIN = 1  # flag of calls that earlier releases logged: if the compares fail, the leader runs the function again
 _OUTCOME = struct.Struct(">BQ")
-_encode = command_encoder(TXN, TXN_VERSION)
+_ENCODERS: Final = {version: command_encoder(TXN, version) for version in (1, 2)}
 
 
 class TxnKind(enum.IntEnum):
@@ -89,12 +88,12 @@ class LoggedTxn:
     again: bool
 
 
-def txn_payload(stamp_ms: int, epoch: int, key: bytes, request_id: str, txn: bytes) -> bytes:
+def txn_payload(stamp_ms: int, epoch: int, key: bytes, request_id: str, txn: bytes, version: int = 1) -> bytes:
     """The log entry of a transaction that was checked."""
     request = request_id.encode()
     mark = fingerprint(b"txn", key, request, txn) if request else b""
     header = _HEADER.pack(0, epoch, len(key), len(request))
-    return _encode(stamp_ms, b"".join((header, key, request, mark, txn)))
+    return _ENCODERS[version](stamp_ms, b"".join((header, key, request, mark, txn)))
 
 
 def decode_txn(args: bytes) -> LoggedTxn:
@@ -109,7 +108,7 @@ def decode_txn(args: bytes) -> LoggedTxn:
 
 
 def apply_txns(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
-    """A run of `kv.txn@1` in log order."""
+    """A run of `kv.txn` in log order."""
     state = read_state(overlay)
     if state is None:
         return [TxnOutcome(TxnKind.SHARD_MOVED, command.revision) for command in commands]

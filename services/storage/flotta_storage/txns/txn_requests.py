@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
+from flotta_cluster.features import Feature
 from flotta_cluster.requests.queue_checks import only_consumes
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.txn_checks import check_label, check_txn
@@ -40,8 +41,14 @@ ANSWER_BYTES: Final = 16 << 10
 REPLY_BATCH_BYTES: Final = 1 << 20
 """Replies to reading transactions are collected up to this size, and then sent."""
 
-_ByShard = dict[tuple[int, int], tuple[Replica, list[Admitted]]]
-"""Transactions by group and timeout."""
+_ByShard = dict[tuple[int, int, int], tuple[Replica, list[Admitted]]]
+"""Transactions by group, timeout and version of the command."""
+
+
+class _CheckedTxn(NamedTuple):
+    replica: Replica
+    has_entry: bool  # in the log
+    version: int  # of `kv.txn`
 
 
 class Transactions:
@@ -63,28 +70,34 @@ class Transactions:
             if isinstance(found, Reply):
                 refused.append(found)
                 continue
-            replica, has_entry = found
+            replica, has_entry, version = found
             by_shard = writes if has_entry else reads
-            ours = by_shard.setdefault((replica.group, shards.deadlines.bucket(request)), (replica, []))
+            ours = by_shard.setdefault((replica.group, shards.deadlines.bucket(request), version), (replica, []))
             ours[1].append((request, size))
         if refused:
             answer(refused, 0)
-        for (_, timeout_ms), (replica, admitted) in reads.items():
+        for (_, timeout_ms, _), (replica, admitted) in reads.items():
             replica.reads += len(admitted)
             done = partial(self._read, replica, admitted, answer, timeout_ms)
             shards.groups.read_barrier_with(replica.group, done, timeout_ms)
         if writes:
             now_ms = shards.stamps.now_ms()
-            for (_, timeout_ms), (replica, admitted) in writes.items():
-                self._propose(replica, admitted, answer, timeout_ms, now_ms)
+            for (_, timeout_ms, version), (replica, admitted) in writes.items():
+                self._propose(replica, admitted, answer, timeout_ms, now_ms, version)
 
     def _propose(
-        self, replica: Replica, admitted: Sequence[Admitted], answer: Answer, timeout_ms: int, now_ms: int
+        self,
+        replica: Replica,
+        admitted: Sequence[Admitted],
+        answer: Answer,
+        timeout_ms: int,
+        now_ms: int,
+        version: int = 1,
     ) -> None:
         shards = self._shards
         stamp_ms = shards.stamps.of(replica, now_ms)
         payloads = [
-            txn_payload(stamp_ms, request.epoch, request.key, request.request_id, request.value)
+            txn_payload(stamp_ms, request.epoch, request.key, request.request_id, request.value, version)
             for request, _ in admitted
         ]
         done = partial(self._done, admitted, answer, replica, now_ms)
@@ -151,7 +164,7 @@ class Transactions:
         found = read_txn(view, state, Txn.FromString(request.value), revision, group_ms, wall_ms)
         return txn_reply(request, found, shards.hints, now_ms, group_ms)
 
-    def _checked(self, request: Operation) -> Reply | tuple[Replica, bool]:
+    def _checked(self, request: Operation) -> Reply | _CheckedTxn:
         """The replica that may do the transaction, and whether it needs an entry in the log; otherwise the reply that
         refuses it. Fields that this release does not know are removed from the request, so that none gets into the
         log."""
@@ -181,8 +194,11 @@ class Transactions:
             return replies.refused(request, refusal)
         if gate.no_space and effects.makes_rows and not (only_consumes(txn.success) and only_consumes(txn.failure)):
             return replies.refused(request, gate.no_space)
+        if effects.has_extended_puts and not gate.knows(Feature.EXTENDED_PUTS):
+            return replies.needs_upgrade(request, Feature.EXTENDED_PUTS.label)
         request.value = txn.SerializeToString()
-        return replica, effects.writes or bool(request.request_id)
+        version = 2 if effects.has_extended_puts else 1
+        return _CheckedTxn(replica, effects.writes or bool(request.request_id), version)
 
     def _done(
         self, proposed: Sequence[Admitted], answer: Answer, replica: Replica, now_ms: int, outcomes: list[Outcome]

@@ -1,4 +1,4 @@
-"""The compares and steps of `kv.txn@1` (`txn_command.py`), and the rows that they see. Pure.
+"""The compares and steps of `kv.txn` (`txn_command.py`), and the rows that they see. Pure.
 
 Everything here, limits included, defines what a logged command does, so it never changes.
 """
@@ -12,7 +12,16 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from flotta_cluster.requests.row_digest import digest_of_rows
-from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, StepResult, TouchStep
+from flotta_proto.flotta.txn_pb2 import (
+    AddStep,
+    Compare,
+    DeleteStep,
+    GetStep,
+    PutStep,
+    PutUnlessStep,
+    StepResult,
+    TouchStep,
+)
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_replica.api import Command
 from flotta_replica.overlay import Layer
@@ -242,6 +251,28 @@ def _put(rows: TxnRows, step: Any) -> StepResult:
     return result
 
 
+def _rewrite(rows: TxnRows, step: Any) -> StepResult:
+    put: PutStep = step.rewrite
+    result = StepResult()
+    existing = rows.row(put.key)
+    if existing is None:
+        rows.put(put.key, put.value, put.ttl_ms)
+        return result
+    header, raw = existing
+    if put.previous:
+        result.rows.append(rows.reply_row(put.key, header, value_of(raw)))
+    rows.write(put.key, put.value, header.expire_ms)
+    return result
+
+
+def _put_unless(rows: TxnRows, step: Any) -> StepResult:
+    put: PutUnlessStep = step.put_unless
+    if rows.row(put.unless_key) is not None:
+        return StepResult()
+    rows.put(put.key, put.value, put.ttl_ms)
+    return StepResult(count=1)
+
+
 def _delete(rows: TxnRows, step: Any) -> StepResult:
     delete: DeleteStep = step.delete
     result = StepResult()
@@ -289,4 +320,7 @@ STEPS: Final[dict[str | None, Callable[[TxnRows, Any], StepResult]]] = {
     "delete": _delete,
     "add": _add,
     "touch": _touch,
+    # Leaders log these only in `kv.txn@2`, `kv.prepare@4` and `kv.decide@4`.
+    "rewrite": _rewrite,
+    "put_unless": _put_unless,
 }
