@@ -119,7 +119,7 @@ def test_text_is_stored_unchanged(admin: Visitor, client: Client, table: str, va
     assert after is not None
     assert after.value == value.encode()
     assert after.version > before.version
-    assert abs(after.expire_time_ms - before.expire_time_ms) < 60_000
+    assert after.expire_time_ms == before.expire_time_ms
 
 
 def test_ttl_can_be_changed_without_changing_the_value(admin: Visitor, client: Client, table: str) -> None:
@@ -130,6 +130,8 @@ def test_ttl_can_be_changed_without_changing_the_value(admin: Visitor, client: C
     changed = rows.get("span")
     assert changed is not None
     assert (changed.value, changed.expire_time_ms > changed.update_time_ms) == (b"\x00", True)
+    admin.save(page, life="keep")
+    assert rows.get("span") == changed
     admin.save(page, life="never")
     changed = rows.get("span")
     assert changed is not None

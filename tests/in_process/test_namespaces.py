@@ -8,6 +8,7 @@ from typing import Any
 import grpc
 import pytest
 from calm_cluster import CalmCluster, small_cluster
+from flotta_cluster.features import Feature
 from flotta_gateway.faces.primatomic import keys, rows
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -18,6 +19,7 @@ from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
+from flotta_storage.replicas.replica_table import Replica
 
 MIB = 1 << 20
 
@@ -110,6 +112,23 @@ def test_key_expires_after_its_ttl(app: App) -> None:
     assert app.put("short", b"v", ttl_ms=1_000) == app.put("short", b"v") == 0
     app.cluster.wait(2_000)
     assert app.get("short") == b"v", "a put without a time clears it"
+
+
+@pytest.mark.parametrize(("levels_behind", "drift_ms_max"), [(0, 0), (1, 100)])
+def test_swap_keeps_the_expiry(app, monkeypatch, levels_behind, drift_ms_max):
+    async def noting(*arguments):
+        row = await get(*arguments)
+        expiries_ms.append(row.expire_time_ms)
+        return row
+
+    get = rows.NamespaceRows.get
+    expiries_ms = []
+    monkeypatch.setattr(rows.NamespaceRows, "get", noting)
+    monkeypatch.setattr(Replica, "level", lambda *_: Feature.EXTENDED_PUTS.level - levels_behind)
+    assert app.put("a", b"1", ttl_ms=60_000) == 0
+    assert [app.swap("a", b"1", b"2") for _ in range(2)] == [True, False]
+    before_ms, after_ms = expiries_ms
+    assert abs(after_ms - before_ms) <= drift_ms_max
 
 
 def test_swap_requires_the_expected_value(app: App) -> None:

@@ -139,6 +139,7 @@ def test_edited_token_returns_no_rows_outside_the_prefix(client, bound, reverse)
 def test_updates_in_a_transaction_keep_unknown_fields_and_ttl(client, address, name):
     rows = client.table(name, dict)
     rows.put("a", {"total": 0, "plan": "paid"}, ttl_ms=3_600_000)
+    expiry_ms = rows.get("a").expire_time_ms
 
     def add(order):
         return Order(order.total + 1)
@@ -154,7 +155,7 @@ def test_updates_in_a_transaction_keep_unknown_fields_and_ttl(client, address, n
 
     asyncio.run(run())
     assert values(rows.scan()) == [{"total": 3, "notes": [], "plan": "paid"}, {"total": 7, "notes": []}]
-    assert [bool(entry.expire_time_ms) for entry in rows.scan()] == [True, False]
+    assert [entry.expire_time_ms for entry in rows.scan()] == [expiry_ms, 0]
 
 
 def test_if_value_compares_decoded_json(client, name):
@@ -262,10 +263,7 @@ def test_update_keeps_the_ttl_and_needs_a_default_to_create(client, name):
     assert counts.update("n", lambda old: old + 1, default=0, ttl_ms=3_600_000) == 1
     first = counts.get("n")
     assert counts.update("n", lambda old: old + 1) == 2 and counts.increment("n") == 3
-    last = counts.get("n")
-    assert (
-        last.expire_time_ms - last.update_time_ms <= 3_600_000 and last.expire_time_ms >= first.expire_time_ms - 60_000
-    )
+    assert counts.get("n").expire_time_ms == first.expire_time_ms
     counts.update("n", int, ttl_ms=0)
     assert counts.get("n").expire_time_ms == 0
 
@@ -393,6 +391,7 @@ def test_slow_time_response_does_not_shorten_a_ttl(client, name, monkeypatch):
         ahead_s[0] += 7_200
         return until_known(*arguments, **options)
 
+    monkeypatch.setattr(client._calls.cluster.older_tables, "has_any", lambda *_: True)
     monkeypatch.setattr(transactions, "until_known", slow)
     monkeypatch.setattr("flotta._sync.transactions.kept_ttls.time", SimpleNamespace(monotonic=lambda: ahead_s[0]))
     table.update("n", lambda old: old + 1)

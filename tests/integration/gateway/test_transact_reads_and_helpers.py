@@ -81,9 +81,10 @@ def test_increment_sees_own_writes_and_keeps_the_ttl(client):
         return t.increment("a", 5), t.increment("a"), t.increment("b", ttl_ms=600_000), t.increment("c", -1, ttl_ms=9)
 
     client.touch("a", ttl_ms=600_000)
+    expiry_ms = client.get("a").expire_time_ms
     assert client.transact(count) == (105, 106, 1, 99)
-    rows = [(entry.value, entry.expire_time_ms > 0) for entry in client.get_many(list("abc"))]
-    assert rows == [(b"106", True), (b"1", True), (b"99", False)]
+    rows = [(entry.value, entry.expire_time_ms) for entry in client.get_many(list("abc"))]
+    assert rows == [(b"106", expiry_ms), (b"1", client.get("b").update_time_ms + 600_000), (b"99", 0)]
     for value in ("1_0", str(2**63 - 1)):
         client.put("d", value)
         with pytest.raises(PreconditionFailedError, match="table default, key b'd'"):

@@ -43,6 +43,7 @@ from flotta._core.routing import (
     next_frame,
     settle,
 )
+from flotta._core.transactions.extended_puts import OlderTables
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
@@ -162,6 +163,7 @@ class AsyncLeaders:
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
+        self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}
         self.hot_keys: dict[object, int] = {}
         self.job_queues = SharedQueueState()

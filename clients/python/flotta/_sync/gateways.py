@@ -30,6 +30,7 @@ from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut
 from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
 from flotta._core.token_file import TokenFile
 from flotta._core.tracing import add_trace, trace_headers
+from flotta._core.transactions.extended_puts import OlderTables
 from flotta._sync.channels import CLOSED, Channels, Stream
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
 from flotta.transport.calls import SHORT, Kind, Metadata, Rpc
@@ -77,6 +78,7 @@ class Gateways:
         self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf
         self.queues: dict[Any, Any] = {}  # of `turns`
+        self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}  # of `update`
         self.hot_keys: dict[object, int] = {}  # of `reservations`: how long to reserve each
         self.job_queues = SharedQueueState(has_one_credential=not callable(token) or isinstance(token, TokenFile))

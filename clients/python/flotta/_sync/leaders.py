@@ -41,6 +41,7 @@ from flotta._core.routing import (
     next_frame,
     settle,
 )
+from flotta._core.transactions.extended_puts import OlderTables
 from flotta._sync.channels import CLOSED, Channels, Stream
 from flotta._sync.map_watch import MapWatch
 from flotta._sync.primitives import Background, Event, Lock, run_all
@@ -163,6 +164,7 @@ class Leaders:
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
+        self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}
         self.hot_keys: dict[object, int] = {}
         self.job_queues = SharedQueueState()

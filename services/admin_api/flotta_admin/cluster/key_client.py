@@ -170,6 +170,26 @@ class KeyClient:
         async with self._value_slot():
             await self._write(token, KvStub, "Put", kv_tables_pb2.PutRequest(table=table, put=put))
 
+    async def rewrite(
+        self, token: str, table: str, key: bytes, value: bytes | None, left_ms: int, version: int
+    ) -> None:
+        """Like `put`, but keep the expiry time. An older cluster refuses that, and gets the TTL `left_ms`.
+        Without a value, nothing changes."""
+        same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
+        if value is None:
+            if not await self.commit(token, table, txn_pb2.Txn(compares=[same])):
+                raise VersionMismatch("the key has another version")
+            return
+        rewrite = txn_pb2.Step(rewrite=txn_pb2.PutStep(key=key, value=value, ttl_ms=left_ms))
+        try:
+            async with self._value_slot():
+                is_same = await self.commit(token, table, txn_pb2.Txn(compares=[same], success=[rewrite]))
+        except (errors.InvalidArgument, errors.PreconditionFailed):  # for any other reason, the put is refused too
+            await self.put(token, table, key, value, left_ms, version)
+            return
+        if not is_same:
+            raise VersionMismatch("the key has another version")
+
     async def touch(self, token: str, table: str, key: bytes, ttl_ms: int, version: int) -> None:
         """Change only the TTL of this version. Raises VersionMismatch if there is another one."""
         same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)

@@ -6,7 +6,8 @@ a second, so this simulator finds what the simulator of whole clusters is too sl
 
 Checked: all that `worlds/cluster/serial_order.py` checks, and that no part, lock or decision outlives the faults. A
 request whose outcome is unknown gets an answer when it is retried after the faults. Then one fault lasts
-(`lasting_faults.py`). A second run of the same seed has transactions that query indexes (`queries/world.py`).
+(`lasting_faults.py`). A second run of the same seed has transactions that query indexes (`queries/world.py`). Some
+seeds have a third one, with counters that expire (`counters.py`).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from flotta_sim.muted_logs import muted_logs
 from sim.result import RunResult, run_to_result
 
 from worlds.cluster.list_clients import STRONG, Call, ListClients
+from worlds.commits.counters import run_counters
 from worlds.commits.delays import LATE_S
 from worlds.commits.focus import draw_focus
 from worlds.commits.lasting_faults import CommitLiveness
@@ -32,6 +34,7 @@ from worlds.commits.site import SETTINGS, CommitSite
 FAULTS_S = 1
 SETTLE_S = 10
 LIVENESS_S = 60
+COUNTERS_EVERY = 4  # seeds
 
 
 class _HastyClients(ListClients):
@@ -88,8 +91,11 @@ def run_keys(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
 
 
 def run_commits(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
-    """The two runs share nothing, so a change to one of them leaves the other's transcript as it is."""
+    """The runs share nothing, so a change to one of them leaves the others' transcripts as they are."""
     keys = run_keys(seed, echo)
     if keys.violation:
         return keys
-    return keys.followed_by(run_queries(seed, echo))
+    result = keys.followed_by(run_queries(seed, echo))
+    if result.violation or seed % COUNTERS_EVERY:
+        return result
+    return result.followed_by(run_counters(seed, echo))

@@ -1,37 +1,48 @@
-"""Computes the TTL with which a transaction's write keeps the expiry time of a row.
+"""Estimates the TTLs with which a commit keeps the expiry times of rows, on a cluster without the step `rewrite`.
 
-A write can only set a TTL, not an expiry time. So the remaining time is computed from the shard's clock, which is exact
-to within the difference of two requests' latencies. A process remembers the expiry time that it aimed at, so that this
-error does not accumulate over its updates of one key.
+A plain put can only set a TTL. So the remaining time is computed from the cluster's clock just before the commit, which
+is exact to within the difference of two requests' latencies. A process remembers the expiry time that it aimed at, so
+that this error does not accumulate over its updates of one key.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from typing import Any
+from collections.abc import Callable, Mapping
 
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import transactions
-from flotta._async.transactions.function_runs import AsyncFunctionRun
+from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
-from flotta.models import Entry
+from flotta._core.transactions.txn_accesses import TableAccesses
 
 REMEMBERED_KEYS = 1_000
 DRIFT_MS_MAX = 50
 PROBES_MAX = 2
 
 
-async def ttl_left_ms(calls: AsyncCalls, run: AsyncFunctionRun, entry: Entry[Any]) -> int:
-    """The TTL with which a write keeps the entry's expiry time."""
-    if not entry.expire_time_ms:
-        return 0
-    row = calls.table, entry.key, entry.create_time_ms
-    expiry_ms = _aimed_expiry_ms(calls.cluster.expiries, row, entry.expire_time_ms)
-    return max(1, expiry_ms - await _shard_time_ms(calls, run, entry.key))
+async def set_estimated_ttls(
+    calls: AsyncCalls,
+    txns: Mapping[str, pb.Txn],
+    tables: Mapping[str, TableAccesses],
+    new_attempts: Callable[[], Attempts],
+) -> None:
+    """Change the puts of `txns` that have to keep an expiry time."""
+    time_ms: int | None = None
+    for name, txn in txns.items():
+        for step in txn.success:
+            entry = tables[name].kept_expiries.get(step.put.key)
+            if entry is None:
+                continue
+            if time_ms is None:
+                time_ms = await _shard_time_ms(calls.of_table(name), new_attempts, entry.key)
+            row = name, entry.key, entry.create_time_ms
+            expiry_ms = _aimed_expiry_ms(calls.cluster.expiries, row, entry.expire_time_ms)
+            step.put.ttl_ms = max(1, expiry_ms - time_ms)
 
 
 def _aimed_expiry_ms(expiries: dict[object, int], row: object, stored_ms: int) -> int:
@@ -44,7 +55,7 @@ def _aimed_expiry_ms(expiries: dict[object, int], row: object, stored_ms: int) -
     return stored_ms
 
 
-async def _shard_time_ms(calls: AsyncCalls, run: AsyncFunctionRun, key: bytes) -> int:
+async def _shard_time_ms(calls: AsyncCalls, new_attempts: Callable[[], Attempts], key: bytes) -> int:
     """The shard's time when a request that is sent now will arrive. A shard reports it only to requests with an id."""
     request = pb.CommitRequest(
         table=calls.table, txn=pb.Txn(success=[pb.Step(get=pb.GetStep(key=key, keys_only=True))])
@@ -53,9 +64,7 @@ async def _shard_time_ms(calls: AsyncCalls, run: AsyncFunctionRun, key: bytes) -
         request.ctx.request_id = os.urandom(12).hex()
         sent_s = time.monotonic()
         with nothing_written():
-            response = await transactions.until_known(
-                calls, transactions.COMMIT, request, run.new_attempts(), writes=False
-            )
+            response = await transactions.until_known(calls, transactions.COMMIT, request, new_attempts(), writes=False)
         raise_unless_ok(response.status)
         if (took_ms := round((time.monotonic() - sent_s) * 1000)) <= DRIFT_MS_MAX:
             break

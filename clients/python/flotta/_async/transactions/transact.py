@@ -63,6 +63,7 @@ async def transact(
             before = run
             cancellations_before = cancellations()
             run = AsyncFunctionRun(calls, attempts, request_id, turn, snapshot, reservation) if conflicts else run
+            run.earlier_conflicts = conflicts
             transaction: AsyncTransaction[Any] = AsyncTransaction(calls, run)
             try:
                 result = await transaction._call(function)

@@ -22,7 +22,6 @@ from flotta._async.primitives import returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.tables import AsyncTable
 from flotta._async.transactions.function_runs import AsyncFunctionRun
-from flotta._async.transactions.kept_ttls import ttl_left_ms
 from flotta._core import arguments
 from flotta._core.messages import get_request, scan_request
 from flotta._core.retries import nothing_written
@@ -227,18 +226,20 @@ class AsyncTransaction(Generic[V]):
 
     @tracked
     async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration = 0) -> int:
-        """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its TTL, to
-        within a few milliseconds."""
+        """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its expiry
+        time."""
         with KeyErrors(self._table, key) as name:
             by, ttl = arguments.number("by", by), arguments.ttl_ms(ttl_ms)
         entry = await self.table(self._table).get(name)
-        left_ms = 0 if entry is None else await ttl_left_ms(self._calls, self._run, entry)
         with self._lock:
+            self._run.check_open()
             if (own := self._written.get(name)) is not None:  # perhaps by another task, during the read
                 entry = written_entry(own)
-                left_ms = own.put.ttl_ms
             number = incremented(self._table, name, b"0" if entry is None else entry.value, by)
-            self.table(self._table).put(name, b"%d" % number, ttl_ms=ttl if entry is None else left_ms)
+            if entry is None:
+                self._accesses.write(name, put_step(name, b"%d" % number, ttl))
+            else:
+                self._accesses.rewrite(entry, b"%d" % number)
         return number
 
     @tracked
@@ -260,12 +261,13 @@ class AsyncTransaction(Generic[V]):
             else:
                 value = function(copy.deepcopy(cast("V", default)) if entry is None else entry.value)
                 data = self._encode(name, value)
-            left_ms = ttl or 0
-            if ttl is None and entry is not None:
-                left_ms = await ttl_left_ms(self._calls, self._run, entry) if own is None else own.put.ttl_ms
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read
-                    self._write(name, put_step(name, data, left_ms))
+                    self._run.check_open()
+                    if ttl is None and entry is not None:
+                        self._accesses.rewrite(entry, data)
+                    else:
+                        self._accesses.write(name, put_step(name, data, ttl or 0))
                     return cast("V", data if self._values is None else value)
             self._run.new_attempts()  # raises after the deadline
 
@@ -315,7 +317,9 @@ class AsyncTransaction(Generic[V]):
     async def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
         if self._run.jobs is not None and not self._run.closed_by and self._run.jobs.needs_requests():
-            duplicates = await self._run.jobs.prepare(self._run.new_attempts())
+            duplicates = await self._run.jobs.prepare(
+                self._run.new_attempts(), may_delegate=self._run.may_delegate_dedup()
+            )
             with self._lock:
                 self._run.check_open()
                 self._run.jobs.place_in_groups(self._run)
@@ -334,7 +338,7 @@ class AsyncTransaction(Generic[V]):
     def _write(self, key: bytes, step: pb.Step) -> None:
         with self._lock:
             self._run.check_open()
-            self._written[key] = step
+            self._accesses.write(key, step)
 
     @tracked
     async def commit(self, *, write: bool = True) -> bool:

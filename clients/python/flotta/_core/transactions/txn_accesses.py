@@ -36,12 +36,24 @@ class TableAccesses:
     ranges: list[pb.Compare] = field(default_factory=list)
     range_rows: dict[bytes, Entry] = field(default_factory=dict)  # stored rows that `ranges` or `queries` validate
     written: dict[bytes, pb.Step] = field(default_factory=dict)
+    kept_expiries: dict[bytes, Entry] = field(default_factory=dict)  # stored rows whose put keeps their expiry time
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
     guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
     queries: list[pb.IndexRead] = field(default_factory=list)
     query_places: dict[tuple[int, bytes], int] = field(default_factory=dict)  # in `queries`, by index id and request
     written_rows: dict[int, dict[bytes, WrittenRow]] = field(default_factory=dict)  # by index id and key
     has_queues: bool = False
+
+    def write(self, key: bytes, step: pb.Step) -> None:
+        self.written[key] = step
+        self.kept_expiries.pop(key, None)
+
+    def rewrite(self, entry: Entry, value: bytes) -> None:
+        """Replace the value of a row that this run has read or put, and keep its expiry."""
+        own = self.written.get(entry.key)
+        self.written[entry.key] = put_step(entry.key, value, 0 if own is None else own.put.ttl_ms)
+        if own is None and entry.expire_time_ms:
+            self.kept_expiries[entry.key] = entry
 
     def has_reads(self) -> bool:
         return bool(self.read or self.ranges or self.queries)

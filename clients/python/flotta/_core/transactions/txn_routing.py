@@ -37,7 +37,7 @@ def any_key(table: pb.CrossShardRequest.Table) -> bytes:
 
 
 def step_key(step: pb.Step) -> bytes:
-    return step.put.key or step.delete.key or step.get.key
+    return step.put.key or step.delete.key or step.get.key or step.rewrite.key or step.put_unless.key
 
 
 def spans_shards(txn: pb.Txn, table_id: str, shard_count: int) -> bool:

@@ -14,6 +14,7 @@ from functools import lru_cache, partial
 
 from flotta_cluster import older_peers
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.requests.txn_checks import has_extended_puts
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
 
@@ -78,14 +79,15 @@ def answer_to(
             layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
     request = pb.CommitRequest(table=table, ticket=options.ticket if txn.success else 0)
     request.txn.CopyFrom(txn)
-    is_spread = partial(is_refused_as_spread, txn)
     sent_s = time.monotonic()
     response: pb.CommitResponse = until_known(
-        calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=is_spread
+        calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=partial(_leaves_doubt, txn)
     )
     if table in cluster.job_queues.checked_tables and response.succeeded:
         cluster.job_queues.renew_check(table, table_of(response.status.shard_id), sent_s)
-    if not is_spread(response):
+    if not is_refused_as_spread(txn, response):
+        if attempts.in_doubt:
+            raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {response.status.message}")
         return response
     if attempts.in_doubt:  # a delayed attempt could still be applied, if the shards merge
         return _across_shards(calls, txns, attempts, options, id_in_doubt=request.ctx.request_id)
@@ -178,6 +180,12 @@ def _home_id(calls: Calls, commit: pb.CrossShardRequest, attempts: Attempts) -> 
         if response.status.code != Status.NOT_FOUND:
             raise_unless_ok(response.status)
     return table_of(response.status.shard_id)
+
+
+def _leaves_doubt(txn: pb.Txn, response: pb.CommitResponse) -> bool:
+    """An older gateway refuses steps that a newer one may have committed."""
+    may_be_older = response.status.code == Status.INVALID_ARGUMENT and has_extended_puts(txn)
+    return may_be_older or is_refused_as_spread(txn, response)
 
 
 def _is_not_ok(response: pb.CrossShardResponse) -> bool:

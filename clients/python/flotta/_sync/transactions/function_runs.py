@@ -7,6 +7,7 @@ Invariant: the writes of a run are committed at most once, and only if all of it
 from __future__ import annotations
 
 import threading
+import time
 from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -18,6 +19,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.caller_warnings import warn
 from flotta._core.messages import entry_in, raise_unless_ok
 from flotta._core.retries import nothing_written
+from flotta._core.transactions.extended_puts import with_rewrites
 from flotta._core.transactions.kept_results import NO_RESULT, AlreadyCommitted
 from flotta._core.transactions.txn_accesses import RunAccesses, step_count
 from flotta._core.transactions.txn_fields import name_large_value
@@ -25,14 +27,24 @@ from flotta._sync.calls import Calls
 from flotta._sync.commits import cross_shard
 from flotta._sync.commits.reservations import Reservation
 from flotta._sync.open_calls import OpenCalls
+from flotta._sync.transactions.kept_ttls import set_estimated_ttls
 from flotta._sync.transactions.snapshot_reads import SnapshotReads
 from flotta._sync.transactions.turn_queues import Turn
-from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, OutcomeUnknownError, UnavailableError
+from flotta.errors import (
+    FlottaError,
+    InvalidArgumentError,
+    NoTableError,
+    OutcomeUnknownError,
+    PreconditionFailedError,
+    UnavailableError,
+)
 from flotta.models import Entry
 
 if TYPE_CHECKING:
     from flotta._sync.transactions.txn_jobs import TxnJobs
 
+CONFLICTS_TO_LOCK_DEDUP = 2
+_OLDER_REFUSALS = (InvalidArgumentError, PreconditionFailedError)  # without their subclasses
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
 
@@ -41,6 +53,7 @@ class FunctionRun(RunAccesses):
     """The views of a transaction for each of its tables share it. All runs of a call share the arguments."""
 
     jobs: TxnJobs | None = None
+    earlier_conflicts = 0
 
     def __init__(
         self,
@@ -71,6 +84,14 @@ class FunctionRun(RunAccesses):
         """Not after a commit that was interrupted, or got no answer."""
         if self.jobs is not None and not isinstance(self.committed, OutcomeUnknownError):
             self.jobs.merge_duplicates(attempts)
+
+    def may_delegate_dedup(self) -> bool:
+        """Whether to let the shards drop duplicate jobs. If another shard must decide, that locks the deduplication key
+        exclusively, so it is a last resort."""
+        if self.calls.cluster.older_tables.has_any(list(self.tables), time.monotonic()):
+            return False
+        has_other_home = bool(self.request_id or self.queries())
+        return not has_other_home or self.earlier_conflicts >= CONFLICTS_TO_LOCK_DEDUP
 
     def listed_rows(self) -> list[pb.CrossShardRequest.Rows]:
         """What a gateway needs to validate scans of several shards. Without it, it refuses only those."""
@@ -209,15 +230,46 @@ class FunctionRun(RunAccesses):
             if step is not None and step.HasField("put"):
                 put = step.put
                 txns[place[0]].success.add(get=pb.GetStep(key=put.key, keys_only=True))
-        with nullcontext() if writes or kept_result else nothing_written():
-            response = self._exchange(txns, self.new_attempts(), kept_result)
-            raise_unless_ok(response.status)
+        if writes and (self._has_delegated_jobs() or any(self.tables[name].kept_expiries for name in txns)):
+            response = self._send_extended(txns, kept_result)
+        else:
+            with nullcontext() if writes or kept_result else nothing_written():
+                response = self._send_once(txns, kept_result)
         if writes:
             self.reservation.note_commit(txns, response)
         results = response.results if isinstance(response, pb.CommitResponse) else ()
         if put is not None and response.succeeded and results and results[-1].rows:
             self.passed_on = replace(entry_in(results[-1].rows[0], None), value=put.value)
         return response.succeeded
+
+    def _has_delegated_jobs(self) -> bool:
+        return self.jobs is not None and bool(self.jobs.delegated)
+
+    def _send_extended(self, txns: dict[str, pb.Txn], kept_result: bytes) -> pb.CommitResponse | pb.CrossShardResponse:
+        """Commit with the steps of `extended_puts`, or else without them. Older releases have no code for an unknown
+        step, but a refusal for any other reason is repeated."""
+        older = self.calls.cluster.older_tables
+        is_known_as_older = older.has_any(txns, time.monotonic())
+        if not is_known_as_older:
+            extended = {name: with_rewrites(txn, self.tables[name].kept_expiries) for name, txn in txns.items()}
+            if self.jobs is not None:
+                extended = self.jobs.with_delegated(extended)
+            try:
+                return self._send_once(extended, kept_result)
+            except _OLDER_REFUSALS as refusal:
+                if type(refusal) not in _OLDER_REFUSALS:
+                    raise
+        set_estimated_ttls(self.calls, txns, self.tables, self.new_attempts)
+        response = self._send_once(txns, kept_result)
+        # A conflict can hide another reason. But the next run has to read its deduplication keys.
+        if not is_known_as_older and (response.succeeded or self._has_delegated_jobs()):
+            older.note(txns, time.monotonic())
+        return response
+
+    def _send_once(self, txns: dict[str, pb.Txn], kept_result: bytes) -> pb.CommitResponse | pb.CrossShardResponse:
+        response = self._exchange(txns, self.new_attempts(), kept_result)
+        raise_unless_ok(response.status)
+        return response
 
     def _exchange(
         self, txns: dict[str, pb.Txn], attempts: Attempts, kept_result: bytes = b""

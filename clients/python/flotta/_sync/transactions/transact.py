@@ -64,6 +64,7 @@ def transact(
             before = run
             cancellations_before = cancellations()
             run = FunctionRun(calls, attempts, request_id, turn, snapshot, reservation) if conflicts else run
+            run.earlier_conflicts = conflicts
             transaction: Transaction[Any] = Transaction(calls, run)
             try:
                 result = transaction._call(function)

@@ -5,8 +5,11 @@ Their writes join the transaction at once, each with its condition, so an acknow
 
 A deduplication key is normally read, and compared at the commit. Transactions that share one would then lose to each
 other and to every take. So after a conflict, the client leaves that key out for a while, and merges its jobs after
-their commits (`job_merges.py`). A key with a TTL is always compared: takes leave it alone, and it must survive a crash.
-So is the key of a job with a group.
+their commits (`job_merges.py`).
+
+That is not possible for a job with a group, or for a key with a TTL, which allows no duplicate. Yet a TTL that is
+shorter than a read and a commit would let only one transaction win in each of its periods. So after a conflict, such a
+key is *delegated*: the shard looks at it during the commit, and skips a duplicate's puts.
 
 Jobs with a group get their position after the function's last read. So they follow the jobs of every transaction whose
 writes it has seen.
@@ -26,6 +29,7 @@ from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core.attempts import Attempts
 from flotta._core.queues.queue_spec import checked_group
+from flotta._core.transactions.extended_puts import with_optional_jobs
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
 from flotta._sync.calls import Calls
 from flotta._sync.queues.group_positions import read_position
@@ -57,6 +61,8 @@ class TxnJobs:
         self._tables: dict[str, bool] = {}  # of new jobs: whether this run has checked that the table exists
         self._deduplicated: dict[str, dict[bytes, Txn]] = {}  # by table and deduplication row
         self._versions: dict[Place, int] = {}  # of those rows, as they were read; 0: absent
+        self._delegable: list[Place] = []
+        self.delegated: dict[str, list[bytes]] = {}  # deduplication rows, by table
         self._unmerged: dict[Place, UnmergedJob] = {}
         self._to_merge: list[tuple[Place, list[UnmergedJob]]] = []  # also jobs of other transactions
         self._joined: list[Place] = []
@@ -77,11 +83,14 @@ class TxnJobs:
             if dedup_row in self._deduplicated.get(queue.table, ()) or (queue.table, dedup_row) in self._unmerged:
                 return job_id
             may_postpone = not group and not _has_ttl(txn)
-            if self._contended.is_contended((queue.table, dedup_row), time.monotonic()) and may_postpone:
+            is_contended = self._contended.is_contended((queue.table, dedup_row), time.monotonic())
+            if is_contended and may_postpone:
                 txn, job = postpone_dedup(queue._keys, txn)
                 self._unmerged[queue.table, dedup_row] = job
             else:
                 self._deduplicated.setdefault(queue.table, {})[dedup_row] = txn
+                if is_contended:
+                    self._delegable.append((queue.table, dedup_row))
         if group:
             self._unplaced.append(_GroupedJob(queue, group, txn))
         run.add(queue.table, txn)
@@ -105,16 +114,23 @@ class TxnJobs:
         now_s = time.monotonic()
         return [name for name in list(self._tables) if not self._shared.was_just_checked(name, now_s)]
 
-    def prepare(self, attempts: Attempts) -> list[Place]:
+    def prepare(self, attempts: Attempts, *, may_delegate: bool) -> list[Place]:
         """Create missing tables, and read positions. Returns the deduplication rows that the caller has to `drop`."""
         for name in self._tables_to_check():
             if check_table(self._calls.of_table(name), attempts):
                 self._tables[name] = True
         self._read_positions(attempts)
+        while may_delegate and self._delegable:
+            name, row = self._delegable.pop()
+            if (name, row) not in self._versions:
+                self.delegated.setdefault(name, []).append(row)
+                self._versions[name, row] = 0  # an older cluster gets this compare
         duplicates = []
         for name, txns in list(self._deduplicated.items()):
             calls = self._calls.of_table(name)
             unread = [row for row in txns if (name, row) not in self._versions]
+            if not unread:
+                continue
             stored = with_table(calls, attempts, partial(read_rows, calls, unread, attempts))
             for row in unread:
                 self._versions[name, row] = stored[row].version if row in stored else 0
@@ -170,6 +186,13 @@ class TxnJobs:
         if len(compared) == 1 and compared[0] in self._deduplicated:
             return {compared[0]: txns[compared[0]], **txns}
         return txns
+
+    def with_delegated(self, txns: dict[str, Txn]) -> dict[str, Txn]:
+        """Without the compares of delegated keys, and with their tables first."""
+        changed = {}
+        for name, rows in self.delegated.items():
+            changed[name] = with_optional_jobs(txns[name], [self._deduplicated[name][row] for row in rows])
+        return changed | {name: txn for name, txn in txns.items() if name not in changed}
 
     def note_outcome(self, committed: object) -> None:
         for place in self._joined:

@@ -153,7 +153,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             if version and typed.written == TEXT and (row is None or row.version != version):
                 raise VersionMismatch("")
             ttl_ms = forms.ttl_of(typed.life, typed.number, typed.unit, expires_ms, clock.wall_ms())
-            if value is None:
+            if typed.life == forms.KEEP and ttl_ms:
+                await client.rewrite(viewer.token, table, wanted, value, ttl_ms, version)
+            elif value is None:
                 await client.touch(viewer.token, table, wanted, ttl_ms, version)
             else:
                 await client.put(viewer.token, table, wanted, value, ttl_ms, version)

@@ -8,7 +8,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from flotta_cluster import namespace_rows
-from flotta_cluster.errors import NotFound, PreconditionFailed
+from flotta_cluster.errors import KvCode, NotFound, PreconditionFailed
 from flotta_cluster.namespaces import table_of_namespace
 from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_cluster.ranges import bounds_of
@@ -17,12 +17,12 @@ from flotta_proto.flotta.storage_pb2 import DELETE, PUT, READ_TXN, Operation
 from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest as Order
 from flotta_proto.flotta.tables_pb2 import CreateTableResponse
 from flotta_proto.flotta.tables_pb2_grpc import NamespacesStub
-from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import Compare, GetStep, PutStep, Step, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.primatomic import kv_pb2 as pb
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceServicer
 
-from flotta_gateway.dispatch.node_call import reply_to
+from flotta_gateway.dispatch.node_call import RequestFailed, reply_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.namespace_access import check, checked_key, namespace_table, request_id_of
 from flotta_gateway.faces.primatomic.rows import NamespaceRows, TooManyRows
@@ -110,18 +110,28 @@ class KeyValueService(KeyValueServiceServicer):
                 found = await self._rows.get_for_write(table, key, self._gateway.deadline_ms(context), request.expected)
                 if found is None:
                     return response
-                options = kv.WriteOptions(if_version_equals=found.version)
-                if found.expire_time_ms:
-                    left_ms = found.expire_time_ms - await self._time_ms(table, key, context)
-                    if left_ms <= 0:
-                        return response
-                    options.ttl_ms = left_ms
-                put = kv.PutRequest(key=key, value=request.newValue, options=options)
-                status = (await self._put(table, put, context)).status
-                if status.code not in (kv.Status.VERSION_MISMATCH, kv.Status.NOT_FOUND):
-                    check(status)
+                if await self._replace(table, key, found, request.newValue, context):
                     response.swapped = True
                     return response
+
+    async def _replace(self, table: str, key: bytes, row: kv.KeyValue, value: bytes, context: Any) -> bool:
+        """Give the row another value, and keep its expiry time. Returns False if the row has changed."""
+        options = kv.WriteOptions(if_version_equals=row.version)
+        if row.expire_time_ms:
+            is_same = Compare(key=key, target=Compare.VERSION, version=row.version)
+            txn = Txn(compares=[is_same], success=[Step(rewrite=PutStep(key=key, value=value))])
+            try:
+                return (await self._rows.commit(table, key, txn, self._gateway.deadline_ms(context))).succeeded
+            except RequestFailed as error:
+                if error.failure.code not in (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED):
+                    raise
+            # An older node refuses the step. A refusal for any other reason is repeated for the put.
+            options.ttl_ms = max(1, row.expire_time_ms - await self._time_ms(table, key, context))
+        status = (await self._put(table, kv.PutRequest(key=key, value=value, options=options), context)).status
+        if status.code in (kv.Status.VERSION_MISMATCH, kv.Status.NOT_FOUND):
+            return False
+        check(status)
+        return True
 
     async def _time_ms(self, table: str, key: bytes, context: Any) -> int:
         """The time of the shard, by which keys expire. A shard returns it only for requests with an id."""
