@@ -1,14 +1,17 @@
-"""The tutorial's shop, and the pytest fixtures that its tests use."""
+"""The example applications, the tutorial's shop and Conduit, and the pytest fixtures that their tests use."""
 
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import httpx
 from process_cluster import ROOT
 
 EXAMPLES = ROOT / "examples"
@@ -47,6 +50,18 @@ def output_of(command: str, folder: Path, environ: dict[str, str]) -> str:
     return done.stdout
 
 
+@contextmanager
+def dev_server(command: str, folder: Path) -> Iterator[dict[str, str]]:
+    """Gives the environment for the server's clients."""
+    environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
+    environ |= {"PATH": f"{Path(sys.executable).parent}:{environ['PATH']}", "no_proxy": "127.0.0.1"}
+    environ |= {"XDG_CONFIG_HOME": str(folder), "PYTEST_ADDOPTS": f"--basetemp={folder / 'base'}"}
+    with serving(f"{command} --gateway-port 0 --admin-port 0 --regatta-port 0", "Stop it", folder, environ):
+        gateway = json.loads((folder / "flotta-data" / "endpoints.json").read_text())["gateway"]
+        environ["FLOTTA_URL"] = f"flotta://{gateway}"
+        yield environ
+
+
 def run_earlier_pages(folder: Path, environ: dict[str, str]) -> None:
     """Leaves the data of the examples that a reader has tried before the tutorial."""
     (example,) = blocks("pycon", "README.md")
@@ -64,12 +79,7 @@ def test_tutorial_runs_as_printed_after_the_earlier_pages(tmp_path: Path) -> Non
         (tmp_path / name).write_text(code)
     flotta, uvicorn, worker, tests = blocks("sh")
     (requests,) = blocks("pycon")
-    environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
-    environ |= {"PATH": f"{Path(sys.executable).parent}:{environ['PATH']}", "no_proxy": "127.0.0.1"}
-    environ |= {"XDG_CONFIG_HOME": str(tmp_path), "PYTEST_ADDOPTS": f"--basetemp={tmp_path / 'base'}"}
-    with serving(f"{flotta} --gateway-port 0 --admin-port 0 --regatta-port 0", "Stop it", tmp_path, environ):
-        gateway = json.loads((tmp_path / "flotta-data" / "endpoints.json").read_text())["gateway"]
-        environ["FLOTTA_URL"] = f"flotta://{gateway}"
+    with dev_server(flotta, tmp_path) as environ:
         run_earlier_pages(tmp_path, environ)
         with serving(uvicorn.replace("8000", "0"), "running on", tmp_path, environ) as line:
             (address,) = re.findall(r"http://(\S+)", line)
@@ -87,3 +97,29 @@ def test_fixtures_import_flotta_lazily() -> None:
 def test_the_tutorial_shows_the_code_of_the_shop() -> None:
     for name, code in printed_files().items():
         assert (EXAMPLES / "shop" / name).read_text().partition('"""\n\n')[2] == code
+
+
+def test_conduit_runs_as_its_readme_says(tmp_path: Path) -> None:
+    shutil.copytree(EXAMPLES / "conduit", tmp_path, dirs_exist_ok=True)
+    migrate, uvicorn, worker, tests = blocks("sh", "examples/conduit/README.md")
+    user = {"username": "ann", "email": "ann@example.com", "password": "correct horse"}
+    draft = {"title": "One", "description": "About it", "body": "All about it", "tagList": ["cats"]}
+    with dev_server("flotta dev", tmp_path) as environ:
+        environ["CONDUIT_SECRET"] = "s" * 32
+        output_of(migrate, tmp_path, environ)
+        with serving(uvicorn.replace("8000", "0"), "running on", tmp_path, environ) as line:
+            (url,) = re.findall(r"http://\S+", line)
+            with httpx.Client(base_url=f"{url}/api", trust_env=False, timeout=30) as web:
+                token = web.post("/users", json={"user": user}).json()["user"]["token"]
+                web.post("/articles", json={"article": draft}, headers={"Authorization": f"Token {token}"})
+                output_of(f"{worker} --burst", tmp_path, environ)
+                assert web.get("/tags").json() == {"tags": ["cats"]}
+    assert "8 passed" in output_of(tests, tmp_path, environ)
+
+
+def test_recipes_show_the_code_of_conduit() -> None:
+    source = "".join(path.read_text() for path in (EXAMPLES / "conduit" / "conduit").glob("*.py"))
+    recipes = blocks("python", "docs/modelling.md")
+    assert recipes
+    for recipe in recipes:
+        assert recipe in source or textwrap.indent(recipe, "    ") in source, recipe

@@ -1,0 +1,1 @@
+"""Conduit, the blogging backend of the RealWorld specification."""
