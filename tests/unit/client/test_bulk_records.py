@@ -14,16 +14,18 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 from flotta import Entry, IndexField, IndexInfo, key
 from flotta.bulk.fields import BadInput
-from flotta.bulk.records import csv_records, json_records, json_stream
+from flotta.bulk.records import csv_rows, json_records, json_stream
+from flotta.bulk.records.index_fit import index_warnings
 from flotta.bulk.records.options import ColumnType, RecordOptions
 from flotta.bulk.records.reading import Records, read_records
 from flotta.bulk.records.writing import write_records
 from flotta.bulk.unpacking import unpacked
-from flotta.command_line.record_flags import parse_types
+from flotta.command_line.record_flags import parse_types, parse_zone
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -143,7 +145,7 @@ def test_types_are_inferred(cells: list[str], type_name: str, stored: list[str])
     ],
 )
 def test_one_late_cell_keeps_a_column_text(cell: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(csv_records, "CHUNK_RECORDS", 2)
+    monkeypatch.setattr(csv_rows, "CHUNK_RECORDS", 2)
     type_name, stored, note = column(["1", "2.5", "3", cell])
     assert (type_name, list(map(json.loads, stored))) == ("str", ["1", "2.5", "3", cell])
     assert f"line 5 has {cell!r}" in note
@@ -169,7 +171,7 @@ def test_amounts_and_other_dates_stay_text_with_a_note(cell: str, note: str) -> 
 
 
 def test_total_row_and_empty_file_get_a_warning() -> None:
-    assert "line 3: the last row starts with 'Total'" in read("id,n\n1,5\nTotal,5\n")[1].warnings[0]
+    assert "line 3: 'Total' looks like a total" in read("id,n\n1,5\nTotal,5\n")[1].warnings[0]
     assert read("")[1].warnings == ["the file is empty"]
 
 
@@ -189,25 +191,92 @@ def test_cell_with_a_separator_is_not_the_header_of_a_single_column(cells: list[
 
 
 @pytest.mark.parametrize(
-    ("cell", "field", "problem"),
+    ("content", "field", "problem"),
     [
-        ("?", IndexField("n", "int"), "as int, but the column is str"),
-        ("1.5", IndexField("n", "int"), "as int, but the column is float"),
-        ("7", IndexField("n", "str"), "as str, but the column is int"),
-        ("a", IndexField("n", "str", is_list=True), "as a list, but the column is str"),
-        ("7", IndexField("n", "decimal"), ""),
-        ("", IndexField("n", "int"), ""),
+        ("id,n\n1,?", IndexField("n", "int"), "line 2: the record does not fit index i"),
+        ("id,n\n1,1\n2,1.5", IndexField("n", "int"), "line 3: the record does not fit"),
+        ("id,n\n1,7", IndexField("n", "str"), "not a valid str"),
+        ("id,n\n1,a", IndexField("n", "uuid"), "not a valid uuid"),
+        ("id,n\n1,a", IndexField("n", "str", is_list=True), "must be a list"),
+        pytest.param("id,n\n1," + "a" * 600, IndexField("n", "str"), "the limit is 512", id="long"),
+        ('{"id": 1, "a": {"n": "7"}}', IndexField("a.n", "int"), "'a.n' is stored as a string"),
+        ("id,N\n1,7", IndexField("n", "int"), "reads 'n', which no record has"),
+        ("id,n\n1,a\n2,b\n3,A", IndexField("n", "str", ignore_case=True), "lines 2 and 4 are duplicates"),
+        ("id,n\n1,7", IndexField("n", "decimal"), ""),
+        ("id,n\n1,09.90", IndexField("n", "decimal"), ""),
+        ("id,n\n1,\n2,", IndexField("n", "int"), ""),
     ],
 )
-def test_column_that_an_index_does_not_read_gets_a_warning(cell: str, field: IndexField, problem: str) -> None:
-    index = IndexInfo("i", (field,), unique=False, state="ready", shards=1, shards_ready=1, rows=0, error="")
-    expected = [f"index i reads 'n' {problem}, so queries can miss records; see --type and --null"] if problem else []
-    assert read(f"id,n\n1,{cell}\n", indexes=[index])[1].warnings == expected
+def test_records_are_compared_with_an_index(content: str, field: IndexField, problem: str) -> None:
+    index = IndexInfo("i", (field,), unique=True, state="ready", shards=1, shards_ready=1, rows=0, error="")
+    with read_records(io.BufferedReader(io.BytesIO(content.encode())), RecordOptions(("id",))) as records:
+        warnings = index_warnings(records, [index])
+    assert [problem in warning for warning in warnings] == ([True] if problem else [])
 
 
-def test_file_without_a_header_gets_a_warning() -> None:
-    _, records = read("Ann,31\nBo,45\n", "$row")
-    assert records.warnings == ["line 1: read as the header, although '31' looks like a value"]
+@pytest.mark.parametrize(
+    ("content", "first"),
+    [
+        ("Ann,31\nBo,45\n", ["Ann", 31]),
+        ("Rent,-900.00\nTea,-3.20\n", ["Rent", -900]),
+        ("31/01/2026\tRent, flat\n01/02/2026\tTea\n", ["31/01/2026", "Rent, flat"]),
+        ("Ann, Oslo\nBo,Rome\n", ["Ann", " Oslo"]),
+        ("Ann,NA\nBo,45\n", ["Ann", None]),
+    ],
+)
+def test_file_without_a_header(content: str, first: list[Any]) -> None:
+    (warning,) = read(content, "$row")[1].warnings
+    assert re.fullmatch("line 1: read as the header.*--columns", warning)
+    for title in ("", 'A "title,\n\n'):
+        loaded = load(title + content, "$row", columns=("a", "b"), skip_first=title.count("\n"))
+        assert (len(loaded), list(loaded[key(1)].values())) == (2, first)
+
+
+def test_single_column_keeps_text_that_equals_its_header() -> None:
+    assert [*load("word\na\nword\n\ufeffword\nb\n", "word")] == [b"a", b"word", b"b"]
+    assert [*load("id\n1\nid\n2\n")] == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("footer", ["Total,11\n,\nSource: us,\n", "Source: us,\n\n", "* estimated,\n", "Summe:,11"])
+def test_footer_warning_names_the_lines_to_skip(footer: str) -> None:
+    content = f"id,n\nNorth,5\nTotal War,6\nSouth,\n{footer}"
+    lines = len(footer.splitlines())
+    assert re.fullmatch(f"line 5: .* --skip-last {lines} omits it", read(content)[1].warnings[-1])
+    values, records = read(content, skip_last=lines)
+    assert ([*values], records.warnings) == ([b"North", b"Total War", b"South"], [])
+
+
+def test_lists_and_addresses_are_not_numbers() -> None:
+    content = "id\ta\tb\n1\t7.5\t12,16\n"
+    assert load(content)[b"1"]["b"] == "12,16"
+    assert load(content, types=parse_types(["b=float"]))[b"1"]["b"] == 12.16
+    assert "read with a decimal comma" in column(["12,16"], "\t")[2]
+    assert column(["192.168.100.200"], decimal_mark=",")[1] == ['"192.168.100.200"']
+    assert column(["1.200.100.200", "5.900"], decimal_mark=",")[1] == ["1200100200", "5900"]
+
+
+def test_day_number_of_a_spreadsheet_gets_a_note() -> None:
+    columns = read("id,paid_at\n46053,46053\n")[1].columns
+    assert ["spreadsheet's date" in column.note for column in columns] == [False, True]
+
+
+def test_decimal_keeps_its_digits() -> None:
+    types = parse_types(["id=decimal"])
+    loaded = load("id;a\n1.234.567.890.123.456.789,10;\n", types=types, decimal_mark=",")
+    assert loaded == {b"1234567890123456789.1": {"id": "1234567890123456789.10", "a": None}}
+
+
+def test_zone_applies_to_times_without_one() -> None:
+    oslo = parse_zone("Europe/Oslo")
+    stored = column(["2026-01-31 09:30", "2026-07-31T09:30:01", "2026-07-31T09:30Z"], zone=oslo)[1]
+    assert stored == ['"2026-01-31 09:30+01:00"', '"2026-07-31T09:30:01+02:00"', '"2026-07-31T09:30Z"']
+    types = parse_types(["x=datetime:%d/%m/%Y %H:%M"])
+    assert column(["31/01/2026 09:30"], types=types, zone=parse_zone("-03:30"))[1] == ['"2026-01-31T09:30:00-03:30"']
+    with pytest.raises(BadInput, match=r"has no time zone.*--zone"):
+        column(["31/01/2026 09:30"], types=types)
+    for cell in ("2026-03-29 02:30", "2026-10-25 02:30"):
+        with pytest.raises(BadInput, match="the clocks of Europe/Oslo skip or repeat"):
+            column([cell], zone=oslo)
 
 
 def test_zip_archive_in_a_pipe() -> None:
@@ -357,7 +426,7 @@ def test_cell_that_does_not_fit_its_declared_type() -> None:
 
 @pytest.mark.parametrize("form", ["csv", "array"])
 def test_memory_does_not_grow_with_the_file(form: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(csv_records, "CHUNK_RECORDS", 50)
+    monkeypatch.setattr(csv_rows, "CHUNK_RECORDS", 50)
     monkeypatch.setattr(json_records, "CHUNK_RECORDS", 50)
     monkeypatch.setattr(json_stream, "READ_CHARS", 4096)
     path = tmp_path / "records"
@@ -387,7 +456,7 @@ def export(values: list[bytes], form: str) -> tuple[bytes, list[str]]:
 
 
 TRICKY_TEXT = st.sampled_from(["007", "12", "1.0", "1,5", "1,234", "NA", "true", " 1", "2026-01-31", "a;b", '"', "\r"])
-TEXT = TRICKY_TEXT | st.text(min_size=1)
+TEXT = TRICKY_TEXT | st.text("'=-1 \t", min_size=1) | st.text(min_size=1)
 NUMBERS = st.integers() | st.floats(allow_nan=False, allow_infinity=False)
 COLUMNS = st.sampled_from([TEXT, TRICKY_TEXT, NUMBERS, st.booleans(), TEXT | NUMBERS, st.lists(TEXT | NUMBERS)])
 RECORDS = st.tuples(COLUMNS, COLUMNS).flatmap(
@@ -399,8 +468,39 @@ RECORDS = st.tuples(COLUMNS, COLUMNS).flatmap(
 def test_export_then_load_gives_equal_records(fields: list[dict[str, Any]], form: str) -> None:
     records = [{"id": number} | record for number, record in enumerate(fields)]
     content, warnings = export([json.dumps(record, indent=1).encode() for record in records], form)
-    flags = shlex.split(warnings[0].partition(", add ")[2]) if warnings else []
-    assert list(load(content, types=parse_types(flags[1::2])).values()) == records
+    assert list(load(content, **advised_options(warnings)).values()) == records
+
+
+def advised_options(warnings: list[str]) -> dict[str, Any]:
+    words = [word for warning in warnings for word in shlex.split(warning.partition(", add ")[2])]
+    types = parse_types([word for word in words if "=" in word])
+    return {"types": types, "unescape": "--unescape" in words, "keep_empty": "--keep-empty" in words}
+
+
+def test_formulas_are_escaped_but_numbers_are_not() -> None:
+    record = {"@a": "=1+2", "b": -5, "c": "-9.90", "d": "-1+2", "e": "'=1", "f": "'tis", "g": " +1 x"}
+    content, warnings = export([json.dumps(record).encode()], "csv")
+    assert content == b"'@a,b,c,d,e,f,g\r\n'=1+2,-5,-9.90,'-1+2,''=1,'tis,' +1 x\r\n"
+    assert load(content, "@a", **advised_options(warnings)) == {b"=1+2": record}
+    assert load(content, "b")[b"-5"]["'@a"] == "'=1+2"
+    assert "--unescape" in read(content, "b")[1].warnings[0]
+
+
+@pytest.mark.parametrize("names", ["a", "ab"])
+def test_record_of_nulls_survives_a_round_trip(names: str) -> None:
+    records = [dict.fromkeys(names, value) for value in (1, None, 3, None)]
+    content, warnings = export([json.dumps(record).encode() for record in records], "csv")
+    assert list(load(content, "$row", **advised_options(warnings)).values()) == records
+    assert "--keep-empty" in read(content, "$row")[1].warnings[0]
+
+
+@pytest.mark.parametrize("form", ["csv", "json"])
+@pytest.mark.parametrize("part", [UUID(int=7), "2026-01-31", date(2026, 1, 31), 2**63, "12"])
+def test_key_survives_a_round_trip(form: str, part: Any) -> None:
+    value = json.dumps({"a": part, "b": 1}, default=str)
+    output = io.BytesIO()
+    summary = write_records([[Entry(key(part, 1), value.encode(), 1, 0, 0, 0)]], output, form)
+    assert load(output.getvalue(), "a,b", **advised_options(summary.warnings)) == {key(part, 1): json.loads(value)}
 
 
 def test_csv_export_reports_what_it_cannot_keep() -> None:

@@ -53,7 +53,7 @@ def test_load_prints_the_types_and_creates_the_table(shell: Shell, gateway: Fake
     assert result.stderr == "flotta: created the table cities\n"
     assert stored(gateway, "cities")[key("NA", 2)] == b'{"id":2,"country":"NA","zip":"9000","people":null}'
     again = shell.run("load", "-", "--table", "cities", "--key", "country,id", "--json", stdin=CITIES.encode())
-    assert again.stderr == ""
+    assert again.stderr == "flotta: warning: the load will replace 3 rows of the table\n"
     assert json.loads(again.stdout)["columns"][3] == {"name": "people", "type": "int", "nulls": 1, "note": ""}
 
 
@@ -62,13 +62,64 @@ ZIP_INDEX = IndexInfo("by_zip", (IndexField("zip", "int"),), False, "ready", sha
 
 @pytest.mark.parametrize(
     ("listing", "warning"),
-    [([ZIP_INDEX], "index by_zip reads 'zip' as int"), (UnavailableError("down"), "were not compared")],
+    [([ZIP_INDEX], "does not fit index by_zip"), (UnavailableError("down"), "were not compared")],
 )
 def test_columns_are_compared_with_the_indexes_if_possible(shell: Shell, listing: object, warning: str) -> None:
-    with mock.patch.object(Table, "indexes", side_effect=[listing]):
+    with mock.patch.object(Table, "indexes", side_effect=[listing, listing]):
+        assert warning in shell.run("load", "cities.csv", "--key", "id", "--check").stderr
         result = shell.run("load", "cities.csv", "--key", "id")
     assert warning in result.stderr
     assert result.stdout.endswith("3 rows\n")
+
+
+def test_check_needs_no_cluster(shell: Shell) -> None:
+    with mock.patch.object(Table, "scan", side_effect=UnavailableError("down")):
+        assert "not compared with the table: down" in shell.run("load", "cities.csv", "--key", "id", "--check").stderr
+
+
+def test_second_numbered_file_can_be_appended(shell: Shell, gateway: FakeGateway) -> None:
+    load = ("load", "cities.csv", "--table", "t", "--key", "$row")
+    shell.run(*load)
+    assert "will skip 3 records" in shell.run(*load, "--if-absent").stderr
+    warning = shell.run(*load, "--check").stderr
+    assert "will replace 3 rows" in warning and warning.endswith("--first-row 4\n")
+    assert shell.run(*load, "--first-row", "4").stderr == ""
+    assert sorted(stored(gateway, "t")) == [key(number) for number in range(1, 7)]
+
+
+def test_inferred_key_type_does_not_double_rows(shell: Shell, gateway: FakeGateway) -> None:
+    load = ("load", "-", "--table", "t", "--key", "store,sku")
+    shell.run(*load, stdin=b"store,sku\n1,100\n1,30B\n")
+    second = b"store,sku\n1,100\n1,200\n"
+    assert "1 record would be stored twice; pass --type sku=str" in shell.run(*load, stdin=second, code=2).stderr
+    difference = "keys are flotta.key(int, int), but the table has flotta.key(int, str)"
+    assert difference in shell.run(*load, "--check", "--type", "sku=int", stdin=second).stderr
+    assert difference in shell.run(*load, "--check", stdin=b"store,sku\n1,200\n").stderr
+    shell.run(*load, "--type", "sku=str", stdin=second)
+    assert sorted(stored(gateway, "t")) == [key(1, "100"), key(1, "200"), key(1, "30B")]
+
+
+def test_fields_are_compared_with_the_table(shell: Shell) -> None:
+    shell.run("load", "cities.csv", "--key", "id")
+    result = shell.run("load", "-", "--key", "id", "--check", "--json", stdin=b"id,land,zip,people\n4,NO,7010,\n")
+    assert json.loads(result.stdout)["warnings"] == [
+        "the table's rows have fields that the file lacks: 'country'",
+        "the file has fields that the table's rows lack: 'land'",
+        "'zip' is a number in the file, but text in the table",
+    ]
+
+
+def test_only_records_are_escaped(shell: Shell) -> None:
+    shell.run("put", "=k", '{"a": "=1"}')
+    assert shell.run("export", "--csv", "--records").stdout.split() == ["a", "'=1"]
+    assert shell.run("export", "--csv", "--records", "--raw").stdout.split() == ["a", "=1"]
+    exact = shell.run("export", "--csv")
+    assert "\n=k," in exact.stdout and "1 row as a formula" in exact.stderr
+
+
+def test_format_without_a_month_gets_a_warning(shell: Shell) -> None:
+    result = shell.run("load", "-", "--key", "day", "--type", "day=date:%d/%M/%Y", stdin=b"day\n05/03/2026\n")
+    assert "has no month (%m)" in result.stderr
 
 
 def test_skipped_lines_are_reported_also_with_as_is(shell: Shell) -> None:
@@ -119,7 +170,7 @@ def test_tags(shell: Shell, gateway: FakeGateway) -> None:
 
 def test_load_of_records_resumes(shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "ROWS_MAX", 2)
-    gateway.script = [None, None, None, None, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")]
+    gateway.script = [*[None] * 6, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")]
     assert "line 4: too long" in shell.run("load", "cities.csv", "--key", "id", code=2).stderr
     assert shell.run("load", "cities.csv", "--key", "id").stdout.endswith("3 rows, 2 of them loaded earlier\n")
     assert gateway.version == 3
@@ -142,6 +193,12 @@ def test_control_characters_in_names_do_not_reach_the_terminal(shell: Shell) -> 
     ("words", "message"),
     [
         (["--type", "zip=str"], "apply only to records"),
+        (["--skip-last", "1"], "apply only to records: --skip-last"),
+        (["--key", "id", "--type", "zip=datetime:%d/%m/%Y %H:%m"], "the same directive twice"),
+        (["--key", "id", "--type", "zip=date:%Q"], "has an invalid format"),
+        (["--key", "id", "--zone", "Oslo"], "--zone 'Oslo' is unknown"),
+        (["--key", "id", "--columns", "id,a"], "line 1 has 4 cells, but --columns has 2"),
+        (["--key", "id", "--first-row", "5"], "only to a key with $row"),
         (["--key", ""], "has an empty name"),
         (["--key", "id", "--type", "zip=text"], "the types are str, int"),
         (["--key", "id", "--type", "zap=str"], "there is no column 'zap'"),

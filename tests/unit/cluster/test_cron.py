@@ -8,7 +8,7 @@ from importlib.resources import files
 from zoneinfo import ZoneInfo
 
 import pytest
-from flotta_cluster.queues.cron import CronRule, ScheduleError, _load_zone, long_step_warning
+from flotta_cluster.queues.cron import CronRule, ScheduleError, load_zone, long_step_warning
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -123,7 +123,7 @@ def test_zone_files_of_the_system_are_ignored(tmp_path):
     (tmp_path / "Japan").write_bytes(b"")
     zoneinfo.reset_tzpath([tmp_path])
     zoneinfo.ZoneInfo.clear_cache(only_keys=["UTC", "Japan"])
-    _load_zone.cache_clear()
+    load_zone.cache_clear()
     try:
         assert CronRule("0 12 * * *", "UTC").first_after(0) == 12 * 3_600_000
         assert CronRule("0 12 * * *", "Japan").first_after(0) == 3 * 3_600_000

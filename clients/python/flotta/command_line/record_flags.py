@@ -5,16 +5,20 @@ from __future__ import annotations
 import csv
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, tzinfo
 from typing import Annotated
 
+from flotta_cluster.queues.cron import ScheduleError, load_zone
 from flotta_cluster.text_format import count
 from typer import Option
 
 from flotta._core.plain_text import printable
 from flotta.bulk.records.inference import Column
-from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, TYPE_NAMES, ColumnType
+from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, TYPE_NAMES, ColumnType, RecordOptions
 from flotta.command_line.support import Exit, fail
+
+SKIPPED_LINES_MAX = 10_000
 
 Key = Annotated[
     str | None,
@@ -36,16 +40,35 @@ HeaderLine = Annotated[
     int, Option("--header-line", metavar="NUMBER", min=0, help="The line with the column names; 0 detects it.")
 ]
 NoQuotes = Annotated[bool, Option("--no-quotes", help="Read quotes in CSV as ordinary characters.")]
+Columns = Annotated[
+    str | None, Option("--columns", metavar="NAME,...", help="The file has no header; these are its columns.")
+]
+SkipFirst = Annotated[
+    int, Option("--skip-first", metavar="LINES", min=0, max=SKIPPED_LINES_MAX, help="Omit lines at the start.")
+]
+SkipLast = Annotated[
+    int, Option("--skip-last", metavar="LINES", min=0, max=SKIPPED_LINES_MAX, help="Omit lines at the end.")
+]
+Zone = Annotated[str, Option("--zone", metavar="ZONE", help="Zone of times without one, as in Europe/Oslo or +01:00.")]
+KeepEmpty = Annotated[bool, Option("--keep-empty", help="Store a row of empty cells as a record of nulls.")]
+Unescape = Annotated[bool, Option("--unescape", help="Remove the apostrophe that export puts before a formula.")]
+FirstRow = Annotated[
+    int, Option("--first-row", metavar="NUMBER", min=0, max=10**18, help="The $row of the first record.")
+]
 
+_OFFSET = re.compile(r"[+-](?:[01][0-9]|2[0-3]):[0-5][0-9]")
+_SAMPLE_TIME = datetime(2004, 11, 23, 16, 45, tzinfo=UTC)  # differs from strptime's default in each part
 _DECLARATION = re.compile(rf"(?P<column>.+?)=(?P<type>{'|'.join(TYPE_NAMES)})(?::(?P<format>.+))?", re.DOTALL)
 
 
-def parse_key(text: str) -> tuple[str, ...]:
+def parse_names(flag: str, text: str | None) -> tuple[str, ...]:
     """A name that contains a comma is quoted as in CSV."""
+    if text is None:
+        return ()
     cells = next(csv.reader([" ".join(text.splitlines())], skipinitialspace=True), [])
     names = tuple(cell.strip() for cell in cells)
     if not names or not all(names):
-        fail(f"--key {text!r} has an empty name", Exit.USAGE, f"name the columns; put '{ROW_NUMBER}' in single quotes")
+        fail(f"{flag} {text!r} has an empty name", Exit.USAGE, f"name the columns; put '{ROW_NUMBER}' in single quotes")
     return names
 
 
@@ -58,10 +81,73 @@ def parse_types(declarations: Sequence[str]) -> dict[str, ColumnType]:
             fail(f"--type {text!r} is not COLUMN=TYPE", Exit.USAGE, hint)
         if match["format"] and match["type"] not in TIME_TYPES:
             fail(f"--type {text!r} has a format", Exit.USAGE, f"only {', '.join(TIME_TYPES)} take one")
+        if match["format"]:
+            _check_time_format(text, match["format"])
         if match["column"] in types:
             fail(f"--type names {match['column']!r} twice", Exit.USAGE, "omit one of them")
         types[match["column"]] = ColumnType(match["type"], match["format"] or "")
     return types
+
+
+def _check_time_format(declaration: str, time_format: str) -> None:
+    hint = "a format looks like %d/%m/%Y %H:%M:%S, where %m is the month and %M the minute"
+    try:
+        _read_sample_time(time_format)
+    except re.error:
+        fail(f"--type {declaration!r} has the same directive twice", Exit.USAGE, hint)
+    except ValueError as error:
+        fail(f"--type {declaration!r} has an invalid format: {error}", Exit.USAGE, hint)
+
+
+def _read_sample_time(time_format: str) -> datetime:
+    return datetime.strptime(_SAMPLE_TIME.strftime(time_format), time_format)  # noqa: DTZ007
+
+
+def time_format_warnings(options: RecordOptions) -> Iterator[str]:
+    """`strptime` silently fills in what a format lacks."""
+    for name, declared in options.types.items():
+        if not declared.time_format:
+            continue
+        moment = _read_sample_time(declared.time_format)
+        if moment.year != _SAMPLE_TIME.year:
+            yield f"the format of {name!r} has no year (%Y), so every date is in {moment.year}"
+        elif moment.month != _SAMPLE_TIME.month:
+            yield f"the format of {name!r} has no month (%m), so every date is in January"
+        elif declared.name != "date" and _confuses_am_and_pm(declared.time_format):
+            yield f"the format of {name!r} needs both %I and %p to read the hours after noon"
+
+
+def _confuses_am_and_pm(time_format: str) -> bool:
+    return ("%I" in time_format) != ("%p" in time_format)
+
+
+def parse_zone(text: str) -> tzinfo | None:
+    if not text:
+        return None
+    if _OFFSET.fullmatch(text):
+        return datetime.strptime(text, "%z").tzinfo
+    try:
+        return load_zone(text)
+    except ScheduleError:
+        fail(f"--zone {text!r} is unknown", Exit.USAGE, "for example: UTC, Europe/Oslo or +01:00")
+
+
+def check_combination(options: RecordOptions) -> None:
+    flags = options.csv_flags
+    if options.tag:
+        flags.append("--tag")
+    if options.types:
+        flags.append("--type")
+    if flags and not options.key:
+        hint = "add --key with the columns that identify a record"
+        fail(f"these flags apply only to records: {', '.join(flags)}", Exit.USAGE, hint)
+    if options.header_line and (options.columns or options.skip_first):
+        fail("--header-line cannot be combined with --columns or --skip-first", Exit.USAGE, "omit one of them")
+    if options.first_row != 1 and ROW_NUMBER not in options.key_columns:
+        fail(f"--first-row applies only to a key with {ROW_NUMBER}", Exit.USAGE, "omit it")
+    if options.zone is not None and any("%Z" in declared.time_format for declared in options.types.values()):
+        hint = "write the zone's name in the format instead, as in %H:%M UTC"
+        fail("--zone would override the zone that %Z reads", Exit.USAGE, hint)
 
 
 def parse_separator(text: str) -> str:

@@ -41,7 +41,7 @@ class CronRule:
     def __init__(self, cron: str, zone: str) -> None:
         _check_fields(cron)
         self._cron = cron
-        self._zone = _load_zone(zone)
+        self._zone = load_zone(zone)
 
     def first_after(self, time_ms: int) -> int:
         """ScheduleError if a field is invalid, or if there is no tick within 50 years."""
@@ -135,7 +135,7 @@ def _check_fields(cron: str) -> None:
 
 
 @cache
-def _load_zone(name: str) -> tzinfo:
+def load_zone(name: str) -> tzinfo:
     from importlib.resources import files
     from zoneinfo import ZoneInfo
 

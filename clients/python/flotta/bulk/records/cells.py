@@ -10,7 +10,7 @@ import json
 import math
 import re
 from collections.abc import Callable
-from datetime import date, datetime
+from datetime import UTC, date, datetime, tzinfo
 from decimal import Decimal
 from functools import partial
 from json.encoder import encode_basestring
@@ -51,8 +51,14 @@ _OTHER_DATES = (
 )
 _OTHER_TIME = re.compile(rf"(?:{'|'.join(_OTHER_DATES)})(?:[T ,].*)?", re.ASCII)
 _AMOUNT = re.compile(r"-?[$€£¥]\s?-?\d[\d.,]*|-?\d[\d.,]*\s?[$€£¥%]")
+_OCTET = r"(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)"
+_IP_ADDRESS = re.compile(rf"{_OCTET}(?:\.{_OCTET}){{3}}", re.ASCII)
 _BOOLEANS = {"true": "true", "false": "false"}
 _DECLARED_BOOLEANS = _BOOLEANS | {"1": "true", "0": "false", "yes": "true", "no": "false", "t": "true", "f": "false"}
+
+
+class ZoneError(ValueError):
+    """A valid time whose zone is missing, unwanted or unclear. The message follows "which"."""
 
 
 class Notation(enum.Enum):
@@ -64,6 +70,8 @@ class Notation(enum.Enum):
     POINT_OR_THOUSANDS = enum.auto()  # 1.234
     COMMA_OR_THOUSANDS = enum.auto()  # 1,234
     THOUSANDS = enum.auto()  # 1,234.5
+    GROUPED = enum.auto()  # 1,234.5, and the decimal mark is known
+    GROUPED_OR_ADDRESS = enum.auto()  # 192.168.100.200, and the decimal mark is a comma
 
 
 class Shape(NamedTuple):
@@ -81,7 +89,7 @@ AMOUNT: Final = Shape("amount")
 
 
 def shape_of(cell: str, decimal_mark: str = "") -> Shape:
-    """The shape of a cell that is not missing. With `decimal_mark`, no notation is in doubt."""
+    """The shape of a cell that is not missing."""
     text = cell.strip()
     if len(text) > CELL_CHARS_MAX:
         return TEXT
@@ -90,7 +98,7 @@ def shape_of(cell: str, decimal_mark: str = "") -> Shape:
     if time_type := time_type_of(text):
         return Shape(time_type)
     if number := _match_number(text, decimal_mark):
-        notation = Notation.PLAIN if decimal_mark else _notation(number)
+        notation = _grouping(text, decimal_mark) if decimal_mark else _notation(number)
         if not _is_lossless(number):
             return Shape("str", notation)  # which matters if the column is declared to have numbers
         return Shape("int" if _is_whole(number) else "float", notation)
@@ -123,6 +131,7 @@ def json_encoder(column_type: ColumnType) -> Callable[[str], str]:
         "str": encode_basestring,
         "int": partial(_int_json, column_type.decimal_mark),
         "float": partial(_float_json, column_type.decimal_mark),
+        "decimal": partial(_decimal_json, column_type.decimal_mark),
         "bool": _bool_json,
         "uuid": _uuid_json,
         "json": _nested_json,
@@ -165,6 +174,12 @@ def _is_whole(number: re.Match[str]) -> bool:
     return not number["exponent"] and not (number["fraction"] or "").strip("0")
 
 
+def _grouping(text: str, decimal_mark: str) -> Notation:
+    if not _GROUPED[decimal_mark].fullmatch(text):
+        return Notation.PLAIN
+    return Notation.GROUPED_OR_ADDRESS if _IP_ADDRESS.fullmatch(text) else Notation.GROUPED
+
+
 def _notation(number: re.Match[str]) -> Notation:
     mark = number["mark"]
     if mark is None:
@@ -193,6 +208,11 @@ def _float_json(decimal_mark: str, cell: str) -> str:
     return text
 
 
+def _decimal_json(decimal_mark: str, cell: str) -> str:
+    """A string, as pydantic stores a Decimal. Most readers would round a JSON number."""
+    return f'"{_float_json(decimal_mark, cell)}"'
+
+
 def _int_json(decimal_mark: str, cell: str) -> str:
     exact = Decimal(_float_json(decimal_mark, cell))
     if exact != int(exact):
@@ -216,9 +236,32 @@ def _time_json(column_type: ColumnType, cell: str) -> str:
     if column_type.time_format:
         moment = datetime.strptime(text, column_type.time_format)  # noqa: DTZ007
         text = date.isoformat(moment) if column_type.name == "date" else moment.isoformat()
-    if time_type_of(text) != column_type.name:
+    found = time_type_of(text)
+    if found == "naive_datetime" and column_type.name == "datetime":
+        text = _in_zone(text, column_type.zone)
+    elif found == "datetime" and column_type.name == "naive_datetime":
+        raise ZoneError("has a time zone; use the type datetime")
+    elif found != column_type.name:
         raise ValueError("not in ISO 8601")
     return f'"{text}"'
+
+
+def _in_zone(text: str, zone: tzinfo | None) -> str:
+    if zone is None:
+        raise ZoneError("has no time zone; use the type naive_datetime, or for CSV, pass one as in --zone Europe/Oslo")
+    moment = datetime.fromisoformat(text).replace(tzinfo=zone)
+    if moment.utcoffset() != moment.replace(fold=1).utcoffset():
+        advice = "add its offset, pass a fixed one as in --zone +01:00, or use the type naive_datetime"
+        raise ZoneError(f"the clocks of {zone} skip or repeat; {advice}")
+    offset = moment.strftime("%z")
+    if len(offset) == len("+0100"):
+        return f"{text}{offset[:3]}:{offset[3:]}"
+    try:
+        return moment.astimezone(UTC).isoformat()  # historical offsets have seconds, which ISO 8601 does not allow
+    except OverflowError as error:
+        raise ZoneError(
+            "is before the year 1 in UTC; if it means that there is no value, pass it with --null"
+        ) from error
 
 
 def _nested_json(cell: str) -> str:

@@ -6,10 +6,13 @@ import csv
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from flotta_cluster.text_format import count
+
 from flotta.bulk.fields import BadInput
+from flotta.bulk.formulas import unescape
 from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
 
 if TYPE_CHECKING:
@@ -25,7 +28,7 @@ _UNINDEXABLE = re.compile(r"\.|^\$")  # in an index's path, a dot descends and `
 class CsvHeader:
     line: int
     last_line: int
-    """A quoted name may span lines."""
+    """A quoted name may span lines. If the names are not in the file, this is the line before the records."""
     cells: list[str]
     separator: str
     is_spaced: bool
@@ -50,20 +53,43 @@ def find_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
     separators = options.separator or _declared_separator(sample) or SEPARATORS
     tables = [_split(sample, separator, options) for separator in separators]
     tables = [rows for rows in tables if rows]
+    if options.columns:
+        return _given_header(sample, tables, options)
     if not tables:
-        where = f" in line {options.header_line} or below" if options.header_line else ""
+        where = f" in line {options.first_line} or below" if options.first_line else ""
         raise BadInput(f"the file has no header{where}")
     wanted = {field_name(name).lower() for name in options.key_columns if name != ROW_NUMBER}
     candidates: list[tuple[float, CsvHeader]] = []
     for rows in tables:
-        eligible = rows[:1] if options.header_line else rows
+        eligible = rows[:1] if options.first_line else rows
         header = _header_with(eligible, wanted) if wanted else None
         if header is not None:
             candidates.append((_regularity(rows, header), header))
     if not candidates:
         for rows in tables:
-            header = rows[0] if options.header_line else _first_full_row(rows)
+            header = rows[0] if options.first_line else _first_full_row(rows)
             candidates.append((_regularity(rows, header), header))
+    return _most_regular(candidates)
+
+
+def _given_header(sample: Sequence[str], tables: Sequence[Sequence[CsvHeader]], options: RecordOptions) -> CsvHeader:
+    """For a file without a header. The separator is the one that gives the first record a cell for each name."""
+    names = list(options.columns)
+    skipped = _skipped_lines(sample, options)
+    if not tables:
+        return CsvHeader(skipped + 1, skipped, names, options.separator or ",", False, options.no_quotes)
+    candidates = [(_regularity(rows, rows[0]), rows[0]) for rows in tables if len(rows[0].cells) == len(names)]
+    widest = max((rows[0] for rows in tables), key=lambda row: len(row.cells))
+    if not candidates or len(names) == 1 < len(widest.cells):
+        problem = f"line {widest.line} has {count(len(widest.cells), 'cell')}, but --columns has {len(names)}"
+        raise BadInput(f"{problem}; name every column, or see --skip-first and --separator")
+    first = _most_regular(candidates)
+    unquoted = _QUOTED.sub("_", "".join(sample[skipped:]))
+    is_spaced = first.is_spaced and unquoted.count(first.separator) == unquoted.count(f"{first.separator} ")
+    return replace(first, last_line=skipped, cells=names, is_spaced=is_spaced)
+
+
+def _most_regular(candidates: Sequence[tuple[float, CsvHeader]]) -> CsvHeader:
     best = max(regularity for regularity, _ in candidates)
     headers = [header for regularity, header in candidates if regularity == best]
     if len(headers) > 1 and len(headers[0].cells) > 1:
@@ -113,11 +139,15 @@ def _declared_separator(sample: Sequence[str]) -> str:
     return declared[1] if declared else ""
 
 
+def _skipped_lines(sample: Sequence[str], options: RecordOptions) -> int:
+    if options.first_line > 1:
+        return options.first_line - 1
+    return 1 if _declared_separator(sample) else 0
+
+
 def _split(sample: Sequence[str], separator: str, options: RecordOptions) -> list[CsvHeader]:
     """The rows of the sample that have content, each as a possible header."""
-    skipped = max(options.header_line - 1, 0)
-    if not skipped and _declared_separator(sample):
-        skipped = 1
+    skipped = _skipped_lines(sample, options)
     may_be_spaced = separator != " "
     reader = csv_reader(sample[skipped:], separator, is_spaced=may_be_spaced, no_quotes=options.no_quotes, strict=False)
     rows = []
@@ -127,7 +157,8 @@ def _split(sample: Sequence[str], separator: str, options: RecordOptions) -> lis
             last_line = skipped + reader.line_num
             unquoted = _QUOTED.sub("_", "".join(sample[line - 1 : last_line]))
             is_spaced = may_be_spaced and f"{separator} " in unquoted
-            row = CsvHeader(line, last_line, cells, separator, is_spaced, options.no_quotes)
+            names = list(map(unescape, cells)) if options.unescape else cells
+            row = CsvHeader(line, last_line, names, separator, is_spaced, options.no_quotes)
             if row.width:
                 rows.append(row)
             line = last_line + 1

@@ -7,18 +7,17 @@ import difflib
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from itertools import chain, filterfalse
+from itertools import filterfalse
 from json.encoder import encode_basestring
 
-from flotta_cluster.text_format import count
-
 from flotta.bulk.fields import BadInput
-from flotta.bulk.formats import CELL_CHARS_MAX, Lines, explain_csv_error
+from flotta.bulk.formats import CELL_CHARS_MAX, Lines
 from flotta.bulk.mangled_cells import is_mangled
-from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, json_encoder, shape_of
-from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS, Chunk, ScannedFile
-from flotta.bulk.records.csv_layout import CsvHeader, csv_reader, field_name, field_names, find_header, titles_above
-from flotta.bulk.records.index_fit import index_warnings
+from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, ZoneError, json_encoder
+from flotta.bulk.records.chunks import Chunk, ScannedFile
+from flotta.bulk.records.csv_layout import CsvHeader, field_name, field_names, find_header, titles_above
+from flotta.bulk.records.csv_rows import RowReader, without_last
+from flotta.bulk.records.csv_warnings import warn_about_escapes, warn_about_header
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool
@@ -28,9 +27,6 @@ SAMPLE_LINES = 100
 SAMPLE_CHARS = 1 << 20
 NAMES_SHOWN = 30
 _JSON_LINE = re.compile(r'[\[ \t]*\{\s*"|\s*[\[{]+\s*\Z')
-_LINE_BREAK = re.compile(r"[\r\n]+")
-_QUOTES_ADVICE = "if quotes are ordinary characters in this file, pass --no-quotes"
-_TOTAL_LABELS = ("total", "totals", "grand total", "sum")
 
 
 def scan_csv(
@@ -38,50 +34,60 @@ def scan_csv(
 ) -> ScannedFile:
     """Reads the whole file. `lines` starts at line 1."""
     csv.field_size_limit(CELL_CHARS_MAX)
-    sample = _take_sample(lines, options.header_line)
+    if options.skip_last:
+        lines = without_last(lines, options.skip_last)
+    sample = _take_sample(lines, options.first_line)
     header = find_header(sample, options)
     if not options.header_line:
-        _reject_json(header, sample)
+        _reject_json(header, sample, options.skip_first)
     names = field_names(header)
     key_positions = [_position(name, header, names) for name in options.key_columns if name != ROW_NUMBER]
     types = {names[_position(name, header, names)]: declared for name, declared in options.types.items()}
     options = replace(options, types=types)
 
     warnings = WarningSummary()
-    if not options.header_line:
+    if not options.first_line:
         for line in titles_above(header, sample):
             text = f"skipped, because the header is line {header.line}; --header-line overrides that"
             warnings.add(line, ("title", text))
-    body = chain(sample[header.last_line :], (text for _, text in lines))
-    reader = _RowReader(body, header, warnings, pad_short_rows=options.as_is)
+    reader = RowReader(sample, lines, header, options, warnings)
     profiles = [ColumnProfile(name, options) for name in names]
-    last_row: tuple[int, list[str]] | None = None
     for places, rows in reader.chunks():
-        last_row = (places[-1], rows[-1])
         cells = list(zip(*rows, strict=True))
         for profile, column_cells in zip(profiles, cells, strict=True):
             profile.add(column_cells, places)
+            if not options.unescape:
+                warn_about_escapes(column_cells, places, warnings)
         if not options.as_is:
             for position in key_positions:
                 _reject_mangled_keys(names[position], cells[position], places)
         spool.append((places, cells))
         on_progress(profiles[0].cells)
-    if last_row is not None:
-        _warn_about_total(*last_row, warnings)
+    if not options.unescape:
+        warn_about_escapes(header.cells, [header.line] * len(names), warnings)
+    if not options.header_line and not options.columns:
+        warn_about_header(header, profiles, options, warnings)
 
     columns = infer_columns(profiles, header.separator, options)
-    _warn_about_missing_header(header, columns, warnings)
+    stored = _stored_columns(columns, profiles, header, key_positions)
+    return ScannedFile(
+        columns=list(stored.values()),
+        key_columns=[columns[position] for position in key_positions],
+        chunks=_convert(spool, stored, key_positions, options.nulls),
+        warnings=warnings.lines(),
+    )
+
+
+def _stored_columns(
+    columns: Sequence[Column], profiles: Sequence[ColumnProfile], header: CsvHeader, key_positions: Sequence[int]
+) -> dict[int, Column]:
+    """By position, without the empty columns that spreadsheets add."""
     stored = {}
     for position, column in enumerate(columns):
         is_padding = not header.cells[position].strip() and profiles[position].missing[""] == profiles[position].cells
         if position in key_positions or not is_padding:
             stored[position] = _with_original_name(column, header.cells[position])
-    return ScannedFile(
-        columns=list(stored.values()),
-        key_columns=[columns[position] for position in key_positions],
-        chunks=_convert(spool, stored, key_positions, options.nulls),
-        warnings=[*warnings.lines(), *index_warnings(columns, profiles[0].cells, options.indexes)],
-    )
+    return stored
 
 
 def _take_sample(lines: Lines, header_line: int) -> list[str]:
@@ -95,10 +101,10 @@ def _take_sample(lines: Lines, header_line: int) -> list[str]:
     return sample
 
 
-def _reject_json(header: CsvHeader, sample: Sequence[str]) -> None:
+def _reject_json(header: CsvHeader, sample: Sequence[str], skipped: int) -> None:
     """JSON below a comment or a code fence would otherwise be read as CSV."""
     last_line = header.line + 1 if len(header.cells) == 1 else header.line
-    for number, text in enumerate(sample[:last_line], start=1):
+    for number, text in enumerate(sample[skipped:last_line], start=skipped + 1):
         if _JSON_LINE.match(text):
             raise BadInput(f"line {number} looks like JSON; remove the comments or titles above it")
 
@@ -118,7 +124,9 @@ def _position(name: str, header: CsvHeader, names: Sequence[str]) -> int:
     similar = difflib.get_close_matches(wanted.lower(), by_lower_case, n=1, cutoff=0.8)
     guess = f"; did you mean {by_lower_case[similar[0]]!r}?" if similar else ";"
     listed = ", ".join(repr(known[:40]) for known in names[:NAMES_SHOWN]) + (", ..." if names[NAMES_SHOWN:] else "")
-    advice = "" if similar else "; if that is not the header, pass --header-line"
+    if header.last_line < header.line:
+        raise BadInput(f"there is no column {name!r}{guess} --columns has {listed}")
+    advice = "" if similar else "; if that is not the header, pass --header-line, or --columns if there is none"
     raise BadInput(f"there is no column {name!r}{guess} the header in line {header.line} has {listed}{advice}")
 
 
@@ -129,21 +137,6 @@ def _with_original_name(column: Column, cell: str) -> Column:
     return replace(column, note=f"{origin}; {column.note}" if column.note else origin)
 
 
-def _warn_about_total(line: int, cells: Sequence[str], warnings: WarningSummary) -> None:
-    label = next(cell.strip() for cell in cells if cell.strip())
-    if label.lower().removesuffix(":") in _TOTAL_LABELS:
-        warnings.add(line, ("total", f"the last row starts with {label!r}, but it is read as a record like any other"))
-
-
-def _warn_about_missing_header(header: CsvHeader, columns: Sequence[Column], warnings: WarningSummary) -> None:
-    for cell, column in zip(header.cells, columns, strict=True):
-        if column.type.name != "str" and shape_of(cell).type == column.type.name:
-            warnings.add(
-                header.line, ("no-header", f"read as the header, although {cell.strip()!r} looks like a value")
-            )
-            return
-
-
 def _reject_mangled_keys(name: str, cells: Sequence[str], places: Sequence[int]) -> None:
     for cell in filter(is_mangled, dict.fromkeys(cells)):
         if "e+" not in cell:  # R writes 100000 as 1e+05, which is exact
@@ -151,83 +144,6 @@ def _reject_mangled_keys(name: str, cells: Sequence[str], places: Sequence[int])
                 f"line {places[cells.index(cell)]}: {name} is {cell!r}, which looks like a key that a spreadsheet has "
                 "changed; format the column as text, or add --as-is if the key is correct"
             )
-
-
-class _RowReader:
-    """The rows below the header, all as wide as the header."""
-
-    def __init__(
-        self, body: Iterator[str], header: CsvHeader, warnings: WarningSummary, *, pad_short_rows: bool
-    ) -> None:
-        self._body = body
-        self._header = header
-        self._warnings = warnings
-        self._pad_short_rows = pad_short_rows
-        self._named_width = max(position for position, cell in enumerate(header.cells, start=1) if cell.strip())
-        self._chunk_chars = 0
-
-    def chunks(self) -> Iterator[tuple[list[int], list[list[str]]]]:
-        """Rows, and the line where each starts."""
-        header = self._header
-        lines = self._counted_lines()
-        reader = csv_reader(
-            lines, header.separator, is_spaced=header.is_spaced, no_quotes=header.no_quotes, strict=True
-        )
-        width = len(header.cells)
-        places: list[int] = []
-        rows: list[list[str]] = []
-        line = header.last_line + 1
-        try:
-            for cells in reader:
-                if self._is_record(cells, line):
-                    places.append(line)
-                    rows.append(cells if len(cells) == width else self._fitted(cells, line))
-                last_line = header.last_line + reader.line_num
-                if last_line > line:
-                    self._warn_about_stray_quotes(cells, line, last_line)
-                line = last_line + 1
-                if len(rows) >= CHUNK_RECORDS or (rows and self._chunk_chars > CHUNK_CHARS):
-                    yield places, rows
-                    places = []
-                    rows = []
-                    self._chunk_chars = 0
-        except csv.Error as error:
-            raise BadInput(f"line {line}: {explain_csv_error(error)} ({_QUOTES_ADVICE})") from error
-        if rows:
-            yield places, rows
-
-    def _counted_lines(self) -> Iterator[str]:
-        for text in self._body:
-            self._chunk_chars += len(text)
-            yield text
-
-    def _is_record(self, cells: list[str], line: int) -> bool:
-        if not any(map(str.strip, cells)):
-            return False
-        names = self._header.cells
-        if cells[1:] == names[1:] and cells[0].lstrip("\ufeff") == names[0]:  # files that were joined
-            self._warnings.add(line, ("header", "skipped, because it repeats the header"))
-            return False
-        return True
-
-    def _warn_about_stray_quotes(self, cells: list[str], line: int, last_line: int) -> None:
-        """Two stray quotes in a column make one valid cell of all the records between them."""
-        separator = self._header.separator
-        separators = len(self._header.cells) - 1
-        lines = _LINE_BREAK.split(separator.join(cells))
-        if separators and all(text.count(separator) == separators for text in lines):
-            problem = f"a quoted cell continues to line {last_line}, but each of these lines looks like a record"
-            self._warnings.add(line, ("quotes", f"{problem}; {_QUOTES_ADVICE}"))
-
-    def _fitted(self, cells: list[str], line: int) -> list[str]:
-        width = len(self._header.cells)
-        problem = f"line {line} has {count(len(cells), 'cell')}, but the header in line {self._header.line} has {width}"
-        if any(map(str.strip, cells[width:])):
-            advice = f"quote any cell that contains {self._header.separator!r}, or pass the right --header-line"
-            raise BadInput(f"{problem}; {advice}")
-        if len(cells) < self._named_width and not self._pad_short_rows:
-            raise BadInput(f"{problem}; if it is a record whose last cells are empty, add --as-is")
-        return cells[:width] + [""] * (width - len(cells))
 
 
 def _convert(
@@ -258,11 +174,13 @@ def _encode(column: Column, cells: Sequence[str], places: Sequence[int], nulls: 
         try:
             converted[cell] = "null" if text in MISSING or text in nulls else encode(cell)
         except ValueError as error:
-            raise BadInput(f"line {places[cells.index(cell)]}: {_misfit(column, cell)}") from error
+            raise BadInput(f"line {places[cells.index(cell)]}: {_misfit(column, cell, error)}") from error
     return list(map(converted.get, cells, cells))
 
 
-def _misfit(column: Column, cell: str) -> str:
+def _misfit(column: Column, cell: str, error: ValueError) -> str:
+    if isinstance(error, ZoneError):
+        return f"{column.name} is {cell[:40]!r}, which {error}"
     problem = f"{column.name} is {cell[:40]!r}, which is not a valid {column.type.name}"
     if column.type.time_format:
         return f"{problem} in the format {column.type.time_format}"

@@ -1,38 +1,91 @@
-"""Finds the CSV columns whose type an index of the table does not read. Pure.
-
-One odd cell makes a whole column text, and so every record of the file invalid for an index of numbers.
-"""
+"""Finds the records that an index of the table cannot hold, by reading them as storage nodes do."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from itertools import product
+from typing import Any
 
-from flotta.bulk.records.inference import Column
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.hashing import tag_of
+from flotta_cluster.indexes.definitions import LIST_ITEMS_MAX, TAG
+from flotta_cluster.indexes.values import NULL, PARTS_BYTES_MAX, encode_tag
+
+from flotta._core.indexes.index_fields import WantedIndex
+from flotta._core.indexes.stored_fields import MISSING, parse_row, stored_member, stored_parts
+from flotta.bulk.records.reading import Records
+from flotta.bulk.records.spool import KeySpool, temporary_space
+from flotta.bulk.row_warnings import WarningSummary
+from flotta.bulk.rows import Row
 from flotta.models import IndexInfo
 
-_READ_BY = {
-    "str": ("str", "uuid"),  # UUIDs are not inferred
-    "int": ("int", "float", "decimal"),
-    "float": ("float", "decimal"),
-    "bool": ("bool",),
-    "date": ("date", "naive_datetime", "str"),
-    "datetime": ("datetime", "str"),
-    "naive_datetime": ("naive_datetime", "date", "str"),
-    "uuid": ("uuid", "str"),
-}
-"""The field types that can fit each type of column. Any can fit `json`."""
+
+def index_warnings(records: Records, indexes: Sequence[IndexInfo]) -> list[str]:
+    active = [index for index in indexes if index.state != "failed"]
+    if not active or not records.rows.count:
+        return []
+    with temporary_space(), ExitStack() as stack:
+        checks = [stack.enter_context(closing(_IndexCheck(index, records.unit))) for index in active]
+        for row in records.rows:
+            document = parse_row(row.value)
+            for check in checks:
+                check.add(row, document)
+        return [warning for check in checks for warning in check.warnings()]
 
 
-def index_warnings(columns: Sequence[Column], records: int, indexes: Sequence[IndexInfo]) -> Iterator[str]:
-    typed = {column.name: column.type.name for column in columns if column.nulls < records}
-    for index in indexes:
-        if index.state == "failed":
-            continue
-        for field in index.fields:
-            found = typed.get(field.path)
-            if found not in _READ_BY or (field.type in _READ_BY[found] and not field.is_list):
-                continue
-            wanted = "a list" if field.is_list else field.type
-            effect = "the cluster can reject records" if index.strict else "queries can miss records"
-            problem = f"index {index.name} reads {field.path!r} as {wanted}, but the column is {found}"
-            yield f"{problem}, so {effect}; see --type and --null"
+class _IndexCheck:
+    def __init__(self, index: IndexInfo, unit: str) -> None:
+        self._index = index
+        self._unit = unit
+        self._fields = list(WantedIndex(index.name, index.fields, index.unique, index.strict, None).definition().fields)
+        self._unseen = {field.path for field in index.fields if field.default is None and field.path[0] != "$"}
+        self._misfits = WarningSummary(unit)
+        self._unique_values = KeySpool()
+
+    def add(self, row: Row, document: dict[str, Any]) -> None:
+        try:
+            fields = self._parts(row.key, document)
+        except InvalidArgument as error:
+            effect = "the cluster will reject it" if self._index.strict else "queries can miss it"
+            text = f"the record does not fit index {self._index.name}, so {effect}: {error.message}"
+            self._misfits.add(row.line, ("misfit", text))
+            return
+        if self._index.unique:
+            values = [b"".join(parts) for parts in product(*fields) if NULL not in parts]
+            self._unique_values.extend([row.line] * len(values), values)
+
+    def warnings(self) -> list[str]:
+        name = self._index.name
+        warnings = self._misfits.lines()
+        if not warnings:  # the fields after one that does not fit are not read
+            warnings += [f"index {name} reads {path!r}, which no record has" for path in sorted(self._unseen)]
+        if repeated := self._unique_values.find_repeated_key():
+            places = f"{self._unit}s {repeated.first_place} and {repeated.second_place}"
+            warnings.append(f"{places} are duplicates in the unique index {name}, so the cluster will reject one")
+        return warnings
+
+    def close(self) -> None:
+        self._unique_values.close()
+
+    def _parts(self, key: bytes, document: dict[str, Any]) -> list[set[bytes]]:
+        """The key parts of each field. Times that the cluster sets count as null."""
+        fields = []
+        for field in self._fields:
+            path = field.path
+            if path == TAG and tag_of(key) != key:
+                fields.append({encode_tag(tag_of(key))})
+            elif path.startswith("$"):
+                fields.append({NULL})
+            else:
+                member = stored_member(document, path)
+                if member is not MISSING:
+                    self._unseen.discard(path)
+                fields.append(stored_parts(field, member, repr(path)))
+        size = sum(max(map(len, parts)) for parts in fields)
+        if size > PARTS_BYTES_MAX:
+            raise InvalidArgument(f"the fields take {size} bytes; the limit is {PARTS_BYTES_MAX}")
+        items = max(map(len, fields))
+        if items > LIST_ITEMS_MAX:
+            raise InvalidArgument(f"the list has {items} distinct items; the limit is {LIST_ITEMS_MAX}")
+        return fields

@@ -1,11 +1,12 @@
 """Chooses the type of each CSV column from all of its cells. Pure.
 
 Invariant: every cell of a column fits the type that is inferred for it. Where the cells allow two readings with
-different values, there is an error instead of a choice.
+different values, there is an error, or a note that names the choice.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -25,13 +26,14 @@ from flotta.bulk.records.cells import (
     Shape,
     shape_of,
 )
-from flotta.bulk.records.options import ColumnType, RecordOptions
+from flotta.bulk.records.options import NUMBER_TYPES, ColumnType, RecordOptions
 
 TEXT_CELLS_DECISIVE = 1_000
 """Once a column has this many cells of text, and they are the majority, its other cells are not examined."""
-_NUMBER_TYPES = {"int", "float"}
 _POINTS = {Notation.POINT, Notation.POINT_OR_THOUSANDS}
 _COMMAS = {Notation.COMMA, Notation.COMMA_OR_THOUSANDS}
+_DATE_NAME = re.compile(r"(?:date|day|time|timestamp|(?:\b|_)at)\Z|\Adate", re.IGNORECASE)
+_DAY_NUMBER = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")  # days since 1900, for the years 1954 to 2064
 _DECIMAL_ADVICE = "pass --decimal . or --decimal , to name the decimal mark"
 
 
@@ -50,6 +52,7 @@ class Column:
     nulls: int = 0
     note: str = ""
     """Why the type may not be the one that the user expects."""
+    is_declared: bool = False
 
 
 class ColumnProfile:
@@ -114,16 +117,18 @@ def infer_columns(profiles: Sequence[ColumnProfile], separator: str, options: Re
     """`options.types` has the names of the profiles. BadInput if a column of numbers is ambiguous."""
     file_notations: set[Notation] = set()
     for profile in profiles:
-        if profile.types <= _NUMBER_TYPES and profile.name not in options.types:
+        if profile.types <= NUMBER_TYPES and profile.name not in options.types:
             file_notations |= profile.notations
     columns = []
     for profile in profiles:
         declared = options.types.get(profile.name)
-        if declared is None:
-            column = _infer(profile, separator, file_notations)
+        if declared is not None:
+            column = Column(profile.name, replace(declared, zone=options.zone), is_declared=True)
+        elif options.zone is not None and profile.types - {"datetime"} == {"naive_datetime"}:
+            column = Column(profile.name, ColumnType("datetime", zone=options.zone))
         else:
-            column = Column(profile.name, declared)
-        if column.type.name in _NUMBER_TYPES:
+            column = _infer(profile, separator, file_notations)
+        if column.type.name in NUMBER_TYPES:
             if doubt := _number_doubt(profile, separator, file_notations):
                 raise BadInput(f"column {profile.name!r}: {doubt}; {_DECIMAL_ADVICE}, or use --type to keep the text")
             column = replace(column, type=replace(column.type, decimal_mark=options.decimal_mark))
@@ -133,11 +138,8 @@ def infer_columns(profiles: Sequence[ColumnProfile], separator: str, options: Re
 
 def _infer(profile: ColumnProfile, separator: str, file_notations: set[Notation]) -> Column:
     types = profile.types
-    if types and types <= _NUMBER_TYPES:
-        doubt = _number_doubt(profile, separator, file_notations)
-        if doubt and _may_be_text(profile, separator):
-            return _text_column(profile, f"{doubt}; for numbers, {_DECIMAL_ADVICE}")
-        return Column(profile.name, ColumnType("float" if "float" in types else "int"))
+    if types and types <= NUMBER_TYPES:
+        return _infer_number(profile, separator, file_notations)
     if not types or profile.is_mostly_text:
         return _text_column(profile, "")
     if OTHER_TIME in profile.examples:
@@ -150,6 +152,27 @@ def _infer(profile: ColumnProfile, separator: str, file_notations: set[Notation]
     return _text_column(profile, _mixture(profile))
 
 
+def _infer_number(profile: ColumnProfile, separator: str, file_notations: set[Notation]) -> Column:
+    """For a column whose cells all look like numbers."""
+    notations = profile.notations
+    doubt = _number_doubt(profile, separator, file_notations)
+    if doubt and _may_be_text(profile, separator):
+        return _text_column(profile, f"{doubt}; for numbers, {_DECIMAL_ADVICE}")
+    if notations == {Notation.GROUPED_OR_ADDRESS}:
+        return _text_column(profile, f"{profile.example_of(notations)}, like an IP address; for numbers, use --type")
+    if Notation.COMMA in notations and Notation.POINT in file_notations and separator != ";":
+        reason = f"{profile.example_of(_COMMAS)}, with a comma, but other columns have decimal points"
+        return _text_column(profile, f"{reason}; for numbers, use --type")
+    note = ""
+    if notations & _COMMAS:
+        note = f"{profile.example_of(_COMMAS)}, read with a decimal comma; for text, use --type"
+    elif grouped := notations & {Notation.GROUPED, Notation.GROUPED_OR_ADDRESS}:
+        note = f"{profile.example_of(grouped)}, read with thousands separators; for text, use --type"
+    elif _DATE_NAME.search(profile.name) and _DAY_NUMBER.fullmatch(profile.example_of(notations).cell):
+        note = f"{profile.example_of(notations)}; if that is a spreadsheet's date, save it as YYYY-MM-DD"
+    return Column(profile.name, ColumnType("float" if "float" in profile.types else "int"), note=note)
+
+
 def _text_column(profile: ColumnProfile, note: str) -> Column:
     return Column(profile.name, ColumnType("str"), note=note)
 
@@ -160,7 +183,7 @@ def _mixture(profile: ColumnProfile) -> str:
     if texts:
         return f"text, because {min(texts)}; see --type and --null"
     first, *others = profile.examples
-    other = next(shape for shape in others if shape.type != first.type and {shape.type, first.type} != _NUMBER_TYPES)
+    other = next(shape for shape in others if shape.type != first.type and {shape.type, first.type} - NUMBER_TYPES)
     return f"text, because {profile.examples[first]} and {profile.examples[other]}"
 
 

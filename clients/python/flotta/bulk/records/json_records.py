@@ -9,7 +9,7 @@ from json.encoder import encode_basestring
 from typing import Any
 
 from flotta.bulk.fields import BadInput
-from flotta.bulk.records.cells import WHOLE_DIGITS_MAX, json_encoder, time_type_of
+from flotta.bulk.records.cells import WHOLE_DIGITS_MAX, ZoneError, json_encoder, time_type_of
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS, Chunk, ScannedFile
 from flotta.bulk.records.inference import Column
 from flotta.bulk.records.json_stream import JsonRecord, JsonStream
@@ -47,7 +47,7 @@ class _KeyField:
 
     def column(self, options: RecordOptions) -> Column:
         if self.name in options.types:
-            return Column(self.name, options.types[self.name])
+            return Column(self.name, options.types[self.name], is_declared=True)
         if self._types == {"int", "float"}:
             return Column(self.name, ColumnType("float"))
         return Column(self.name, ColumnType(next(iter(self._types)) if len(self._types) == 1 else "str"))
@@ -99,10 +99,8 @@ def scan_json(
 
 
 def _reject_csv_options(options: RecordOptions) -> None:
-    if options.nulls or options.separator or options.decimal_mark or options.header_line:
-        raise BadInput("the file is JSON, but --null, --separator, --decimal and --header-line apply only to CSV")
-    if options.no_quotes:
-        raise BadInput("the file is JSON, but --no-quotes applies only to CSV")
+    if flags := options.csv_flags:
+        raise BadInput(f"the file is JSON, but these flags apply only to CSV: {', '.join(flags)}")
     for name in options.types:
         if name not in options.key_columns:
             raise BadInput(f"--type {name}: JSON records are stored as they are, so it applies only to the key")
@@ -162,6 +160,7 @@ def _encode(column: Column, cells: list[str], places: Sequence[int], unit: str) 
         try:
             converted[cell] = encode(cell)
         except ValueError as error:
-            problem = f"{column.name} is {cell[:40]!r}, which is not a valid {column.type.name}"
+            reason = str(error) if isinstance(error, ZoneError) else f"is not a valid {column.type.name}"
+            problem = f"{column.name} is {cell[:40]!r}, which {reason}"
             raise BadInput(f"{unit} {places[cells.index(cell)]}: {problem}") from error
     return [converted[cell] for cell in cells]

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import tzinfo
 from typing import Final
 
-from flotta.models import IndexInfo
-
 ROW_NUMBER: Final = "$row"
-"""A key column that every file has: the position of the record, from 1."""
-TYPE_NAMES: Final = ("str", "int", "float", "bool", "date", "datetime", "naive_datetime", "uuid", "json")
+"""A key column that every file has: the position of the record, from `first_row`."""
+TYPE_NAMES: Final = ("str", "int", "float", "decimal", "bool", "date", "datetime", "naive_datetime", "uuid", "json")
+NUMBER_TYPES: Final = frozenset(("int", "float", "decimal"))
 TIME_TYPES: Final = ("date", "datetime", "naive_datetime")
 
 
@@ -22,6 +22,8 @@ class ColumnType:
     """For `strptime`, if the cells are not in ISO 8601."""
     decimal_mark: str = ""
     """Of numbers. Empty: a point or a comma, and no thousands separators."""
+    zone: tzinfo | None = None
+    """Of the cells of a `datetime` that have none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +42,43 @@ class RecordOptions:
     """Accept short rows, and keys that a spreadsheet seems to have changed."""
     no_quotes: bool = False
     """A quote is an ordinary character, as in many files with tabs."""
-    indexes: Sequence[IndexInfo] = ()
-    """Those of the table. A column that does not fit one gets a warning."""
+    columns: tuple[str, ...] = ()
+    """The names of the columns of a file without a header."""
+    skip_first: int = 0
+    skip_last: int = 0
+    """Numbers of lines, including empty ones."""
+    zone: tzinfo | None = None
+    keep_empty: bool = False
+    """A row of empty cells is a record."""
+    unescape: bool = False
+    first_row: int = 1
+
+    @property
+    def first_line(self) -> int:
+        """Where the table starts, apart from empty lines. 0: it must be detected."""
+        return self.skip_first + 1 if self.skip_first else self.header_line
+
+    @property
+    def csv_flags(self) -> list[str]:
+        """The flags in use that apply only to CSV."""
+        values = {
+            "--null": self.nulls,
+            "--separator": self.separator,
+            "--decimal": self.decimal_mark,
+            "--header-line": self.header_line,
+            "--no-quotes": self.no_quotes,
+            "--columns": self.columns,
+            "--skip-first": self.skip_first,
+            "--skip-last": self.skip_last,
+            "--zone": self.zone,
+            "--keep-empty": self.keep_empty,
+            "--unescape": self.unescape,
+        }
+        return [flag for flag, value in values.items() if value]
+
+    @property
+    def is_numbered_only(self) -> bool:
+        return self.key_columns == (ROW_NUMBER,)
 
     @property
     def key_columns(self) -> tuple[str, ...]:

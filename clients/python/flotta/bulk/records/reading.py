@@ -30,6 +30,7 @@ _JSON_START = re.compile(r'[\s\ufeff]*(?:\{|\[\s*(?:[{\["\]]|\Z))')  # a title s
 class Records:
     rows: RowSpool
     columns: Sequence[Column]
+    key_columns: Sequence[Column]
     warnings: Sequence[str]
     unit: str
     """What the `line` of a row counts."""
@@ -47,7 +48,7 @@ def read_records(
             scanned = _scan(source, options, spool, lambda number: on_progress(f"{number} records read"))
             warnings = _spool_rows(scanned, options, rows, lambda: on_progress(f"{rows.count} records checked"))
             _reject_repeated_keys(rows, scanned)
-        yield Records(rows, scanned.columns, [*scanned.warnings, *warnings], scanned.unit)
+        yield Records(rows, scanned.columns, scanned.key_columns, [*scanned.warnings, *warnings], scanned.unit)
 
 
 def _scan(
@@ -96,14 +97,14 @@ def _warn_about_keys(cells: Sequence[str], places: Sequence[int], warnings: Warn
 
 
 def _reject_repeated_keys(rows: RowSpool, scanned: ScannedFile) -> None:
-    repeated = rows.find_repeated_key()
+    repeated = rows.keys.find_repeated_key()
     if repeated is None:
         return
     places = f"{scanned.unit}s {repeated.first_place} and {repeated.second_place}"
     others = ""
     if repeated.repeated_keys > 1:
         others = f" ({count(repeated.repeated_keys, 'key')} are repeated)"
-    advice = "add a column to --key, such as '$row', the record's number"
+    advice = "add a column to --key; '$row', the record's number, is unique only within one file"
     if any(column.type.name == "float" for column in scanned.key_columns):
         advice += "; if 1.1 and 1.10 are different keys, pass --type COLUMN=str"
     raise BadInput(f"{places} have the same key {repeated.key.decode()[:200]!r}{others}; {advice}")

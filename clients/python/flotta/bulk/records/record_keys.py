@@ -38,7 +38,7 @@ def build_keys(chunk: Chunk, records_before: int, scanned: ScannedFile, options:
         if options.tag and position == 0:
             encode = _tag_part
         if name == ROW_NUMBER:
-            first = records_before + 1
+            first = options.first_row + records_before
             parts.append(list(map(encode, range(first, first + len(chunk.values)))))
             continue
         column, cells = next(columns)
@@ -75,8 +75,8 @@ def _text_of(cell: str, column: Column) -> str:
     """The text of a cell's JSON. Equal numbers have the same text."""
     if cell == "null":
         raise ValueError("it is empty or null; fill it in, or choose other columns")
-    if column.type.name == "float":
-        digits = format(Decimal(cell), "f")
+    if column.type.name in ("float", "decimal"):
+        digits = format(Decimal(cell.strip('"')), "f")
         return digits.rstrip("0").removesuffix(".") if "." in digits else digits
     if not cell.startswith('"'):
         return cell

@@ -58,22 +58,17 @@ class RepeatedKey(NamedTuple):
     """How many keys of the file are repeated."""
 
 
-class RowSpool:
-    """The rows of a load. SQLite sorts their keys on disk, to find repeated ones."""
+class KeySpool:
+    """SQLite sorts the keys on disk, to find repeated ones."""
 
     def __init__(self) -> None:
-        self.count = 0
-        self._chunks = ChunkSpool()
         self._keys = sqlite3.connect("")  # without a name, the database is a temporary file
         self._keys.execute("PRAGMA journal_mode = OFF")
         self._keys.execute("PRAGMA temp_store = FILE")
         self._keys.execute("CREATE TABLE keys (key BLOB, place INTEGER)")
 
-    def extend(self, places: Iterable[int], keys: list[bytes], values: list[bytes]) -> None:
-        places = list(places)
-        self._chunks.append((places, keys, values))
+    def extend(self, places: Iterable[int], keys: Iterable[bytes]) -> None:
         self._keys.executemany("INSERT INTO keys VALUES (?, ?)", zip(keys, places, strict=True))
-        self.count += len(keys)
 
     def find_repeated_key(self) -> RepeatedKey | None:
         """Of the repeated keys, the one that appears first."""
@@ -84,10 +79,28 @@ class RowSpool:
         places = self._keys.execute("SELECT place FROM keys WHERE key = ? ORDER BY place LIMIT 2", [key]).fetchall()
         return RepeatedKey(key, places[0][0], places[1][0], number)
 
+    def close(self) -> None:
+        self._keys.close()
+
+
+class RowSpool:
+    """The rows of a load. Only one iteration can be under way at a time."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._chunks = ChunkSpool()
+        self.keys = KeySpool()
+
+    def extend(self, places: Iterable[int], keys: list[bytes], values: list[bytes]) -> None:
+        places = list(places)
+        self._chunks.append((places, keys, values))
+        self.keys.extend(places, keys)
+        self.count += len(keys)
+
     def __iter__(self) -> Iterator[Row]:
         for places, keys, values in self._chunks:
             yield from map(Row, places, keys, values)
 
     def close(self) -> None:
-        self._keys.close()
+        self.keys.close()
         self._chunks.close()

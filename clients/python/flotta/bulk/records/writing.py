@@ -8,6 +8,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import operator
 import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,15 +21,18 @@ from typing import Any, BinaryIO
 from flotta_cluster.text_format import count
 
 from flotta.bulk.fields import BadInput
+from flotta.bulk.formulas import escape
 from flotta.bulk.json_text import NumberText, parse_strictly
 from flotta.bulk.records.cells import MISSING
 from flotta.bulk.records.csv_layout import field_name
 from flotta.bulk.records.inference import ColumnProfile, infer_columns
+from flotta.bulk.records.key_shapes import KeyFields
 from flotta.bulk.records.options import TIME_TYPES, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool, temporary_space
 from flotta.models import Entry
 
 COLUMNS_MAX = 16_384  # as in Excel
+KEYS_SAMPLED = 100
 Output = BinaryIO | GzipFile
 _NO_OPTIONS = RecordOptions(key=())
 _JSON_TYPES = {NumberText: "number", str: "str", bool: "bool", list: "json", dict: "json"}
@@ -40,24 +44,37 @@ class ExportSummary:
     warnings: list[str] = field(default_factory=list)
 
 
-def write_records(pages: Iterable[Sequence[Entry]], file: Output, form: str) -> ExportSummary:
-    """`form` is "json" for JSON Lines, "array" or "csv". BadInput if a value is not a JSON object."""
+def write_records(pages: Iterable[Sequence[Entry]], file: Output, form: str, *, raw: bool = False) -> ExportSummary:
+    """`form` is "json" for JSON Lines, "array" or "csv". `raw`: do not escape formulas in CSV.
+
+    BadInput if a value is not a JSON object.
+    """
     summary = ExportSummary()
-    counted = _counted(pages, summary)
+    key_fields = KeyFields()
+    counted = _counted(pages, summary, key_fields)
     if form == "csv":
-        warnings = _write_csv(counted, file)
-        summary.warnings += warnings
-    elif form == "array":
+        writer = _CsvWriter(file, raw=raw)
+        columns = _write_csv(counted, writer)
+        summary.warnings += _round_trip_warnings(columns, key_fields) + writer.warnings()
+        if summary.records and not columns:
+            summary.warnings.append("the records have no fields, so the file is empty")
+        return summary
+    if form == "array":
         _write_array(counted, file)
     else:
         for entries in counted:
             file.writelines(_one_line(entry) + b"\n" for entry in entries)
+    summary.warnings += _type_warnings(key_fields.types_to_declare())
     return summary
 
 
-def _counted(pages: Iterable[Sequence[Entry]], summary: ExportSummary) -> Iterator[Sequence[Entry]]:
+def _counted(
+    pages: Iterable[Sequence[Entry]], summary: ExportSummary, key_fields: KeyFields
+) -> Iterator[Sequence[Entry]]:
     expiring = 0
     for entries in pages:
+        for entry in entries[: max(KEYS_SAMPLED - summary.records, 0)]:
+            key_fields.add(entry.key, _fields_of(entry))
         summary.records += len(entries)
         expiring += sum(bool(entry.expire_time_ms) for entry in entries)
         yield entries
@@ -91,8 +108,8 @@ def _write_array(pages: Iterable[Sequence[Entry]], file: Output) -> None:
     file.write(b"\n]\n")
 
 
-def _write_csv(pages: Iterable[Sequence[Entry]], file: Output) -> list[str]:
-    """The header needs the fields of all records, so the values wait in a spool. Returns the warnings."""
+def _write_csv(pages: Iterable[Sequence[Entry]], writer: _CsvWriter) -> list[_CsvColumn]:
+    """The header needs the fields of all records, so the values wait in a spool."""
     types: dict[str, set[str]] = {}
     with temporary_space():
         spool = ChunkSpool()
@@ -104,12 +121,12 @@ def _write_csv(pages: Iterable[Sequence[Entry]], file: Output) -> list[str]:
                 spool.append([entry.value for entry in entries])
         columns = [_CsvColumn(name, found) for name, found in types.items()]
         if columns:
-            _write_lines([list(types)], file)
+            writer.write([list(types)])
         for values in spool:
             records = [parse_strictly(value.decode()) for value in values]
             cells = [column.cells_of(records) for column in columns]
-            _write_lines(zip(*cells, strict=True), file)
-    return _round_trip_warnings(columns)
+            writer.write(zip(*cells, strict=True))
+    return columns
 
 
 def _collect_types(fields: dict[str, Any], types: dict[str, set[str]]) -> None:
@@ -121,13 +138,34 @@ def _collect_types(fields: dict[str, Any], types: dict[str, set[str]]) -> None:
         raise BadInput(f"the records have more than {COLUMNS_MAX} different fields, the limit for CSV")
 
 
-def _write_lines(rows: Iterable[Sequence[str]], file: Output) -> None:
-    text = io.StringIO()
-    csv.writer(text).writerows(rows)
-    try:
-        file.write(text.getvalue().encode())
-    except UnicodeEncodeError as error:
-        raise BadInput("a string has an unpaired surrogate, which CSV cannot hold") from error
+class _CsvWriter:
+    def __init__(self, file: Output, *, raw: bool) -> None:
+        self._file = file
+        self._raw = raw
+        self._escaped_cells = 0
+        self._empty_rows = 0
+
+    def write(self, rows: Iterable[Sequence[str]]) -> None:
+        text = io.StringIO()
+        writer = csv.writer(text)
+        for row in rows:
+            cells = row if self._raw else list(map(escape, row))
+            self._escaped_cells += sum(map(operator.ne, row, cells))
+            self._empty_rows += not any(map(str.strip, row))
+            writer.writerow(cells)
+        try:
+            self._file.write(text.getvalue().encode())
+        except UnicodeEncodeError as error:
+            raise BadInput("a string has an unpaired surrogate, which CSV cannot hold") from error
+
+    def warnings(self) -> list[str]:
+        warnings = []
+        if self._escaped_cells:
+            change = f"{count(self._escaped_cells, 'cell')} got an apostrophe, so that spreadsheets run no formula"
+            warnings.append(f"{change} (--raw omits it); to load this file, add --unescape")
+        if self._empty_rows:
+            warnings.append(f"to load the {count(self._empty_rows, 'record')} with only empty cells, add --keep-empty")
+        return warnings
 
 
 class _CsvColumn:
@@ -184,12 +222,14 @@ def _json_text(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def _round_trip_warnings(columns: Sequence[_CsvColumn]) -> list[str]:
-    warnings = []
-    declared = {column.name: column.type_to_declare() for column in columns}
+def _type_warnings(declared: dict[str, str]) -> list[str]:
     flags = [shlex.join(["--type", f"{name}={type_name}"]) for name, type_name in declared.items() if type_name]
-    if flags:
-        warnings.append(f"to load this file with the same types, add {' '.join(flags)}")
+    return [f"to load this file with the same types, add {' '.join(flags)}"] if flags else []
+
+
+def _round_trip_warnings(columns: Sequence[_CsvColumn], key_fields: KeyFields) -> list[str]:
+    declared = {column.name: column.type_to_declare() for column in columns}
+    warnings = _type_warnings(declared | key_fields.types_to_declare())
     become_null = Counter({column.name: column.become_null for column in columns})
     if become_null.total():
         name, _ = become_null.most_common(1)[0]

@@ -21,6 +21,7 @@ from flotta._sync.client import Client
 from flotta.bulk.atomic_files import atomic_file
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import mark_unfinished, write_rows
+from flotta.bulk.formulas import FORMULA
 from flotta.bulk.progress import ProgressLine
 from flotta.bulk.records.spool import NoTemporarySpace
 from flotta.bulk.records.writing import write_records
@@ -41,6 +42,7 @@ def export(
     end: End = "",
     csv: Annotated[bool, Option("--csv", help="Write CSV; the default for names that end in .csv.")] = False,
     records: Annotated[bool, Option("--records", help="Write only the JSON values, as records.")] = False,
+    raw: Annotated[bool, Option("--raw", help="Do not escape formulas in CSV records, or warn about them.")] = False,
     eventual: Annotated[bool, Option("--eventual", help="Read from any replica; may be stale.")] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
@@ -53,7 +55,8 @@ def export(
     name once it is complete. --timeout applies to each page of rows.
 
     --records is the reverse of `flotta load --key`. Every value must be a JSON object, and CSV gets a column for each
-    field. A name that ends in .json gets a JSON array, and one that ends in .gz is compressed.
+    field. A name that ends in .json gets a JSON array, and one that ends in .gz is compressed. In CSV, text that a
+    spreadsheet would run as a formula gets an apostrophe. Without --records it stays exact, with a warning.
 
     Examples:
         flotta export users.csv --prefix user:
@@ -78,15 +81,32 @@ def export(
                 is_array = form == "json" and suffix == ".json"
                 pages = _record_pages(rows.pages(), _has_tags(client, table), progress, warnings)
                 with gzip.GzipFile("", "wb", fileobj=file) if is_gzipped else contextlib.nullcontext(file) as output:
-                    summary = write_records(pages, output, "array" if is_array else form)
+                    summary = write_records(pages, output, "array" if is_array else form, raw=raw)
                 number = summary.records
                 warnings += summary.warnings
             else:
-                number = write_rows(rows.pages(), file, form, lambda reached: progress.update(f"{reached} rows"))
+                exact = _warn_about_formulas(rows.pages(), warnings) if form == "csv" and not raw else rows.pages()
+                number = write_rows(exact, file, form, lambda reached: progress.update(f"{reached} rows"))
     for text in warnings:
         print(f"flotta: warning: {printable(text)}", file=sys.stderr)
     if target != PIPE:
         print(json.dumps({"rows": number}) if json_ else count(number, "row"))
+
+
+def _warn_about_formulas(pages: Iterable[Page], warnings: list[str]) -> Iterator[Page]:
+    rows = 0
+    for page in pages:
+        rows += sum(_is_formula(entry.key) or _is_formula(entry.value) for entry in page.entries)
+        yield page
+    if rows:
+        warnings.append(f"a spreadsheet may run text in {count(rows, 'row')} as a formula; import the columns as text")
+
+
+def _is_formula(data: bytes) -> bool:
+    try:
+        return bool(FORMULA.match(data.decode()))
+    except UnicodeDecodeError:  # it is written in base64
+        return False
 
 
 def _has_tags(client: Client, table: str) -> bool:

@@ -8,7 +8,6 @@ import json
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -26,19 +25,17 @@ from flotta.bulk.progress import ProgressLine
 from flotta.bulk.records.options import RecordOptions
 from flotta.bulk.records.reading import Records, read_records
 from flotta.bulk.records.spool import NoTemporarySpace
+from flotta.bulk.records.table_fit import TableComparison
 from flotta.bulk.row_warnings import WarningSummary
 from flotta.bulk.rows import Row
 from flotta.bulk.unpacking import unpacked
 from flotta.command_line import record_flags
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
-from flotta.command_line.record_flags import DecimalMark, HeaderLine, Key, NoQuotes, Nulls, Separator, Tag, Types
 from flotta.command_line.support import Exit, duration_ms, explained, fail, find, gateway_hint
-from flotta.errors import FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
-from flotta.models import IndexInfo
+from flotta.errors import FlottaError
 
 PIPE = Path("-")
-INDEXES_TIMEOUT_MS = 5_000
 _Source = Annotated[
     Path, Argument(metavar="FILE", help="CSV or JSON, which may be gzipped or zipped; - is standard input.")
 ]
@@ -46,14 +43,21 @@ _Source = Annotated[
 
 def load(
     source: _Source,
-    key: Key = None,
-    tag: Tag = "",
-    types: Types = None,
-    nulls: Nulls = None,
-    separator: Separator = "",
-    decimal_mark: DecimalMark = "",
-    header_line: HeaderLine = 0,
-    no_quotes: NoQuotes = False,
+    key: record_flags.Key = None,
+    tag: record_flags.Tag = "",
+    types: record_flags.Types = None,
+    nulls: record_flags.Nulls = None,
+    separator: record_flags.Separator = "",
+    decimal_mark: record_flags.DecimalMark = "",
+    header_line: record_flags.HeaderLine = 0,
+    no_quotes: record_flags.NoQuotes = False,
+    columns: record_flags.Columns = None,
+    skip_first: record_flags.SkipFirst = 0,
+    skip_last: record_flags.SkipLast = 0,
+    zone: record_flags.Zone = "",
+    keep_empty: record_flags.KeepEmpty = False,
+    unescape: record_flags.Unescape = False,
+    first_row: record_flags.FirstRow = 1,
     encoding: Annotated[
         str,
         Option("--encoding", metavar="NAME", help="Encoding of a file without a byte order mark, such as cp1252."),
@@ -80,7 +84,8 @@ def load(
     """Import rows or records from a CSV or JSON file.
 
     With --key, the file has records: CSV with any columns, JSON Lines, or a JSON array. Each record is stored
-    as a JSON object. The whole file is checked first, and the column types are printed. A missing table is created.
+    as a JSON object. The whole file is checked and compared with the table first, and the column types are printed.
+    A missing table is created.
 
     Without --key, the file is JSON Lines or CSV, as `flotta export` writes it. Each row needs key and value, or
     key_base64 and value_base64 for binary data. ttl_ms or expire_time_ms is optional.
@@ -100,7 +105,7 @@ def load(
         flotta load users.csv --table users --if-absent
     """
     options = RecordOptions(
-        key=() if key is None else record_flags.parse_key(key),
+        key=record_flags.parse_names("--key", key),
         tag=tag,
         types=record_flags.parse_types(types or ()),
         nulls=frozenset(nulls or ()),
@@ -110,10 +115,15 @@ def load(
         encoding=encoding,
         as_is=as_is,
         no_quotes=no_quotes,
+        columns=record_flags.parse_names("--columns", columns),
+        skip_first=skip_first,
+        skip_last=skip_last,
+        zone=record_flags.parse_zone(zone),
+        keep_empty=keep_empty,
+        unescape=unescape,
+        first_row=first_row,
     )
-    if key is None and any((tag, types, nulls, separator, decimal_mark, header_line, no_quotes)):
-        flags = "--tag, --type, --null, --separator, --decimal, --header-line and --no-quotes"
-        fail(f"{flags} apply only to records", Exit.USAGE, "add --key with the columns that identify a record")
+    record_flags.check_combination(options)
     where = find(gateway=gateway)
     timeout_ms = duration_ms(timeout, "--timeout")
     regular = source != PIPE and source.is_file()
@@ -134,16 +144,22 @@ def load(
             rows: Iterable[Row] = _collect_warnings(read_rows(content, encoding, as_is=as_is), warnings)
         else:
             needs_table = not check and _needs_table(client, table, tags=bool(tag))
-            if not check and not needs_table:
-                options = replace(options, indexes=_indexes_of(client, table, timeout_ms, warnings))
             with _before_loading(progress):
                 records = stack.enter_context(read_records(content, options, progress.update))
             rows = records.rows
-            warnings.extend(records.warnings)
             report["columns"] = [record_flags.column_report(column) for column in records.columns]
             if not json_:
                 for line in record_flags.format_columns(records.columns):
                     print(line, flush=True)
+            findings = [*record_flags.time_format_warnings(options), *records.warnings]
+            if check or not (needs_table or _is_resumed(journal)):
+                comparison = TableComparison(client.table(table), records, options, timeout_ms, progress.update)
+                with _before_loading(progress):
+                    findings += comparison.warnings(if_absent=if_absent)
+            if check:
+                warnings.extend(findings)
+            else:
+                _print_warnings(findings)
             if needs_table:
                 client.create_table(table, tags=bool(tag), exist_ok=True)
                 print(f"flotta: created the table {printable(table)}", file=sys.stderr)
@@ -194,15 +210,17 @@ def _needs_table(client: Client, name: str, *, tags: bool) -> bool:
     return info is None
 
 
-def _indexes_of(client: Client, table: str, timeout_ms: int, warnings: WarningSummary) -> list[IndexInfo]:
-    """This needs the coordinators, without which a load must still work."""
+def _is_resumed(journal: Journal) -> bool:
+    """Then the table has the load's own rows, and the first run has compared it."""
     try:
-        return client.table(table).indexes(timeout_ms=min(timeout_ms, INDEXES_TIMEOUT_MS))
-    except (RateLimitedError, UnavailableError) as error:
-        warnings.extend([f"the columns were not compared with the table's indexes: {error}"])
-        return []
-    except InvalidArgumentError:  # the gateway's release has no indexes
-        return []
+        return journal.read() is not None
+    except UnusableJournal as error:
+        fail(str(error), Exit.USAGE, "nothing was written in this run")
+
+
+def _print_warnings(warnings: Iterable[str]) -> None:
+    for text in warnings:
+        print(f"flotta: warning: {printable(text)}", file=sys.stderr)
 
 
 def _print_result(loading: Loading, report: dict[str, Any], if_absent: bool, json_: bool) -> None:
@@ -285,8 +303,7 @@ def _with_advice(
             yield
         finally:
             progress.end()
-            for text in warnings.lines():
-                print(f"flotta: warning: {printable(text)}", file=sys.stderr)
+            _print_warnings(warnings.lines())
     except UnusableJournal as error:
         done = f"{loading.rows} rows are loaded; once the file is writable, {resume}"
         fail(str(error), Exit.USAGE, done if loading.rows > loading.resumed_at else "nothing was written in this run")

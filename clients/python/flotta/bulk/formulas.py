@@ -1,0 +1,23 @@
+"""Escapes CSV cells that a spreadsheet would run as formulas (CSV injection). Pure.
+
+Invariant: `unescape(escape(text)) == text`. So a formula that already follows apostrophes gets another one.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_NEGATIVE_NUMBER = r"-[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\Z"
+_START = rf"(?!{_NEGATIVE_NUMBER})(?:[\t\r\n]|\s*[=+\-@\uff1d\uff0b\uff0d\uff20])"  # also the full-width signs
+FORMULA: Final = re.compile(_START)
+ESCAPED: Final = re.compile(f"'+{_START}")
+_NEEDS_ESCAPE = re.compile(f"'*{_START}")
+
+
+def escape(text: str) -> str:
+    return f"'{text}" if _NEEDS_ESCAPE.match(text) else text
+
+
+def unescape(cell: str) -> str:
+    return cell[1:] if ESCAPED.match(cell) else cell

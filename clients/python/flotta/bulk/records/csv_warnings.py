@@ -1,0 +1,87 @@
+"""Finds the lines of a CSV file that may not be what they are read as: headers, totals and footnotes. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from flotta.bulk.formulas import ESCAPED
+from flotta.bulk.records.cells import MISSING, shape_of
+from flotta.bulk.records.csv_layout import CsvHeader
+from flotta.bulk.records.inference import ColumnProfile
+from flotta.bulk.records.options import NUMBER_TYPES, RecordOptions
+from flotta.bulk.row_warnings import WarningSummary
+
+FOOTER_ROWS: Final = 20
+_TOTAL = re.compile(r"\s*(?:(?:grand |sub-?)?total[set]?|sum(?:me|ma)?|(?:ins)?gesamt)\s*(?:[:(*].*)?", re.IGNORECASE)
+_FOOTNOTE = re.compile(r"[#*©(\[]|[\w ]{1,30}:(?:\s|\Z)|(?:\S+\s+){3}\S")
+_COLUMNS_ADVICE = "if the file has no header, name its columns with --columns"
+
+
+class CsvRow(NamedTuple):
+    line: int
+    cells: Sequence[str]
+
+
+def warn_about_header(
+    header: CsvHeader, profiles: Sequence[ColumnProfile], options: RecordOptions, warnings: WarningSummary
+) -> None:
+    """The first record of a file without a header would be lost."""
+    is_confirmed = not options.is_numbered_only
+    for cell, profile in zip(header.cells, profiles, strict=True):
+        if not profile.types or profile.is_mostly_text or cell.strip() in MISSING | options.nulls:
+            continue
+        type_name = shape_of(cell, options.decimal_mark).type
+        if type_name == "str":
+            is_confirmed = True
+        elif type_name in profile.types or (type_name in NUMBER_TYPES and profile.types & NUMBER_TYPES):
+            problem = f"read as the header, although {cell.strip()!r} looks like a value"
+            warnings.add(header.line, ("no-header", f"{problem}; {_COLUMNS_ADVICE}"))
+            return
+    if not is_confirmed:
+        problem = f"read as the header, which --header-line {header.line} confirms"
+        warnings.add(header.line, ("no-header", f"{problem}; {_COLUMNS_ADVICE}"))
+
+
+def warn_about_totals(first_cells: Sequence[str], places: Sequence[int], warnings: WarningSummary) -> None:
+    labels = set(filter(_TOTAL.fullmatch, first_cells))
+    if not labels:
+        return
+    for line, cell in zip(places, first_cells, strict=True):
+        if cell in labels:
+            warnings.add(line, ("total", f"{cell[:40]!r} looks like a total, but is read as a record"))
+
+
+def footer_start(rows: Sequence[CsvRow]) -> CsvRow | None:
+    """The first of the totals and footnotes that end these rows."""
+    start = None
+    for previous, row in reversed(list(pairwise(rows))):
+        filled = [cell.strip() for cell in row.cells if cell.strip()]
+        if not filled:
+            continue
+        if _TOTAL.fullmatch(filled[0]):
+            start = row
+        elif len(filled) > 1:
+            break
+        elif row.line > previous.line + 1 or (len(row.cells) > 1 and _FOOTNOTE.match(filled[0])):
+            start = row
+        elif len(row.cells) == 1:
+            break
+    return start
+
+
+def warn_about_footer(start: CsvRow, last_line: int, warnings: WarningSummary) -> None:
+    label = next(cell.strip() for cell in start.cells if cell.strip())
+    problem = f"{label[:40]!r} seems to start a footer, which is read as records"
+    warnings.add(start.line, ("footer", f"{problem}; --skip-last {last_line - start.line + 1} omits it"))
+
+
+def warn_about_escapes(cells: Sequence[str], places: Sequence[int], warnings: WarningSummary) -> None:
+    if "'" not in "".join(cells):  # the usual case, decided without the slow pattern
+        return
+    for line, cell in zip(places, cells, strict=True):
+        if ESCAPED.match(cell):
+            advice = "if it only escapes a formula, as in a file from `flotta export`, pass --unescape"
+            warnings.add(line, ("escaped", f"{cell[:40]!r} keeps its apostrophe; {advice}"))

@@ -1,0 +1,156 @@
+"""Compares a file's records with the table that they are loaded into. It only reads.
+
+Invariant: a comparison that the cluster cannot serve gives a warning. A file can be checked without a cluster, and
+loaded without coordinators or the permission to read.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import TypeVar
+
+from flotta_cluster.queue_rows import QUEUE_PREFIX
+from flotta_cluster.text_format import count
+
+from flotta._sync.tables import Table
+from flotta.bulk.fields import BadInput
+from flotta.bulk.plan import ROWS_MAX
+from flotta.bulk.records.field_fit import field_warnings
+from flotta.bulk.records.index_fit import index_warnings
+from flotta.bulk.records.key_shapes import KeyShape, convert_key, key_shape
+from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
+from flotta.bulk.records.reading import Records
+from flotta.bulk.rows import Row
+from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, PermissionDeniedError
+from flotta.keys import split_key
+from flotta.models import Entry, Get
+
+R = TypeVar("R", Row, Entry)
+TIMEOUT_MS = 5_000
+SAMPLE_ROWS = 100
+SAMPLE_BYTES = 1 << 20
+
+
+class TableComparison:
+    def __init__(
+        self,
+        table: Table,
+        records: Records,
+        options: RecordOptions,
+        timeout_ms: int,
+        on_progress: Callable[[str], None],
+    ) -> None:
+        self._table = table
+        self._records = records
+        self._options = options
+        self._timeout_ms = min(timeout_ms, TIMEOUT_MS)
+        self._on_progress = on_progress
+
+    def warnings(self, *, if_absent: bool) -> Iterator[str]:
+        """BadInput if an inferred type would give records of the table a second row."""
+        if not self._records.rows.count:
+            return
+        try:
+            yield from self._compare_rows(if_absent)
+        except NoTableError:
+            return
+        except (InvalidArgumentError, PermissionDeniedError) as error:
+            yield f"the records were not compared with the table's rows: {error}"
+        except FlottaError as error:
+            yield f"the records were not compared with the table: {error}"
+            return
+        yield from self._compare_indexes()
+
+    def _compare_indexes(self) -> list[str]:
+        try:
+            indexes = self._table.indexes(timeout_ms=self._timeout_ms)
+        except InvalidArgumentError:  # the gateway's release has no indexes
+            return []
+        except FlottaError as error:
+            return [f"the records were not compared with the table's indexes: {error}"]
+        self._on_progress("comparing the records with the indexes")
+        return index_warnings(self._records, indexes)
+
+    def _compare_rows(self, if_absent: bool) -> Iterator[str]:
+        records = _sample(self._records.rows)
+        # In a table with several kinds of rows, the neighbours of a key are most likely of its kind.
+        first_key = records[0].key
+        after = self._table.scan(start=first_key, limit=SAMPLE_ROWS, timeout_ms=self._timeout_ms)
+        before = self._table.scan(end=first_key, reverse=True, limit=SAMPLE_ROWS, timeout_ms=self._timeout_ms)
+        neighbours = _sample(after) + _sample(before)
+        if not neighbours:
+            return
+        if rows := [row for row in neighbours if not row.key.startswith(QUEUE_PREFIX)]:
+            yield from self._compare_keys(key_shape(first_key), [key_shape(row.key) for row in rows])
+            yield from field_warnings((record.value for record in records), (row.value for row in rows))
+        is_numbered = ROW_NUMBER in self._options.key_columns
+        if if_absent and not is_numbered:
+            return
+        if existing := self._count_existing(row.key for row in self._records.rows):
+            effect = f"the load will replace {count(existing, 'row')} of the table"
+            if if_absent:
+                effect = f"the load will skip {count(existing, 'record')}"
+            yield f"{effect}; {self._numbering_advice()}" if is_numbered else effect
+
+    def _compare_keys(self, shape: KeyShape, stored_shapes: Sequence[KeyShape]) -> Iterator[str]:
+        if shape in stored_shapes:
+            return
+        names = self._options.key_columns
+        for stored in stored_shapes:
+            if stored.has_tag == shape.has_tag and len(stored.types) == len(shape.types) == len(names):
+                yield self._compare_key_types(shape, stored)
+                return
+        yield f"the file's keys are {shape}, but the table has {stored_shapes[0]}; no record replaces such a row"
+
+    def _compare_key_types(self, shape: KeyShape, stored: KeyShape) -> str:
+        problem = f"the file's keys are {shape}, but the table has {stored}"
+        columns = iter(self._records.key_columns)
+        as_stored: list[str] = []
+        as_inferred: list[str] = []
+        for name, stored_type, file_type in zip(self._options.key_columns, stored.types, shape.types, strict=True):
+            if name == ROW_NUMBER:
+                continue
+            column = next(columns)
+            if stored_type != file_type and not column.is_declared:
+                as_stored += ["--type", f"{name}={stored_type}"]
+                as_inferred += ["--type", f"{name}={column.type.name}"]
+        if not as_stored:
+            return f"{problem}; no record replaces such a row"
+        advice = f"pass {shlex.join(as_stored)} to match the table, or {shlex.join(as_inferred)} to use the new keys"
+        stored_keys = (convert_key(row.key, stored) for row in self._records.rows)
+        if doubled := self._count_existing(filter(None, stored_keys)):
+            raise BadInput(f"{problem}, so {count(doubled, 'record')} would be stored twice; {advice}")
+        return f"{problem}; {advice}"
+
+    def _count_existing(self, keys: Iterator[bytes]) -> int:
+        compared = 0
+        existing = 0
+        while gets := [Get(key, head_only=True) for key in islice(keys, ROWS_MAX)]:
+            for result in self._table.batch(gets):
+                if isinstance(result, FlottaError):
+                    raise result
+                existing += result is not None
+            compared += len(gets)
+            self._on_progress(f"{compared} keys compared with the table")
+        return existing
+
+    def _numbering_advice(self) -> str:
+        number = "with a number that no row has reached"
+        if self._options.is_numbered_only:
+            for last in self._table.scan(b"i:", reverse=True, limit=1, keys_only=True, timeout_ms=self._timeout_ms):
+                if key_shape(last.key).types:
+                    number = str(split_key(last.key)[0] + 1)
+        return f"{ROW_NUMBER} starts again in each file, so to add records, pass --first-row {number}"
+
+
+def _sample(rows: Iterable[R]) -> list[R]:
+    sample = []
+    size = 0
+    for row in rows:
+        sample.append(row)
+        size += len(row.value)
+        if len(sample) >= SAMPLE_ROWS or size > SAMPLE_BYTES:
+            break
+    return sample
