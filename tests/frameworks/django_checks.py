@@ -3,10 +3,12 @@
 import asyncio
 import socket
 import sys
+import time
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from unittest import mock
 
 import comparison
 import pages
@@ -16,7 +18,15 @@ from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import CacheKeyWarning, cache
 from django.test import override_settings
 from django_subjects import SETTINGS
-from flotta import Client, InvalidArgumentError, LockLostError, LockTimeoutError, UnavailableError
+from flotta import (
+    Client,
+    InvalidArgumentError,
+    LockLostError,
+    LockTimeoutError,
+    OutcomeUnknownError,
+    Table,
+    UnavailableError,
+)
 from flotta.contrib import django as adapter
 from flotta.contrib.django import Cache, SessionStore
 
@@ -122,8 +132,8 @@ class Checks(unittest.TestCase):
         self.assertEqual(cache.set_many(values), [])
         self.assertTrue(all(key in cache for key in values))
 
-    def test_option_that_separates_applications_is_refused(self) -> None:
-        with self.assertRaisesRegex(InvalidArgumentError, "db in the cache's OPTIONS .* its own table"):
+    def test_option_that_separates_applications_warns(self) -> None:
+        with self.assertWarnsRegex(UserWarning, "db in the cache's OPTIONS.* its own table"):
             Cache(f"{URL}/cache", {"OPTIONS": {"db": 2}})
 
     def test_ttl_expire_and_persist(self) -> None:
@@ -183,6 +193,34 @@ class Checks(unittest.TestCase):
             self.assertEqual(round(cache.ttl("lease") / 3600), 3)
             successor.reacquire()
             self.assertEqual(round(cache.ttl("lease") / 3600), 1)
+
+    def test_failed_acquire_leaves_no_lock(self) -> None:
+        put = Table.put
+        for error in (OutcomeUnknownError, KeyboardInterrupt):
+
+            def put_and_fail(*arguments, error=error, **options):
+                put(*arguments, **options)
+                raise error("no reply")
+
+            with mock.patch.object(Table, "put", put_and_fail):
+                self.assertRaises(error, cache.lock("unsure").acquire)
+            self.assertFalse(cache.lock("unsure").locked())
+
+    def test_lock_recovers_from_a_failed_release(self) -> None:
+        lock = cache.lock("unreleased", blocking=False)
+        self.assertTrue(lock.acquire())
+        for recover, is_locked in ((lock.acquire, True), (lock.release, False)):
+            with mock.patch.object(Table, "conditional", side_effect=UnavailableError("down")):
+                self.assertRaises(UnavailableError, lock.release)
+            self.assertIsNot(recover(), False)
+            self.assertEqual(lock.locked(), is_locked)
+
+    def test_extend_ignores_the_clock_of_the_client(self) -> None:
+        with cache.lock("skewed", timeout=3600) as lock:
+            with mock.patch.object(time, "time", return_value=time.time() + 86_400):
+                lock.extend(3600)
+                lock.extend(3600)
+            self.assertEqual(round(cache.ttl("skewed") / 3600), 3)
 
     def test_unknown_option_warns(self) -> None:
         with self.assertWarnsRegex(UserWarning, "ignores PASSWORD in") as caught:

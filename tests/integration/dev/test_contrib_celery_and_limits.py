@@ -191,8 +191,8 @@ def test_clearing_one_adapter_spares_the_others(gateway: str, monkeypatch: pytes
         assert caches[1].get("menu") == "soup"
 
 
-def test_rate_limits_refuse_a_key_prefix(gateway: str) -> None:
-    with pytest.raises(flotta.InvalidArgumentError, match="key_prefix"):
+def test_rate_limits_warn_of_a_key_prefix(gateway: str) -> None:
+    with pytest.warns(UserWarning, match="key_prefix.* its own table"):
         Storage(f"flotta://{gateway}/limits", key_prefix="site")
 
 

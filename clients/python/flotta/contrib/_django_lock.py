@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import pickle
 import threading
@@ -10,8 +11,18 @@ import uuid
 from types import SimpleNamespace
 from typing import Self
 
-from flotta import AlreadyExistsError, InvalidArgumentError, LockLostError, LockTimeoutError, Transaction
+from flotta import (
+    AlreadyExistsError,
+    FlottaError,
+    InvalidArgumentError,
+    LockLostError,
+    LockTimeoutError,
+    OutcomeUnknownError,
+    Transaction,
+)
 from flotta.contrib._tables import SharedTable
+
+logger = logging.getLogger("flotta.contrib.django")
 
 
 class CacheLock:
@@ -38,6 +49,7 @@ class CacheLock:
         self.blocking = blocking
         self.blocking_timeout = blocking_timeout
         self._owner = threading.local() if thread_local else SimpleNamespace()
+        self._abandoned: set[bytes] = set()  # tokens that a failed call may have left in the row
 
     def __enter__(self) -> Self:
         if not self.acquire():
@@ -64,10 +76,16 @@ class CacheLock:
         return True
 
     def release(self) -> None:
-        delete = self._table.table.conditional().if_value(self._key, self._require_token()).delete(self._key)
-        outcome = self._table.run(lambda _: delete.commit())
-        self._owner.token = None
-        if not outcome.succeeded:
+        if self._token is None and self._delete_abandoned():
+            return
+        token = self._require_token()
+        self._owner.token = None  # before the delete, after which another thread may store its own
+        try:
+            was_held = self._delete(token)
+        except BaseException:
+            self._abandoned.add(token)
+            raise
+        if not was_held:
             raise self._lost()
 
     def locked(self) -> bool:
@@ -75,7 +93,9 @@ class CacheLock:
 
     def owned(self) -> bool:
         entry = self._table.run(lambda table: table.get(self._key))
-        return entry is not None and entry.value == self._token
+        if entry is None:
+            return False
+        return entry.value == self._token or entry.value in self._abandoned
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         token = self._require_token()
@@ -90,7 +110,10 @@ class CacheLock:
                 raise self._lost()
             seconds = additional_time
             if not replace_ttl:
-                seconds += max(0, entry.expire_time_ms / 1000 - time.time())
+                # Each duration comes from one clock, so this machine's need not agree with the cluster's.
+                granted_s = (entry.expire_time_ms - entry.create_time_ms) / 1000
+                held_s = time.monotonic() - self._owner.acquired_s
+                seconds += max(0, granted_s - held_s)
             t.put(self._key, token, ttl_ms=math.ceil(seconds * 1000))
 
         self._table.run(lambda table: table.transact(renew))
@@ -104,14 +127,40 @@ class CacheLock:
         return getattr(self._owner, "token", None)
 
     def _try_acquire(self) -> bool:
+        self._delete_abandoned()
         token = pickle.dumps(uuid.uuid4().hex)  # a pickle, so that `cache.get` can read the row
         ttl_ms = math.ceil((self.timeout or 0) * 1000)
         try:
             self._table.run(lambda table: table.put(self._key, token, ttl_ms=ttl_ms, if_absent=True))
         except AlreadyExistsError:
             return False
+        except BaseException as error:  # also an interruption, such as a task's time limit
+            if isinstance(error, OutcomeUnknownError) or not isinstance(error, FlottaError):
+                self._abandon(token)
+            raise
+        self._owner.acquired_s = time.monotonic()
         self._owner.token = token
         return True
+
+    def _abandon(self, token: bytes) -> None:
+        """Undo a put that may have been applied. The token is kept, since the put may also arrive after the delete."""
+        self._abandoned.add(token)
+        try:
+            self._delete(token)
+        except FlottaError as error:
+            logger.warning("the lock %r may stay locked until it expires or is deleted: %s", self.name, error)
+
+    def _delete_abandoned(self) -> bool:
+        """Returns whether one of the tokens held the lock."""
+        was_held = False
+        for token in list(self._abandoned):
+            was_held |= self._delete(token)
+            self._abandoned.discard(token)
+        return was_held
+
+    def _delete(self, token: bytes) -> bool:
+        delete = self._table.table.conditional().if_value(self._key, token).delete(self._key)
+        return self._table.run(lambda _: delete.commit()).succeeded
 
     def _require_token(self) -> bytes:
         token = self._token

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping
 from typing import Any
 
@@ -33,19 +34,18 @@ def name_prefix(options: Mapping[str, Any]) -> str:
 
 
 def check_options(options: Mapping[str, Any]) -> None:
-    """Refuse an option that would change which task a worker gets. Others only tune another broker, and warn."""
+    """Warn of ignored options. For one that would change which task a worker gets, say what happens instead."""
+    effects = {}
     if options.get("queue_order_strategy", "round_robin") != "round_robin":
-        raise _unsupported("queue_order_strategy", "queues take turns, so give urgent tasks a higher priority")
+        effects["queue_order_strategy"] = "queues take turns, so give urgent tasks a higher priority"
     if options.get("priority_steps"):
-        raise _unsupported("priority_steps", "higher priorities go first, which is the opposite of Redis")
+        effects["priority_steps"] = "higher priorities go first, which is the opposite of Redis"
     if isinstance(options.get("fanout_prefix"), str):
-        raise _unsupported("fanout_prefix", "global_keyprefix keeps applications apart")
+        effects["fanout_prefix"] = "global_keyprefix keeps applications apart"
     if not options.get("ack_emulation", True):
-        raise _unsupported("ack_emulation", "unacknowledged tasks are always delivered again")
+        effects["ack_emulation"] = "unacknowledged tasks are always delivered again"
     if options.get("deadletter_queue"):
-        raise _unsupported("deadletter_queue", "sending a task that no queue is bound for raises an error")
-    warn_of_unknown_options(SETTING, options, *DEFAULTS, *PREFIXES, *OF_KOMBU)
-
-
-def _unsupported(name: str, instead: str) -> InvalidArgumentError:
-    return InvalidArgumentError(f"{name} in {SETTING} is not supported; remove it: {instead}")
+        effects["deadletter_queue"] = "sending a task that no queue is bound for raises an error"
+    for name, effect in effects.items():
+        warnings.warn(f"Flotta ignores {name} in {SETTING}: {effect}", stacklevel=2)
+    warn_of_unknown_options(SETTING, options.keys() - effects.keys(), *DEFAULTS, *PREFIXES, *OF_KOMBU)

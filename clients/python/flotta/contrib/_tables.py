@@ -22,6 +22,7 @@ from flotta.urls import parse_url
 R = TypeVar("R")
 CREATE_TIMEOUT_MS = 10_000  # a new table has to elect its leaders, which an adapter's short timeout does not allow for
 KEPT_KEY_BYTES = KEY_BYTES_MAX - 65  # of a key that `fit_key` shortens; 0xff and a SHA-256 in hex follow
+_TENANT_OPTIONS = frozenset(("db", "DB", "key_prefix"))
 OUTAGE_ERRORS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
 
 
@@ -88,7 +89,10 @@ def shared_table(url: str, *, timeout_ms: int = 5_000) -> SharedTable:
 def warn_of_unknown_options(setting: str, names: Iterable[str], *known: str) -> None:
     """Settings often remain from another backend. Their values may be passwords, so only names are shown."""
     if unknown := sorted(set(names) - set(known)):
-        warnings.warn(f"Flotta ignores {', '.join(unknown)} in {setting}; it supports {', '.join(known)}", stacklevel=3)
+        message = f"Flotta ignores {', '.join(unknown)} in {setting}; it supports {', '.join(known)}"
+        if _TENANT_OPTIONS.intersection(unknown):
+            message += ". To keep applications apart, give each its own table in the URL"
+        warnings.warn(message, stacklevel=3)
 
 
 def refuse_tenant_options(setting: str, options: Mapping[str, object], *names: str) -> None:

@@ -33,7 +33,6 @@ from flotta.contrib._tables import (
     OUTAGE_ERRORS,
     fit_key,
     is_shortened,
-    refuse_tenant_options,
     shared_table,
     warn_of_unknown_options,
 )
@@ -43,6 +42,7 @@ __all__ = ["Cache", "SessionStore"]
 logger = logging.getLogger(__name__)
 R = TypeVar("R")
 TIMEOUT_MS = 500
+LOCK_TIMEOUT_MS = 10_000  # outlasts a failover; a call that gives up can leave a lock without an owner
 _TTL_S_MAX = 4 * 10**9  # 126 years, which is within the limit of a TTL
 _INT64 = range(-(2**63), 2**63)
 
@@ -56,10 +56,10 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if len(urls) != 1:
             raise InvalidArgumentError("LOCATION must be one URL; list gateways in it: flotta://a:7000,b:7000/cache")
         options = params.get("OPTIONS", {})
-        refuse_tenant_options("the cache's OPTIONS", options, "db", "DB")
         warn_of_unknown_options("the cache's OPTIONS", options, "IGNORE_EXCEPTIONS")
         self._ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
-        self._table = shared_table(urls[0], timeout_ms=TIMEOUT_MS)
+        self._url = urls[0]
+        self._table = shared_table(self._url, timeout_ms=TIMEOUT_MS)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         name = self._key(key, version)
@@ -221,7 +221,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     ) -> CacheLock:
         """A lock that expires `timeout` seconds after it is acquired. IGNORE_EXCEPTIONS does not apply."""
         return CacheLock(
-            self._table,
+            shared_table(self._url, timeout_ms=LOCK_TIMEOUT_MS),
             self._key(key, version),
             timeout=timeout,
             sleep=sleep,

@@ -16,7 +16,7 @@ from limits.aio import storage as aio
 from limits.storage.base import TimestampedSlidingWindow
 
 import flotta
-from flotta.contrib._tables import fit_key, refuse_tenant_options, shared_table, warn_of_unknown_options
+from flotta.contrib._tables import fit_key, shared_table, warn_of_unknown_options
 
 TIMEOUT_MS = 500  # a limiter is on the path of every request
 LONG_TIMEOUT_MS = 10_000  # for work that takes long on a healthy cluster
@@ -84,7 +84,6 @@ class Storage(
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
-        refuse_tenant_options("the storage options", options, "key_prefix")
         warn_of_unknown_options("the storage options", options, "wrap_exceptions")
         table = shared_table(uri, timeout_ms=TIMEOUT_MS)
         self._run = table.run
@@ -155,7 +154,6 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
-        refuse_tenant_options("the storage options", options, "key_prefix")
         warn_of_unknown_options("the storage options", options, "wrap_exceptions")
         table = shared_table(uri.removeprefix("async+"), timeout_ms=TIMEOUT_MS)
         self._run = table.arun
