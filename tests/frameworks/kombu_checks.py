@@ -2,11 +2,14 @@
 
 import logging
 import os
+import shlex
+import subprocess
 import sys
 import unittest
 import uuid
 import warnings
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from unittest import mock
 
 import flotta
@@ -302,6 +305,32 @@ class Checks(unittest.TestCase):
             payloads = [message.payload for message in received[site]]
             self.assertCountEqual(payloads, [f"{site} direct", f"{site} routed", f"{site} broadcast"])
 
+    def test_tasks_without_the_prefix_are_reported_and_can_be_moved(self):
+        self.app.send_task("first", job_group="ann")
+        self.app.send_task("second", job_group="ann")
+        self.app.send_task("urgent", priority=5)
+        self.app.send_task("later", countdown=3600)
+        self.connection = self.connect(global_keyprefix="shop:")
+        with mock.patch.object(logging.getLogger("flotta.contrib.kombu"), "warning") as warning:
+            self.assertIsNone(self.connection.default_channel.basic_get(self.name))
+        program, *words = shlex.split(warning.call_args.args[-1])
+        command = [Path(sys.executable).with_name(program), *words, "--json", "--gateway", URL.partition("://")[2]]
+        self.assertEqual(subprocess.check_output(command, timeout=60), b'{"moved": 3, "left": 1}\n')
+        self.consume(no_ack=True)
+        self.assertEqual([self.receive().headers["task"] for _ in range(3)], ["urgent", "first", "second"])
+
+    def test_options_of_other_brokers_warn(self):
+        options = {
+            "queue_order_strategy": "priority",
+            "priority_steps": [0, 9],
+            "fanout_prefix": "site",
+            "ack_emulation": False,
+            "deadletter_queue": "lost",
+        }
+        for name, value in options.items():
+            with self.assertWarnsRegex(UserWarning, f"ignores {name} in broker_transport_options: "):
+                self.assertIsNone(self.connect(**{name: value}).default_channel.basic_get(self.name))
+
     def test_bad_settings_are_named(self):
         for connection, text in (
             (self.connect(URL), "must name a table"),
@@ -310,11 +339,6 @@ class Checks(unittest.TestCase):
             (self.connect(lease_ms=1), "lease_ms"),
             (self.connect(attempts_max=0), "attempts_max"),
             (self.connect(global_keyprefix=7), "global_keyprefix"),
-            (self.connect(queue_order_strategy="priority"), "queue_order_strategy"),
-            (self.connect(priority_steps=[0, 9]), "priority_steps"),
-            (self.connect(fanout_prefix="site"), "fanout_prefix"),
-            (self.connect(ack_emulation=False), "ack_emulation"),
-            (self.connect(deadletter_queue="lost"), "deadletter_queue"),
         ):
             with self.assertRaisesRegex(flotta.InvalidArgumentError, text):
                 connection.default_channel.basic_get(self.name)

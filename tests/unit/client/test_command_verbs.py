@@ -29,6 +29,7 @@ SAMPLES = {
     "queue cancel": ("mail", "0" * 32),
     "queue schedule": ("mail", "digest", "0 9 * * *", "v"),
     "queue purge": ("mail", "--yes"),
+    "queue move": ("mail", "newsletter"),
     "load": ("-",),
     "txn": ("-",),
     "move": ("shard-0", "node-1", "node-2"),

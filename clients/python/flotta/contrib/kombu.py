@@ -37,6 +37,7 @@ from flotta.contrib._kombu_declarations import Declaration
 from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
 from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox, JobMessage
 from flotta.contrib._kombu_options import DEFAULTS, check_options, name_prefix
+from flotta.contrib._kombu_prefixes import warn_of_stranded_tasks
 from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table
 from flotta.urls import parse_url
 
@@ -211,6 +212,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 inbox.resume()
 
     def _open_inbox(self, queue: str, capacity: Callable[[], int] | None) -> JobInbox:
+        self._transport.check_unprefixed_queue(queue)
         consumer = self._transport.queue(queue).consume(lease_ms=self._transport.options["lease_ms"])
         inbox = JobInbox(consumer, self._transport.notify, capacity)
         self._inboxes = [*(other for other in self._inboxes if other.thread.is_alive()), inbox]
@@ -365,6 +367,11 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         return self._jobs.client.queue(
             _queue_name(self._prefix + name), table=self._jobs.name, attempts_max=attempts_max
         )
+
+    def check_unprefixed_queue(self, name: str) -> None:
+        if self._prefix:
+            unprefixed = self._jobs.client.queue(_queue_name(name), table=self._jobs.name)
+            warn_of_stranded_tasks(unprefixed, self.queue(name))
 
     def exchange(self, name: str) -> StoredExchange:
         return StoredExchange(self._exchanges, name, self._prefix)

@@ -18,7 +18,7 @@ from typer import Argument, Option
 from flotta._core.plain_text import printable, single_line
 from flotta._sync.client import Client
 from flotta.command_line import tables
-from flotta.command_line.commands import queue_schedules, queue_workers
+from flotta.command_line.commands import queue_moves, queue_schedules, queue_workers
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
 from flotta.command_line.commands.queue_tables import (
@@ -368,6 +368,7 @@ def _connect(
         yield client
 
 
+group.command()(queue_moves.move)
 group.command()(queue_workers.workers)
 group.command()(queue_schedules.schedule)
 group.command()(queue_schedules.schedules)
