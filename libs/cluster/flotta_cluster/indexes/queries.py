@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import re
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -18,13 +19,20 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import tag_of
 from flotta_cluster.indexes.definitions import TAG, part_for, type_name
-from flotta_cluster.indexes.values import NULL, PARTS_BYTES_MAX, decode_part, encode_part, encode_tag
+from flotta_cluster.indexes.values import DIGITS_MAX, NULL, PARTS_BYTES_MAX, decode_part, encode_part, encode_tag
 from flotta_cluster.ranges import after_prefix
 
 ANY_OF_MAX: Final = 1_000  # values in a query, or their combinations
 _INVALID: Final = b"!"  # in place of the parts of a row that cannot be indexed
 _AFTER_NULL: Final = b"."
 _SURROGATES: Final = range(0xD800, 0xE000)
+_NATURALS: Final = b"|".join(b"%c[1-9][0-9]{%d}" % (ord("a") + more, more) for more in range(DIGITS_MAX))
+_COMMON_PARTS: Final = {
+    IndexField.STR: rb"s:[&-z]{0,256}#",
+    IndexField.INT: rb"i:(?:%b)#" % _NATURALS,
+    IndexField.UUID: rb"u:[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}#",
+}
+"""Parts that `part_for` would return unchanged. Decoding hundreds of them takes longer than reading a page."""
 
 
 class IndexRange(NamedTuple):
@@ -113,15 +121,23 @@ def _heads(index: IndexDefinition, query: QueryRequest) -> dict[bytes, bytes]:
     check_any_of(query)
     given: list[Sequence[bytes]] = [[part] for part in query.values]
     for any_of in query.any_of:
-        given[any_of.field] = any_of.values
+        given[any_of.field] = any_of.values[:]
     heads = {b"": b""}
     for field, parts in zip(index.fields, given, strict=False):
-        tags = {_part(field, part, "the value"): _tag(field, part) for part in parts}
+        tags = _stored_parts(field, parts)
         heads = {head + part: heads[head] or tags[part] for head, part in itertools.product(heads, sorted(tags))}
     longest = max(map(len, heads), default=0)
     if longest > PARTS_BYTES_MAX:
         raise InvalidArgument(f"the values take {longest} bytes; the limit is {PARTS_BYTES_MAX}")
     return heads
+
+
+def _stored_parts(field: IndexField, parts: Sequence[bytes]) -> dict[bytes, bytes]:
+    """The parts as the field stores them, each with its tag."""
+    common: dict[bytes, bytes] = {}
+    if field.type in _COMMON_PARTS and field.path != TAG:
+        common = dict.fromkeys(filter(re.compile(_COMMON_PARTS[field.type]).fullmatch, parts), b"")
+    return common | {_part(field, part, "the value"): _tag(field, part) for part in parts if part not in common}
 
 
 def _tail_bounds(field: IndexField, query: QueryRequest) -> tuple[bytes, bytes]:
