@@ -1,6 +1,7 @@
 """Deployments that declare, change and remove schedules, under the faults of `world.py`.
 
-`schedule_checker.py` lists the invariants. Nothing consumes until the end, when the jobs must be those of the ticks.
+`schedule_checker.py` lists the invariants. A worker finishes, retries and buries the jobs of one further queue, whose
+schedules are declared as sets and must not overlap. The others keep their jobs, which must be those of the ticks.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from unittest.mock import patch
 
-from flotta import AsyncClient
+from flotta import AsyncClient, LeaseLostError, Schedule
 from flotta_consensus.api import LogEntry
 from flotta_replica.api import View
 from flotta_sim.clock import stream
@@ -25,14 +26,16 @@ from worlds.cluster.world import ClusterWorld
 from worlds.queues.checker import require
 from worlds.queues.entries import EntryObserver, _rows
 from worlds.queues.schedule_checker import Declaration, ScheduleChecker, Tick
-from worlds.queues.workload import BUSY_QUEUES, FAULTS, QUEUE_TABLE
+from worlds.queues.workload import BUSY_QUEUES, FAULTS, QUEUE_TABLE, QUIET_QUEUE
 from worlds.queues.world import QueueWorld, run_queues
 
 RUN_S = 8
 STEADY = "steady"  # a schedule that is declared again and again, but never changes
 NAMES = (STEADY, "changing", "removed")
+SERVED_QUEUE = QUIET_QUEUE
 SCHEDULE_EVENTS = (
     "ticks", "ticks_carried", "ticks_skipped", "schedules_changed", "schedules_removed", "schedules_unchanged",
+    "overlaps_skipped", "ticks_after_finished_jobs", "sets_declared",
 )  # fmt: skip
 
 
@@ -59,7 +62,7 @@ class ScheduleWorld(QueueWorld):
     def __init__(self, cluster: ClusterWorld) -> None:
         super().__init__(cluster)
         self._choices = stream(cluster.world.seed, "queues/schedules")
-        self._checkers = {name: ScheduleChecker(self._transcript.count) for name in BUSY_QUEUES}
+        self._checkers = {name: ScheduleChecker(self._transcript.count) for name in (*BUSY_QUEUES, SERVED_QUEUE)}
         self._entries = _ScheduleObserver(cluster, self._checkers)
 
     @staticmethod
@@ -75,6 +78,7 @@ class ScheduleWorld(QueueWorld):
             for queue in BUSY_QUEUES:
                 for name in NAMES:
                     await self._declare(client, queue, name)
+            await self._declare_set(client)
             await self._deploy_with_faults(client)
             cluster.nemesis.disarm_native_failpoints()
             await self._wait("the cluster", lambda: shards_unsettled(cluster))
@@ -90,6 +94,9 @@ class ScheduleWorld(QueueWorld):
         cluster.nemesis.resume()
         for _ in range(4):
             cluster.spawn(self._main, self._repeat(partial(self._deploy, client), 0.3))
+        for _ in range(2):
+            cluster.spawn(self._main, self._repeat(partial(self._declare_set, client), 2))
+        cluster.spawn(self._main, self._repeat(partial(self._work, client), 0.3))
         cluster.spawn(self._main, self._repeat(self._reshard, 3))
         await asyncio.sleep(RUN_S)
         self._is_over = True
@@ -127,6 +134,30 @@ class ScheduleWorld(QueueWorld):
             if not await handle.schedule(name, declared.cron, declared.body, catch_up_ms=declared.catch_up_ms):
                 self._checkers[queue].withdraw(name, declared)
                 self._transcript.count("schedules_unchanged")
+
+    async def _declare_set(self, client: AsyncClient) -> None:
+        """Each of two versions has its own priority for a shared schedule, and a schedule that the other lacks."""
+        checker = self._checkers[SERVED_QUEUE]
+        version = self._choices.randrange(2)
+        schedules = []
+        for name in ("shared", f"only-{version}"):
+            declared = Declaration(1000, f"{name}:{version}".encode(), 30_000, overlap=False)
+            checker.expect(name, declared)
+            schedules.append(Schedule(name, declared.cron, declared.body, priority=version, overlap=False))
+        checker.expect(f"only-{1 - version}", None)
+        with suppress(*FAULTS):
+            self._transcript.count("sets_declared", await client.queue(SERVED_QUEUE).set_schedules(schedules))
+        require(len(checker.names) in (0, 2), f"the schedules {checker.names} are not those of one version")
+
+    async def _work(self, client: AsyncClient) -> None:
+        """Jobs end about a whole second, where that races with a tick."""
+        choices = self._choices
+        with suppress(*FAULTS, LeaseLostError):
+            async with client.queue(SERVED_QUEUE).consume(lease_ms=2_000) as consumer:
+                jobs = await consumer.take(3, timeout_ms=500)
+                await asyncio.sleep((-self._cluster.world.wall_ms - choices.randrange(40)) % 1000 / 1000)
+                for job in jobs:
+                    await choices.choice((job.ack, job.bury, partial(job.retry, delay_ms=500)))()
 
     async def _check_jobs(self, client: AsyncClient, name: str) -> None:
         checker = self._checkers[name]
