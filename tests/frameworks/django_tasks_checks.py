@@ -26,7 +26,7 @@ from django.utils import timezone
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, RateLimitedError
 from flotta._core.queues import queue_spec
 from flotta._workers.supervisor.feeds import QueueFeed
-from flotta.contrib.django_tasks import TaskBackend, with_group, worker
+from flotta.contrib.django_tasks import TaskBackend, TaskSchedule, with_group, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys
 from waiting import wait_until
@@ -89,6 +89,26 @@ class Checks(unittest.TestCase):
         self.assertEqual((result.return_value, job.priority), ([["all"], {"short": True}], 3))
         self.assertEqual(result.enqueued_at.microsecond, 0)
         self.assertLessEqual(result.enqueued_at.timestamp() * 1000, job.enqueued_ms)
+
+    def test_schedule_follows_its_task_to_another_queue(self):
+        def listed():
+            return [(queue, info.name) for queue in ("default", "mail") for info in backend.queue(queue).schedules()]
+
+        in_mail = tasks.echo.using(queue_name="mail")
+        backend.queue("mail").schedule("foreign", "@yearly", "no task")
+        for queues in (["default", "mail"], []):
+            with override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": queues}}):
+                backend.schedule("digest", "@yearly", tasks.echo)
+                self.assertTrue(backend.schedule("digest", "@yearly", in_mail))
+                self.assertEqual(listed(), [("mail", "digest"), ("mail", "foreign")])
+                with self.assertWarnsRegex(UserWarning, "'mail' has another schedule named 'digest'"):
+                    backend.schedule("digest", "@yearly", tasks.echo, ["other"])
+                self.assertEqual(len(listed()), 3)
+                wanted = [TaskSchedule("sync", "@yearly", tasks.echo, overlap=False)]
+                self.assertEqual([backend.set_schedules(wanted) for _ in range(2)], [True, False])
+                self.assertEqual(listed(), [("default", "sync"), ("mail", "foreign")])
+                self.assertFalse(backend.queue("default").schedules()[0].overlap)
+                self.assertTrue(backend.set_schedules([]))
 
     def test_result_and_signals(self):
         seen = []

@@ -260,7 +260,7 @@ class Schedule(Generic[V]):
 
     name: str
     cron: str
-    value: V | Data
+    value: V
     _: KW_ONLY
     zone: str | tzinfo = "UTC"
     priority: int = 0

@@ -24,7 +24,7 @@ ID_AHEAD_MS_MAX = 60_000  # no job has to wait for one whose producer's clock is
 class Successor(NamedTuple):
     marker: StoredJob  # as it was promoted
     ahead: dict[str, int]  # the versions of the markers that were ready then, by job id
-    newest_id: str  # of all jobs of its priority until then
+    newest_id: str  # of the jobs of its priority, from when the queue was last empty until then
 
 
 class GroupChecker(QueueChecker):
@@ -34,11 +34,14 @@ class GroupChecker(QueueChecker):
         self._started: set[bytes] = set()  # since the last redrive
         self._have_died: set[bytes] = set()
         self._successors: dict[str, Successor] = {}  # by id, until their markers move
+        self._newest_id = ""
 
     def check_entry(self, after: QueueState, applied_us: int, take: PlannedTake | None = None) -> None:
         if take is not None:
             self._note_successors(after, take)
         super().check_entry(after, applied_us, take)
+        if not after.jobs:
+            self._newest_id = ""
         for job_id, successor in list(self._successors.items()):
             job = after.jobs.get(job_id)
             if job is None or job.place == HELD or job.row.version != successor.marker.row.version:
@@ -72,8 +75,7 @@ class GroupChecker(QueueChecker):
                 continue
             # An operator may have removed the dead owner since the plan.
             if f"o/{self.state.group_of(old)}" in self.state.rows or job.place == WAITING:
-                newest_id = max(record.job_id for record in self.records.values() if not record.priority)
-                self._successors[job_id] = Successor(job, self._ready_before(after, take), newest_id)
+                self._successors[job_id] = Successor(job, self._ready_before(after, take), self._newest_id)
 
     def _ready_before(self, after: QueueState, take: PlannedTake) -> dict[str, int]:
         versions = {}
@@ -99,6 +101,8 @@ class GroupChecker(QueueChecker):
 
     def _check_enqueue(self, job_id: str, job: StoredJob) -> None:
         super()._check_enqueue(job_id, job)
+        if not self.records[job.body].priority:
+            self._newest_id = max(self._newest_id, job_id)
         for body in self._members(self.records[job.body]):
             has_overtaken = job.body in self._predecessors[body] and self.records[body].grants
             require(not has_overtaken, f"{body!r} ran while the earlier {job.body!r} of its group was locked")

@@ -44,7 +44,14 @@ class GroupScenarios:
         async def order(t: Any) -> None:
             self._enqueue_with_rows(t, body)
 
-        with patch.object(_Commit, "_finish"):
+        send_finish = _Commit._finish
+
+        def finish_only_aborts(commit: _Commit, parts: Any, finish: Any) -> None:
+            """A retry would wait for the locks of an aborted attempt."""
+            if not finish.decision.votes:
+                send_finish(commit, parts, finish)
+
+        with patch.object(_Commit, "_finish", finish_only_aborts):
             await self._client.transact(order)
         record.is_committed = True
         require(self._checker.state.locked, "the job is not locked")
@@ -118,6 +125,7 @@ class GroupScenarios:
 
     async def share_between_backlogs(self) -> None:
         """One consumer serves two backlogs while plain jobs keep arriving. The checker compares their order."""
+        self._workload.has_random_clocks = False
         for group in ("ann", "bob"):
             await self._workload.put_many(self._client, QUIET_QUEUE, 3, group)
         for _ in range(6):
@@ -125,6 +133,7 @@ class GroupScenarios:
             await self._run_jobs(1, "a put")
         await self._workload.count(self._client, QUIET_QUEUE)
         await self._run_jobs(6, "an acknowledgement")
+        self._workload.has_random_clocks = True
 
     def _enqueue_with_rows(self, t: Any, body: bytes) -> None:
         for number in range(PYTHON_COMMIT_ROWS):

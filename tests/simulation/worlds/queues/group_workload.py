@@ -27,6 +27,7 @@ class GroupWorkload(QueueWorkload):
         super().__init__(world, clocks_jump=clocks_jump)
         self.checkers = {name: GroupChecker(n, world.transcript.count) for name, n in self._attempts_max.items()}
         self.is_older_operator = False  # its redrives and cancellations know no rows of groups
+        self.has_random_clocks = True
 
     def queue(self, client: AsyncClient, name: str) -> AsyncQueue[bytes]:
         queue = super().queue(client, name)
@@ -37,7 +38,8 @@ class GroupWorkload(QueueWorkload):
         async def no_group_rows(_markers: list[Entry], _attempts: Attempts) -> GroupRows:
             return NO_GROUPS
 
-        queue._enqueue_txn = enqueue_txn
+        if self.has_random_clocks:
+            queue._enqueue_txn = enqueue_txn
         if self.is_older_operator:
             queue._group_rows = no_group_rows
         return queue

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.schedules import write_txn
+from flotta_cluster.ranges import after_prefix
+from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, Step, Txn
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.commits import cross_shard
 from flotta._async.commits.transactions import commit
 from flotta._async.queues.queue_calls import ensure_table, read_rows, scan_rows
 from flotta._async.queues.release_gate import refuse_mirror, require_queue_controls
+from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._core.attempts import Attempts
+from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.queues.schedule_spec import Declaration, describe_schedule, plan_changes, row_to_store
+from flotta._core.retries import nothing_written
 from flotta.errors import NoTableError, UnavailableError
-from flotta.models import Duration, Entry, ScheduleInfo
-
-if TYPE_CHECKING:
-    from flotta._async.transactions.transaction import AsyncTransaction
+from flotta.models import Consistency, Duration, Entry, ScheduleInfo
 
 
 async def declare_schedule(calls: AsyncCalls, declared: Declaration, timeout_ms: Duration | None) -> bool:
@@ -50,28 +54,28 @@ async def replace_schedules(
 ) -> bool:
     """Replace the schedules of `queues`, which include those of the declarations. The commit checks whole ranges, so
     two versions that race never leave the union of their sets."""
-    from flotta._async.transactions.transact import transact  # most programs have none
-
     attempts = calls.attempts(timeout_ms)
     declared_keys = {declared.key for declared in declarations}
-
-    async def replace(t: AsyncTransaction[bytes]) -> bool:
-        rows: list[Entry] = []
-        for queue in queues:
-            rows += await t.scan(QueueKeys(queue).schedule())
+    await ensure_table(calls, attempts)
+    while True:
+        rows, txn = await _read_sets(calls, queues, attempts)
         changes = plan_changes(declarations, [row for row in rows if row.key in declared_keys or is_replaced(row)])
+        if not changes.written and not changes.removed:
+            return False
         for queue, feature in dict.fromkeys((written.queue, written.feature) for written in changes.written):
             await require_queue_controls(calls, queue, attempts, feature)
         if changes.removed:
             await refuse_mirror(calls, queues[0], attempts)
         for written in changes.written:
-            t.put(written.key, written.row.SerializeToString())
+            txn.success.add(put={"key": written.key, "value": written.row.SerializeToString()})
         for key in changes.removed:
-            t.delete(key)
-        return bool(changes.written or changes.removed)
-
-    await ensure_table(calls, attempts)
-    return await transact(calls, replace, attempts.left_s() * 1000, "")
+            txn.success.add(delete={"key": key})
+        response = await cross_shard.answer_to(calls, {calls.table: txn}, attempts)
+        raise_unless_ok(response.status)
+        if response.succeeded:
+            return True
+        if not await calls.cluster.rest(attempts):
+            raise UnavailableError("nothing was done: the schedules kept changing until the call timed out")
 
 
 async def list_schedules(calls: AsyncCalls, spec: QueueSpec, timeout_ms: Duration | None) -> list[ScheduleInfo[Any]]:
@@ -89,3 +93,18 @@ async def remove_schedule(calls: AsyncCalls, spec: QueueSpec, key: bytes, timeou
         response = await commit(calls, txn, attempts)
         return response.succeeded
     return False
+
+
+async def _read_sets(calls: AsyncCalls, queues: Sequence[str], attempts: Attempts) -> tuple[list[Entry], Txn]:
+    """The schedules of these queues, and a transaction whose compares hold while there are exactly these."""
+    all_rows: list[Entry] = []
+    txn = Txn()
+    for queue in queues:
+        prefix = QueueKeys(queue).schedule()
+        request = scan_request(prefix, b"", b"", consistency=Consistency.STRONG)
+        with nothing_written():
+            rows = [row async for row in AsyncScan[bytes](AsyncPager(calls, attempts=attempts), request, 0, 0)]
+        digest = digest_of_rows((row.key, row.version) for row in rows)
+        txn.compares.add(key=prefix, range_end=after_prefix(prefix), target=Compare.ROWS, value=digest)
+        all_rows += rows
+    return all_rows, txn

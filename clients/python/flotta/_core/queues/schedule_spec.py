@@ -66,7 +66,7 @@ def new_declaration(spec: QueueSpec, schedule: Schedule[Any]) -> Declaration:
     return Declaration(spec.name, key, row)
 
 
-def checked_set(schedules: Iterable[_T], item_type: type[_T]) -> list[_T]:
+def checked_set(schedules: object, item_type: type[_T]) -> list[_T]:
     """An empty string or dict must not pass for an empty set, which removes every schedule."""
     expected = f"it must be a list of {item_type.__name__} objects"
     if isinstance(schedules, str | bytes | dict) or not isinstance(schedules, Iterable):
@@ -93,11 +93,11 @@ def new_declarations(schedules: Iterable[tuple[QueueSpec, Schedule[Any]]]) -> li
     return list(by_name.values())
 
 
-def warn_of_long_steps(declarations: Iterable[Declaration]) -> None:
-    """Call it from a public method, so that the warning names the user's line."""
+def warn_of_long_steps(declarations: Iterable[Declaration], *, stacklevel: int) -> None:
+    """`stacklevel` counts from the caller."""
     for declared in declarations:
         if warning := long_step_warning(declared.row.cron):
-            warnings.warn(warning, stacklevel=3)
+            warnings.warn(warning, stacklevel=stacklevel + 1)
 
 
 def plan_changes(declarations: Sequence[Declaration], replaced: Iterable[Entry]) -> ScheduleChanges:

@@ -237,14 +237,16 @@ class Queue(Generic[V]):
         """
         schedule = Schedule(name, cron, value, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=overlap)
         declared = new_declaration(self._spec, schedule)
-        warn_of_long_steps([declared])
+        warn_of_long_steps([declared], stacklevel=2)
         return declare_schedule(self._calls, declared, timeout_ms)
 
-    def set_schedules(self, schedules: Iterable[Schedule[V]], *, timeout_ms: Duration | None = None) -> bool:
+    def set_schedules(
+        self, schedules: Iterable[Schedule[V] | Schedule[str] | Schedule[bytes]], *, timeout_ms: Duration | None = None
+    ) -> bool:
         """Declare up to 1,000 schedules, and remove all others of this queue, in one commit. Returns False, and writes
         nothing, if the queue already has exactly these."""
         declarations = new_declarations((self._spec, schedule) for schedule in checked_set(schedules, Schedule))
-        warn_of_long_steps(declarations)
+        warn_of_long_steps(declarations, stacklevel=2)
         return replace_schedules(self._calls, [self.name], declarations, timeout_ms)
 
     def schedules(self, *, timeout_ms: Duration | None = None) -> list[ScheduleInfo[V]]:

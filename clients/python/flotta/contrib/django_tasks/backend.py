@@ -34,8 +34,6 @@ from flotta_cluster.queue_rows import (
 from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 
 from flotta import Queue, Schedule
-from flotta._core.queues.queue_spec import QueueSpec
-from flotta._core.queues.schedule_spec import checked_set, new_declaration, new_declarations, warn_of_long_steps
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
 from flotta.contrib.django_tasks.groups import group_of, with_group
 from flotta.contrib.django_tasks.schedules import BackendSchedules, TaskSchedule
@@ -106,35 +104,11 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         """Like `Queue.schedule`, in the task's queue. `zone` defaults to the setting `TIME_ZONE`. If the task has moved
         from another of the backend's queues, its schedule moves too."""
         schedule = TaskSchedule(name, cron, task, args, kwargs, zone=zone, catch_up_ms=catch_up_ms, overlap=overlap)
-        declared = new_declaration(*self._queue_schedule(schedule))
-        warn_of_long_steps([declared])
-        return BackendSchedules(self.shared, self.queues).declare(name, declared)
+        return self._schedules().declare(schedule)
 
     def set_schedules(self, schedules: Iterable[TaskSchedule]) -> bool:
         """Like `Queue.set_schedules`, for the scheduled tasks in all the backend's queues."""
-        declarations = new_declarations(map(self._queue_schedule, checked_set(schedules, TaskSchedule)))
-        warn_of_long_steps(declarations)
-        return BackendSchedules(self.shared, self.queues).replace(declarations)
-
-    def _queue_schedule(self, schedule: TaskSchedule) -> tuple[QueueSpec, Schedule[bytes]]:
-        task = schedule.task
-        if not isinstance(task, Task):
-            raise InvalidTask(f"task is of type {type(task).__name__}; it must be a function with @task")
-        self.validate_task(task)
-        if task.run_after is not None:
-            raise InvalidTask("a scheduled task cannot have run_after")
-        if group_of(task):
-            raise InvalidTask("a scheduled task cannot have a group")
-        call = _call_of(task, schedule.args, schedule.kwargs or {}) | {"run_after": None}
-        return self.queue(task.queue_name)._spec, Schedule(
-            schedule.name,
-            schedule.cron,
-            json.dumps(call),
-            zone=settings.TIME_ZONE if schedule.zone is None else schedule.zone,
-            priority=call["priority"],
-            catch_up_ms=schedule.catch_up_ms,
-            overlap=schedule.overlap,
-        )
+        return self._schedules().replace(schedules)
 
     def get_result(self, result_id: str) -> TaskResult:
         job_id, _, name = str(result_id).partition(":")
@@ -176,6 +150,29 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         )
         object.__setattr__(result, "_return_value", record.get("return_value"))  # as Django's own backends do
         return result
+
+    def _schedules(self) -> BackendSchedules:
+        return BackendSchedules(self.shared, self.queues, self._queue_schedule)
+
+    def _queue_schedule(self, schedule: TaskSchedule) -> tuple[Queue[bytes], Schedule[str]]:
+        task = schedule.task
+        if not isinstance(task, Task):
+            raise InvalidTask(f"task is of type {type(task).__name__}; it must be a function with @task")
+        self.validate_task(task)
+        if task.run_after is not None:
+            raise InvalidTask("a scheduled task cannot have run_after")
+        if group_of(task):
+            raise InvalidTask("a scheduled task cannot have a group")
+        call = _call_of(task, schedule.args, schedule.kwargs or {}) | {"run_after": None}
+        return self.queue(task.queue_name), Schedule(
+            schedule.name,
+            schedule.cron,
+            json.dumps(call),
+            zone=settings.TIME_ZONE if schedule.zone is None else schedule.zone,
+            priority=call["priority"],
+            catch_up_ms=schedule.catch_up_ms,
+            overlap=schedule.overlap,
+        )
 
     def _option(self, name: str) -> int:
         default, low, high = _OPTIONS[name]

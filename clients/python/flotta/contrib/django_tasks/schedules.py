@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import warnings
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta, tzinfo
 from typing import Any
@@ -15,11 +15,11 @@ from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 from google.protobuf.message import DecodeError
 
-from flotta._core.queues.schedule_spec import Declaration
+from flotta import Entry, Queue, Schedule
+from flotta._core.queues.schedule_spec import checked_set, new_declaration, new_declarations, warn_of_long_steps
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, replace_schedules
 from flotta.contrib._tables import SharedTable
-from flotta.models import Entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,16 +37,24 @@ class TaskSchedule:
     overlap: bool = True
 
 
+_Translate = Callable[[TaskSchedule], tuple[Queue[bytes], Schedule[str]]]
+
+
 class BackendSchedules:
     """`queues` is the setting `QUEUES`. If that is empty, tasks may be in any queue of the table."""
 
-    def __init__(self, shared: SharedTable, queues: Collection[str]) -> None:
+    def __init__(self, shared: SharedTable, queues: Collection[str], translate: _Translate) -> None:
+        self._translate = translate
         self._shared = shared
         self._calls = shared.table._calls
         self._queues = queues
 
-    def declare(self, name: str, declared: Declaration) -> bool:
+    def declare(self, task_schedule: TaskSchedule) -> bool:
         """A schedule of this name in another queue has moved if it makes the same call. Otherwise it may be wanted."""
+        handle, schedule = self._translate(task_schedule)
+        name = schedule.name
+        declared = new_declaration(handle._spec, schedule)
+        warn_of_long_steps([declared], stacklevel=3)
         others = {QueueKeys(queue).schedule(name): queue for queue in self._all_queues() if queue != declared.queue}
         call = _call_in(declared.row.SerializeToString())
         moved: dict[bytes, str] = {}
@@ -64,8 +72,11 @@ class BackendSchedules:
         queues = [declared.queue, *moved.values()]
         return replace_schedules(self._calls, queues, [declared], None, lambda row: row.key in moved)
 
-    def replace(self, declarations: Sequence[Declaration]) -> bool:
+    def replace(self, schedules: Iterable[TaskSchedule]) -> bool:
         """Schedules that call no task belong to other programs, and stay."""
+        translated = map(self._translate, checked_set(schedules, TaskSchedule))
+        declarations = new_declarations((handle._spec, schedule) for handle, schedule in translated)
+        warn_of_long_steps(declarations, stacklevel=3)
         queues = sorted({*self._all_queues(), *(declared.queue for declared in declarations)})
         return replace_schedules(self._calls, queues, declarations, None, lambda row: _call_in(row.value) is not None)
 
