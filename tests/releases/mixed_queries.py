@@ -4,6 +4,8 @@
 
 One node and one gateway are of the other release. Nodes of each release lead in turn. Once that node is upgraded, the
 same clients can book a room, but not through the old gateway.
+
+If the other release has such transactions, but without `AnyOf` and queries after writes, those are tested instead.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import asyncio
 import subprocess
 import sys
 import tempfile
+from collections.abc import Awaitable, Callable, Collection
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -20,7 +23,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1] / "harness"))
 sys.path.append(str(Path(__file__).parents[2]))
 
-from flotta import AsyncClient, AsyncTransaction, IndexField, InvalidArgumentError, PreconditionFailedError
+from flotta import AnyOf, AsyncClient, AsyncTransaction, IndexField, InvalidArgumentError, PreconditionFailedError
 from flotta.command_line.admin_api import AdminApi
 from flotta_runtime.tls.process_tls import TlsFiles
 from process_cluster import ProcessCluster, check_agrees, until
@@ -30,6 +33,15 @@ EARLIER = (OLD_NODE, "gateway")  # are of the other release
 SHARDS = {"small": 1, "wide": 2}
 TIMEOUT_MS = 30_000
 REFUSALS = (InvalidArgumentError, PreconditionFailedError)
+# A read of the rooms 0, 1 and 2, and the number of rows that it finds.
+OPTIONS = {
+    "any of": (lambda t: t.index("by_room").scan(AnyOf([0, 2])), 2),
+    "after a put": (lambda t: t.put("9", {"room": 9}) or t.index("by_room").count(9), 1),
+    "after a delete": (lambda t: t.delete("0") or t.index("by_room").scan(), 2),
+    "count with a limit": (lambda t: t.index("by_room").count(limit=2), 2),
+    "query with an offset": (lambda t: t.index("by_room").scan(offset=2, limit=2), 1),
+    "scan with an offset": (lambda t: t.scan(offset=2), 1),
+}
 
 
 class Bookings:
@@ -115,9 +127,49 @@ async def upgrade_node(cluster: ProcessCluster, bookings: Bookings, client: Asyn
     await until(all_commit, "queries are committed")
 
 
-async def run(folder: Path, other: Path) -> None:
-    cluster = ProcessCluster(folder, coordinators=1, shards=1)
+async def check_without_queries(cluster: ProcessCluster, via_old: AsyncClient, via_new: AsyncClient) -> None:
     bookings = Bookings()
+    for leader, situation in ((OLD_NODE, "an old leader"), ("node-2", "an old follower")):
+        await move_leaders(cluster, leader)
+        await bookings.expect_refusals(via_new, situation)
+    await upgrade_node(cluster, bookings, via_new)
+    await bookings.expect_refusals(via_old, "an old gateway")
+    await bookings.check_rows(via_new)
+    print("queries in transactions were refused until the upgrade, and other transactions committed")
+
+
+async def check_without_options(cluster: ProcessCluster, via_old: AsyncClient, via_new: AsyncClient) -> None:
+    await move_leaders(cluster, OLD_NODE)
+    await check_options(via_new, "an old leader", refused={"any of"})
+    await move_leaders(cluster, "node-2")
+    await check_options(via_new, "an old follower", refused=())
+    await check_options(via_old, "an old gateway", refused={"any of", "after a put", "after a delete"})
+    print("each option of a query in a transaction was refused, or gave the right result")
+
+
+async def check_options(client: AsyncClient, situation: str, refused: Collection[str]) -> None:
+    table = client.table("wide", dict)
+    for option, (read, expected) in OPTIONS.items():
+        await table.delete_range()
+        await table.put_many({str(room): {"room": room} for room in range(3)})
+
+        async def store_count(t: AsyncTransaction[Any], read: Any = read) -> None:
+            result = await read(t)
+            t.put("result", {"rows": result if isinstance(result, int) else len(result)})
+
+        try:
+            await table.transact(store_count)
+        except REFUSALS as refusal:
+            print(f"{situation}, {option}: {refusal}", flush=True)
+            if "upgrade" not in str(refusal) or await table.count() != 3:
+                raise
+        stored = await table.get("result")
+        if (stored and stored.value) != (None if option in refused else {"rows": expected}):
+            raise RuntimeError(f"{situation}, {option}: the result is {stored}")
+
+
+async def run(folder: Path, other: Path, check: Callable[..., Awaitable[None]]) -> None:
+    cluster = ProcessCluster(folder, coordinators=1, shards=1)
     try:
         words = (other / ".venv/bin/python", other / "scripts/local_cluster.py", "start", *EARLIER)
         starting = await asyncio.create_subprocess_exec(*words, env=cluster.environment)
@@ -132,20 +184,14 @@ async def run(folder: Path, other: Path) -> None:
             for table, shards in SHARDS.items():
                 await via_new.create_table(table, shards=shards)
                 await via_new.table(table).create_index("by_room", [IndexField("room", int)])
-            for leader, situation in ((OLD_NODE, "an old leader"), ("node-2", "an old follower")):
-                await move_leaders(cluster, leader)
-                await bookings.expect_refusals(via_new, situation)
-            await upgrade_node(cluster, bookings, via_new)
-            await bookings.expect_refusals(via_old, "an old gateway")
-            await bookings.check_rows(via_new)
+            await check(cluster, via_old, via_new)
         await check_agrees(cluster)
-        print("queries in transactions were refused until the upgrade, and other transactions committed")
     finally:
         await cluster.end()
 
 
-def has_queries(other: Path) -> bool:
-    program = "import flotta; print(hasattr(flotta.Transaction, 'index'))"
+def has_attribute(other: Path, owner: str, name: str) -> bool:
+    program = f"import flotta; print(hasattr({owner}, {name!r}))"
     return subprocess.check_output([other / ".venv/bin/python", "-c", program], text=True).strip() == "True"
 
 
@@ -153,11 +199,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("other", type=Path, help="a checkout of the other release")
     other = parser.parse_args().other.resolve()
-    if has_queries(other) or not (other / "proto/flotta/indexes.proto").exists():
-        print("the other release has queries in transactions, or no indexes")
+    if has_attribute(other, "flotta", "AnyOf") or not (other / "proto/flotta/indexes.proto").exists():
+        print("the other release has all kinds of queries in transactions, or no indexes")
         return
+    check = check_without_options if has_attribute(other, "flotta.Transaction", "index") else check_without_queries
     with tempfile.TemporaryDirectory() as folder:
-        asyncio.run(run(Path(folder), other))
+        asyncio.run(run(Path(folder), other, check))
 
 
 if __name__ == "__main__":

@@ -7,8 +7,7 @@ from typing import NamedTuple
 
 from flotta_proto.flotta.txn_pb2 import Step
 
-from flotta._core import arguments
-from flotta._core.messages import sizes
+from flotta._core.messages import checked_offset, sizes
 from flotta._core.transactions.txn_accesses import written_entry
 from flotta.models import Entry
 
@@ -39,7 +38,7 @@ class MergedScan(NamedTuple):
 def rows_needed(limit: int, offset: int) -> int:
     """Checks both arguments. The commit validates skipped rows too, so they are read like the others. 0: all rows."""
     limit, _ = sizes(limit, 0)
-    offset = arguments.count("offset", offset, arguments.UINT64_MAX, "to skip no row")
+    offset = checked_offset(offset)
     return offset + limit if limit else 0
 
 

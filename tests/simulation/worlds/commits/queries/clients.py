@@ -8,6 +8,7 @@ from itertools import count
 from typing import Any
 
 from flotta import (
+    AnyOf,
     AsyncClient,
     DuplicateError,
     NoIndexError,
@@ -20,7 +21,7 @@ from flotta_sim.clock import US_PER_MS, stream
 from worlds.cluster.serial_order import Key
 from worlds.cluster.stored_changes import StoredChanges
 from worlds.commits.queries.focus import QueryMix
-from worlds.commits.queries.model import BY_GUEST, BY_ROOM, SEVERAL, Get, Query, Read, Row, tag_of, writer_of
+from worlds.commits.queries.model import BY_GUEST, BY_ROOM, BY_TAG, SEVERAL, Get, Query, Read, Row, tag_of, writer_of
 from worlds.commits.queries.sdk import ADDRESS
 from worlds.commits.queries.serial_search import Operation, check_serializable
 from worlds.commits.site import CommitSite
@@ -35,6 +36,8 @@ TTLS_MS = (25, 50, 100)
 TIMEOUTS_MS = (100, 1_000, 1_000, 3_000)
 FOLLOW_S_MAX = 0.05
 PATIENT_MS = 5_000
+READS_FIRST = ("read", "write")
+STEP_ORDERS = (READS_FIRST, ("write", "read"), ("read", "write", "read"), ("write", "read", "write", "read"))
 
 
 class QueryClients:
@@ -160,19 +163,16 @@ class QueryClients:
         deleted = [key for key in written[1:] if self._rng.random() < self._mix.deletes]  # a put shows the outcome
         runs = [self._begin()]
         followers: list[asyncio.Task[None]] = []
+        steps = self._rng.choice(STEP_ORDERS) if self._mix.merges else READS_FIRST
 
         async def function(t: Any) -> None:
             run = self._begin(runs[0].began_us)
             runs.append(run)
-            for read in reads:
-                run.reads.append((read, await self._read(client, t, read)))
-            for key in written:
-                if key in deleted:
-                    run.writes[key] = None
-                    t.table(key[0]).delete(key[1])
+            for step in steps:
+                if step == "read":
+                    await self._read_each(client, t, run, reads)
                 else:
-                    value, ttl_ms = self._draw_put(run, key, into)
-                    t.table(key[0]).put(key[1], value, ttl_ms=ttl_ms)
+                    self._write_each(t, run, written, deleted, into)
             if not (reads and written):
                 return
             if len(runs) == 2 and self._rng.random() < self._mix.overtaken:
@@ -183,8 +183,27 @@ class QueryClients:
         first_table = self._rng.choice(list(NAMES)) if reads else written[0][0]
         call = client.table(first_table).transact(function, timeout_ms=self._rng.choice(TIMEOUTS_MS))
         if await self._record(call, lambda: runs[-1]):
-            self._count_commit(reads, written, conflicts=len(runs) - 2)
+            self._count_commit([read for read, _ in runs[-1].reads], written, conflicts=len(runs) - 2)
         await asyncio.gather(*followers)
+
+    async def _read_each(self, client: AsyncClient, t: Any, run: Operation, reads: Sequence[Read]) -> None:
+        for read in reads:
+            if isinstance(read, Query):
+                own_writes = tuple((key, row) for key, row in run.writes.items() if key[0] == read.table)
+                run.reads.append((read._replace(own_writes=own_writes), await self._read(client, t, read)))
+            elif read.key not in run.writes:
+                run.reads.append((read, await self._read(client, t, read)))
+
+    def _write_each(
+        self, t: Any, run: Operation, written: Sequence[Key], deleted: Sequence[Key], into: Query | None
+    ) -> None:
+        for key in written:
+            if key in deleted:
+                run.writes[key] = None
+                t.table(key[0]).delete(key[1])
+            else:
+                value, ttl_ms = self._draw_put(run, key, into)
+                t.table(key[0]).put(key[1], value, ttl_ms=ttl_ms)
 
     async def _follow(self, client: AsyncClient, query: Query, written: Key) -> None:
         await asyncio.sleep(self._rng.random() * FOLLOW_S_MAX)
@@ -212,6 +231,9 @@ class QueryClients:
             self._count(f"queried_by_{query.method}")
             self._count("queried_with_limit", bool(query.limit))
             self._count("queried_in_reverse", query.reverse)
+            self._count("queried_with_offset", bool(query.offset))
+            self._count("queried_with_any_of", query.has_any_of)
+            self._count("queried_after_writes", bool(query.own_writes))
             self._count("queried_without_writes", not written)
             self._count("queried_elsewhere", any(table != query.table for table, _ in written))
             self._count("query_conflicts", conflicts)
@@ -234,6 +256,22 @@ class QueryClients:
         return reads, [(table, name) for name in rng.sample(NAMES[table], rng.choice((1, 1, 2)))]
 
     def _draw_query(self, table: str) -> Query:
+        rng = self._rng
+        query = self._draw_range_query(table)
+        if not self._mix.merges:
+            return query
+        firsts = {BY_ROOM: ROOMS, BY_GUEST: GUESTS, BY_TAG: [tag_of(name) for name in NAMES[table]]}
+        values = tuple(
+            tuple(rng.sample(choices, 2)) if rng.random() < 0.6 else value
+            for value, choices in zip(query.values, (firsts[query.index], DAYS), strict=False)
+        )
+        if query.method == "scan":
+            query = query._replace(offset=rng.randrange(2))
+        elif query.method == "count":
+            query = query._replace(limit=rng.randrange(3))
+        return query._replace(values=values)
+
+    def _draw_range_query(self, table: str) -> Query:
         rng = self._rng
         index = rng.choice(self._mix.indexes)
         if index == BY_GUEST:
@@ -259,14 +297,15 @@ class QueryClients:
             entry = await t.table(read.key[0]).get(read.key[1])
             return entry and writer_of(entry.value)
         index = self._index_of(client, t, read)
+        values = [AnyOf(value) if isinstance(value, tuple) else value for value in read.values]
+        options = {"start": read.start, "end": read.end, "limit": read.limit}
         if read.method == "count":
-            return await index.count(*read.values, start=read.start, end=read.end)
+            return await index.count(*values, **options)
         if read.method == "scan":
-            options = {"start": read.start, "end": read.end, "limit": read.limit, "reverse": read.reverse}
-            entries = await index.scan(*read.values, **options)
+            entries = await index.scan(*values, **options, reverse=read.reverse, offset=read.offset)
             return [(entry.key, writer_of(entry.value)) for entry in entries]
         try:
-            entry = await index.get(*read.values)
+            entry = await index.get(*values)
         except DuplicateError:
             return SEVERAL
         return [] if entry is None else [(entry.key, writer_of(entry.value))]

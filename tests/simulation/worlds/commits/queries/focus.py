@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from random import Random
 from typing import NamedTuple
 
@@ -42,6 +43,7 @@ class QueryMix(NamedTuple):
     shard_counts: Sequence[int] = (1, 1, 2, 2)  # of a table at first
     rebuild_every_s: float = 0
     clients: int = 6
+    merges: bool = False  # queries also follow writes, and have AnyOf, offsets and limits on counts
 
 
 def draw_query_focus(seed: int, rng: Random) -> Focus[QueryMix]:
@@ -77,4 +79,6 @@ def draw_query_focus(seed: int, rng: Random) -> Focus[QueryMix]:
         ),
         Focus("retries", QueryMix(), faults=0.02, repeated=PREPARES + DECIDES, unanswered=DECIDES, deaths=0.05),
     )
-    return choices[seed % len(choices)]
+    focus = choices[seed % len(choices)]
+    merges = seed % 7 in (4, 6)  # 7 is coprime to the number of choices, so each of them gets such seeds
+    return replace(focus, mix=focus.mix._replace(merges=merges))

@@ -50,7 +50,8 @@ class Get(NamedTuple):
 
 
 class Query(NamedTuple):
-    """`start` and `end` bound the field after `values`. Results name rows by their key and writer."""
+    """`start` and `end` bound the field after `values`. A tuple in `values` stands for any of its items. Results name
+    rows by their key and writer."""
 
     method: Literal["count", "get", "scan"]
     table: str
@@ -60,23 +61,29 @@ class Query(NamedTuple):
     end: Any = None
     limit: int = 0
     reverse: bool = False
+    offset: int = 0
+    own_writes: tuple[tuple[Key, Row | None], ...] = ()  # of its transaction, before it
+
+    @property
+    def has_any_of(self) -> bool:
+        return any(isinstance(value, tuple) for value in self.values)
 
     def result(self, rows: Rows) -> object:
-        entries = sorted(
-            (fields, name, row.writer)
-            for (table, name), row in rows.items()
+        entries = {
+            (fields[len(self.values) :], name, row.writer)
+            for (table, name), row in {**rows, **dict(self.own_writes)}.items()
             if row is not None and table == self.table
             for fields in self._fields_of(name, row)
             if self._matches(fields)
-        )
-        matches = [(name, writer) for _, name, writer in entries]
+        }
+        matches = [(name, writer) for _, name, writer in sorted(entries)]
         if self.method == "count":
-            return len(matches)
+            return len(matches[: self.limit or None])
         if self.method == "get":
             return SEVERAL if len(matches) > 1 else matches
         if self.reverse:
             matches.reverse()
-        return matches[: self.limit or None]
+        return matches[self.offset :][: self.limit or None]
 
     def _fields_of(self, name: bytes, row: Row) -> list[tuple[Any, ...]]:
         """An empty list has one entry, null. Queries here always fix or bound the guest, so they never see it."""
@@ -86,8 +93,9 @@ class Query(NamedTuple):
 
     def _matches(self, fields: tuple[Any, ...]) -> bool:
         fixed = len(self.values)
-        if fields[:fixed] != self.values:
-            return False
+        for field, value in zip(fields, self.values, strict=False):
+            if field not in (value if isinstance(value, tuple) else (value,)):
+                return False
         if self.start is not None and fields[fixed] < self.start:
             return False
         return self.end is None or fields[fixed] < self.end
