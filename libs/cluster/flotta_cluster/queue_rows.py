@@ -11,7 +11,7 @@ A queue's name is the tag of its keys, so all of them are in one shard. Servers 
 | `d/<id>` | the key of the waiting marker, once a take has set its due time |
 | `h/<consumer>/<id>` | marker: held. The row's version is the fencing token |
 | `x/<id>` | marker: dead |
-| `c/<consumer>` | empty, with a TTL: a consumer's lease |
+| `c/<consumer>` | empty, with a TTL: a consumer's lease (`queues/consumer_names.py`) |
 | `k/<key>` | the id of the job that has this deduplication key |
 | `g/<group>/<position>/<id>` | marker: blocked, until the leader promotes the job to the owner of its group |
 | `o/<group>` | a key that ends in the id of the group's owner, the only job of the group that may run |
