@@ -114,8 +114,12 @@ class CertificateError(UnavailableError):
 
 
 class OutcomeUnknownError(FlottaError):
-    """No response arrived in time. A write may have been applied, or may still be applied later. A read simply timed
-    out."""
+    """No response arrived in time. A write may have been applied, or may still be applied later."""
+
+
+class UnansweredReadError(UnavailableError, OutcomeUnknownError):
+    """A read got no response in time. It had no effect, so handle it as an `UnavailableError`. It also derives from
+    `OutcomeUnknownError`, only for programs that catch that around reads."""
 
 
 class LockTimeoutError(FlottaError):

@@ -70,6 +70,7 @@ _ERRORS: dict[type[errors.FlottaError], type[PrimatomicError]] = {
     errors.PermissionDeniedError: PermissionDenied,
     errors.PreconditionFailedError: FailedPrecondition,
     errors.RateLimitedError: Unavailable,
+    errors.UnansweredReadError: DeadlineExceeded,  # before its base classes
     errors.UnavailableError: Unavailable,
     errors.OutcomeUnknownError: DeadlineExceeded,
 }

@@ -208,7 +208,7 @@ def test_table_error_keeps_its_message():
 
 def test_unanswered_call_says_where_to_look():
     late = RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
-    with pytest.raises(OutcomeUnknownError, match=r"a:7000: the call timed out; run `flotta status` to check"):
+    with pytest.raises(OutcomeUnknownError, match=r"a:7000: the call timed out; if `flotta status` shows no fault"):
         raise_transport(late, "a:7000")
 
 

@@ -23,15 +23,23 @@ from google.protobuf.message import Message
 from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
+from flotta._core.load_shedding import OPEN_MIN, Limiter, Limiters
 from flotta._core.messages import Request, Response, response_of
 from flotta._core.pages import ScanReply
 from flotta._core.queues.queue_state import SharedQueueState
-from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
+from flotta._core.retries import check_request_age, is_safe_to_retry, is_served, may_be_cut_off
 from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
 from flotta._core.token_file import TokenFile
 from flotta._core.tracing import add_trace, trace_headers
 from flotta._core.transactions.extended_puts import OlderTables
-from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
+from flotta.errors import (
+    FlottaError,
+    InternalError,
+    OutcomeUnknownError,
+    RateLimitedError,
+    UnansweredReadError,
+    UnavailableError,
+)
 from flotta.transport.calls import SHORT, Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
@@ -41,6 +49,7 @@ REACH_S = 1.5  # then the next gateway is tried, while connecting continues in t
 FAILOVER_REACH_S = 0.25  # the same soon after a failover: calls have lost time, and the next gateway may be dead too
 FAILOVER_LASTS_S = 5.0
 FAILOVER_BACKOFF_S = 4.0
+SHED_RETRY_AFTER_MS = 100
 _DEFAULT_TABLE = service(pb, "KvGateway") | service(kv_pb2, "Kv")
 _NAMED_TABLE = service(kv_tables_pb2, "Kv", "tables")
 _DEFAULT_SCAN = _DEFAULT_TABLE["Scan"]._replace(parse=ScanReply)
@@ -76,6 +85,7 @@ class AsyncGateways:
         self._address = addresses[0]
         self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf
+        self._limiters = Limiters()
         self.queues: dict[Any, Any] = {}  # of `turns`
         self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}  # of `update`
@@ -145,6 +155,7 @@ class AsyncGateways:
         `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
         `retry_fields`: serialised fields that are added to the message after an attempt in doubt.
         """
+        limiter = attempts.admission.limiter or self._admit(method, table, attempts, waits)
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
         data = message.SerializeToString() if isinstance(message, Message) else message
@@ -172,8 +183,14 @@ class AsyncGateways:
             if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                 call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
             try:
-                call = await self._channels.call(address, call, self._reach_s, check_age)
-                reply = method.parse(call.reply or b"")
+                reply = None
+                try:
+                    limiter.open.add(call)
+                    answered = await self._channels.call(address, call, self._reach_s, check_age)
+                    reply = method.parse(answered.reply or b"")
+                finally:
+                    limiter.open.discard(call)
+                    _record_outcome(limiter, attempts, reply)
                 if isinstance(status := getattr(reply, "status", None), pb.Status) and status.cut_off:
                     self._channels.retire(kind)  # behind a load balancer, a new connection may reach another gateway
                     self.switch_from(address, is_failover=True)
@@ -187,6 +204,16 @@ class AsyncGateways:
                 traits = _Traits(is_safe, writes, changes, outlasts_overload)
                 await self._prepare_retry(error, address, method, attempts, traits)
 
+    def _admit(self, method: Method, table: str, attempts: Attempts, waits: bool) -> Limiter:
+        """The limiter of a call that begins with this request. Raises RateLimitedError if the call is shed."""
+        limiter = Limiter() if waits else self._limiters[method.path, table]  # a long poll is slow without any load
+        may_refuse = limiter.is_shedding and not (attempts.admission.continues or attempts.in_doubt)
+        if may_refuse and not limiter.admits(attempts.timeout_s, time.monotonic()):
+            text = f"the cluster is overloaded: {len(limiter.open)} such calls of this client are waiting already"
+            raise RateLimitedError(text, retry_after_ms=SHED_RETRY_AFTER_MS)
+        attempts.admission.limiter = limiter
+        return limiter
+
     async def _prepare_retry(
         self, error: RpcError, address: str, method: Method, attempts: Attempts, traits: _Traits
     ) -> None:
@@ -194,7 +221,10 @@ class AsyncGateways:
         if error.code is Code.UNAUTHENTICATED and self._has_new_token() and await self.rest(attempts):
             return  # nothing was done, and the gateway may know the token soon
         is_lost = error.code in LOST
+        is_read = not (traits.writes or traits.changes or attempts.in_doubt)
         if is_lost and self._channels.are_closed:
+            if is_read and error.was_sent:
+                raise UnansweredReadError(CLOSED) from error
             raise self._unreachable_error(address, error, error.was_sent or attempts.in_doubt) from error
         if error.code in UNANSWERED and not error.others_answered:
             self.switch_from(address, is_failover=error.is_failover)
@@ -208,11 +238,18 @@ class AsyncGateways:
             outlasts_overload = traits.outlasts_overload or attempts.in_doubt  # only an answer ends the doubt
             if outlasts_overload and is_overload(error) and await self.rest(attempts):
                 return
-            raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=traits.changes)
+            raise_transport(
+                error,
+                address,
+                later=method.feature,
+                in_doubt=attempts.in_doubt,
+                changes=traits.changes,
+                is_read=is_read,
+            )
         if traits.changes or (traits.writes and not is_refusal(error)):
             attempts.in_doubt = True
         if not await self.rest(attempts):
-            raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt)
+            raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, is_read=is_read)
 
     def _has_new_token(self) -> bool:
         return isinstance(self._token, TokenFile) and self._token.is_new()
@@ -252,3 +289,10 @@ class AsyncGateways:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
         return unreachable_error(address, error.details, error.certificate, in_doubt, self._channels.tls)
+
+
+def _record_outcome(limiter: Limiter, attempts: Attempts, reply: Any) -> None:
+    if limiter.is_shedding or len(limiter.open) >= OPEN_MIN:
+        now_s = time.monotonic()
+        age_s = attempts.timeout_s - (attempts.deadline_s - now_s)
+        limiter.record(age_s, attempts.timeout_s, now_s, is_served=is_served(reply))

@@ -16,7 +16,7 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta._async.calls import AsyncCalls
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.messages import checked_offset, raise_unless_ok
+from flotta._core.messages import checked_offset, raise_unless_read
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Duration, Entry, Page, V
@@ -36,7 +36,7 @@ class AsyncPager:
         self._timeout_ms = timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms)
 
     async def ask(self, request: ScanRequest) -> ScanReply:
-        attempts = self._page_attempts()
+        attempts = self._page_attempts(request)
         reply: ScanReply = await self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         return reply
 
@@ -47,7 +47,7 @@ class AsyncPager:
             if limit:
                 request.count_limit = limit - total
             reply = await self.ask(request)
-            raise_unless_ok(reply.status)
+            raise_unless_read(reply.status)
             total += reply.columns.count
             if not reply.columns.next_page_token:
                 return total
@@ -62,14 +62,16 @@ class AsyncPager:
         request.skip = rows
         while True:
             reply = await self.ask(request)
-            raise_unless_ok(reply.status)
+            raise_unless_read(reply.status)
             request.skip -= reply.columns.count
             request.page_token = reply.columns.next_page_token
             if not request.skip or not request.page_token:
                 return reply
 
-    def _page_attempts(self) -> Attempts:
-        return self._attempts or self._calls.attempts(self._timeout_ms)
+    def _page_attempts(self, request: ScanRequest) -> Attempts:
+        attempts = self._attempts or self._calls.attempts(self._timeout_ms)
+        attempts.admission.continues = bool(request.page_token)
+        return attempts
 
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         table = self._calls.table

@@ -16,7 +16,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.messages import raise_unless_ok, scan_request, sizes
+from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
 from flotta._core.values import values_of
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
@@ -55,7 +55,7 @@ async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
     response = await calls.retry_on_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
-    raise_unless_ok(response.status)
+    raise_unless_read(response.status)
     return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
 
 

@@ -8,6 +8,8 @@ from random import SystemRandom
 from flotta_cluster.backoff import backoff
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
+from flotta._core.load_shedding import Admission
+
 PAUSE_MS = 25
 PAUSE_MS_MAX = 1_000
 ATTEMPT_MS_MIN = 10  # after a pause: an attempt with less time would only put the outcome in doubt
@@ -26,10 +28,11 @@ class Attempts:
     """Made when the call begins. Pauses double up to a second, and vary by a quarter."""
 
     def __init__(self, timeout_ms: float, clock: Clock = SYSTEM_CLOCK) -> None:
-        self.deadline_s = time.monotonic() + timeout_ms / 1000
+        self.timeout_s = timeout_ms / 1000
+        self.deadline_s = time.monotonic() + self.timeout_s
+        self.admission = Admission()
         self._pause_ms: float = PAUSE_MS
         self._least_ms = 0  # the shortest next pause
-        self._timeout_ms = timeout_ms
         self._clock = clock
         self._sent_ms = 0
         self.in_doubt = False
@@ -71,7 +74,7 @@ class Attempts:
 
     def _last_attempt_s(self) -> float:
         """The time that the last pause leaves."""
-        return min(LAST_ATTEMPT_MS, self._timeout_ms / 10) / 1000
+        return min(LAST_ATTEMPT_MS / 1000, self.timeout_s / 10)
 
     def next_pause_s(self) -> float:
         """The length of the pause that begins now."""

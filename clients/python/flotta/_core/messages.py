@@ -195,7 +195,7 @@ def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[An
     if status.code != _OK:
         if status.code == pb.Status.NOT_FOUND:
             return None
-        raise_unless_ok(status)
+        raise_unless_read(status)
     guarantee = GUARANTEES.get(response.guarantee) or Guarantee.UNKNOWN
     return entry_in(response.kv, values, guarantee, status.shard_id, response.revision)
 
@@ -208,6 +208,13 @@ def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:
             return None
         raise_unless_ok(status)
     return response.version
+
+
+def raise_unless_read(status: pb.Status) -> None:
+    """Like `raise_unless_ok`, for a request that changes nothing."""
+    if status.code == pb.Status.TIMEOUT:
+        raise errors.UnansweredReadError(status.message or "the read timed out", shard_id=status.shard_id)
+    raise_unless_ok(status)
 
 
 def raise_unless_ok(status: pb.Status) -> None:

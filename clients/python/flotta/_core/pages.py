@@ -14,7 +14,7 @@ from typing import Any
 from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta.kv_pb2 import ScanColumns, ScanRequest, ScanResponse
 
-from flotta._core.messages import GUARANTEES, PAGE_ROWS, EntryDraft, raise_unless_ok
+from flotta._core.messages import GUARANTEES, PAGE_ROWS, EntryDraft, raise_unless_read
 from flotta._core.values import Values
 from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Entry, Guarantee
@@ -103,7 +103,7 @@ def entries_of(
     reply: ScanReply, values: Values | None = None, on_decode_error: Callable[[DecodeError], object] | None = None
 ) -> list[Entry[Any]]:
     """Their guarantee is the weakest of all shards that were read."""
-    raise_unless_ok(reply.status)
+    raise_unless_read(reply.status)
     weakest = max(reply.columns.shards.guarantee[:], default=0)
     guarantee = GUARANTEES.get(weakest, Guarantee.UNKNOWN)
     entries = []

@@ -103,6 +103,13 @@ def may_be_cut_off(reply: Any) -> bool:
     return (status := getattr(reply, "status", None)) is not None and status.code in _UNANSWERED
 
 
+def is_served(reply: Any) -> bool:
+    """Whether the cluster has worked on a request to its end. `reply` is None if there was none."""
+    if reply is None or may_be_cut_off(reply):
+        return False
+    return (status := getattr(reply, "status", None)) is None or status.code != pb.Status.RATE_LIMITED
+
+
 def check_request_age(requests: Sequence[Request], attempts: Attempts) -> None:
     age_ms = attempts.begin()
     if age_ms and is_forgotten(requests, age_ms):

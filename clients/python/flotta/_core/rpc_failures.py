@@ -80,13 +80,19 @@ def is_overload(error: RpcError) -> bool:
 
 
 def raise_transport(
-    error: RpcError, address: str, *, later: str = "", in_doubt: bool = False, changes: bool = False
+    error: RpcError,
+    address: str,
+    *,
+    later: str = "",
+    in_doubt: bool = False,
+    changes: bool = False,
+    is_read: bool = False,
 ) -> NoReturn:
     """Raise the error for a call that was sent to the gateway at `address` and failed.
 
     `later`: the feature that the call is about, if gateways of earlier releases lack it. `in_doubt`: an earlier attempt
     may have been carried out. `changes`: the call may change more than keys. Gateways of earlier releases may refuse
-    such a call after the change.
+    such a call after the change. `is_read`: the call changes nothing.
     """
     code = error.code
     details = error.details
@@ -101,11 +107,12 @@ def raise_transport(
     if code is Code.RESOURCE_EXHAUSTED:
         raise errors.RateLimitedError(details) from error
     if code is Code.DEADLINE_EXCEEDED and "Deadline Exceeded" in details:  # the client's own deadline
-        details = "the call timed out; run `flotta status` to check for a lost quorum"
+        details = "the call timed out; if `flotta status` shows no fault, the cluster or this client is overloaded"
     if is_refusal(error) and not in_doubt and not changes:
         raise errors.UnavailableError(f"the gateway at {address} cannot serve this now: {details}") from error
     if code in UNANSWERED:
-        raise errors.OutcomeUnknownError(f"no answer from the gateway at {address}: {details}") from error
+        unanswered = errors.UnansweredReadError if is_read else errors.OutcomeUnknownError
+        raise unanswered(f"no answer from the gateway at {address}: {details}") from error
     if code in _REFUSED:
         too_large = error.trailers.get("x-flotta-error", "") == "PAYLOAD_TOO_LARGE"
         kind = errors.PayloadTooLargeError if too_large else _REFUSED[code]

@@ -15,7 +15,7 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.messages import raise_unless_ok, scan_request, sizes
+from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
 from flotta._core.values import values_of
 from flotta._sync.calls import Calls
@@ -56,7 +56,7 @@ def open_tables(calls: Calls, request: pb.OpenTablesRequest, attempts: Attempts)
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
     response = calls.retry_on_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
-    raise_unless_ok(response.status)
+    raise_unless_read(response.status)
     return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
 
 

@@ -26,6 +26,7 @@ from flotta.command_line.config import EndpointError
 T = TypeVar("T")
 ROOT_FLAGS: ContextVar[endpoints.Flags] = ContextVar("flotta_root_flags", default=endpoints.NO_FLAGS)
 """The options before the command."""
+READ_HINT = "a read got no answer; try again, or increase --timeout"
 WRITE_HINT = "a write may have happened: read the key before retrying"
 NOTHING_DONE = "nothing was done; "
 """The beginning of hints that only holds if no part of the work is done."""
@@ -122,6 +123,7 @@ def explained(
         ),
         errors.RateLimitedError: (Exit.UNAVAILABLE, BUSY_HINT),
         errors.CertificateError: (Exit.UNAVAILABLE, CERTIFICATE_HINT),
+        errors.UnansweredReadError: (Exit.UNKNOWN, READ_HINT if unknown_hint is WRITE_HINT else unknown_hint),
         errors.UnavailableError: (Exit.UNAVAILABLE, unreachable_hint),
         errors.OutcomeUnknownError: (Exit.UNKNOWN, unknown_hint),
         errors.FlottaError: (Exit.FAILED, BROKEN_HINT),

@@ -28,7 +28,7 @@ from flotta._core.indexes.index_warnings import (
     invalid_rows_message,
     misplaced_row_message,
 )
-from flotta._core.messages import raise_unless_ok
+from flotta._core.messages import raise_unless_read
 from flotta._core.pages import ScanReply
 from flotta._core.values import Values
 from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
@@ -186,7 +186,7 @@ class AsyncIndexAudit:
         for name, value in options.items():
             setattr(query.scan, name, value)
         reply = await send_query(self._calls, query, attempts)
-        raise_unless_ok(reply.status)
+        raise_unless_read(reply.status)
         return reply.response
 
     def _warn(self, finding: AuditFinding) -> None:

@@ -9,7 +9,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
 from flotta._core.attempts import Attempts
-from flotta._core.messages import raise_unless_ok
+from flotta._core.messages import raise_unless_read
 from flotta._core.request_ids import WriteIds
 from flotta.models import Duration, QueueStats
 from flotta.transport.methods import service
@@ -29,7 +29,7 @@ async def read_queue_stats(
         page = await calls.retry_on_overload(send, attempts)
         if page.status.code == Status.NO_TABLE:
             return []
-        raise_unless_ok(page.status)
+        raise_unless_read(page.status)
         queues += [QueueStats(**{field.name: value for field, value in queue.ListFields()}) for queue in page.queues]
         if not page.next_page_token:
             return sorted(queues, key=lambda queue: queue.name)
@@ -47,5 +47,5 @@ async def probe_queue_shard(calls: AsyncCalls, name: str, attempts: Attempts) ->
     request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=1, time_only=True)
     send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
     page: pb.ListQueuesResponse = await calls.retry_on_overload(send, attempts)
-    raise_unless_ok(page.status)
+    raise_unless_read(page.status)
     return page

@@ -44,7 +44,7 @@ class IndexPager(Pager):
         self._query = query
 
     def ask(self, request: ScanRequest) -> ScanReply:
-        attempts = self._page_attempts()
+        attempts = self._page_attempts(request)
         query = pb.QueryRequest()
         query.scan.CopyFrom(request)
         query.MergeFrom(self._query)

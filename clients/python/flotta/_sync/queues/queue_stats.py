@@ -9,7 +9,7 @@ from flotta_proto.flotta import queue_stats_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.attempts import Attempts
-from flotta._core.messages import raise_unless_ok
+from flotta._core.messages import raise_unless_read
 from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta.models import Duration, QueueStats
@@ -28,7 +28,7 @@ def read_queue_stats(calls: Calls, name: str, timeout_ms: Duration | None, count
         page = calls.retry_on_overload(send, attempts)
         if page.status.code == Status.NO_TABLE:
             return []
-        raise_unless_ok(page.status)
+        raise_unless_read(page.status)
         queues += [QueueStats(**{field.name: value for field, value in queue.ListFields()}) for queue in page.queues]
         if not page.next_page_token:
             return sorted(queues, key=lambda queue: queue.name)
@@ -46,5 +46,5 @@ def probe_queue_shard(calls: Calls, name: str, attempts: Attempts) -> pb.ListQue
     request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=1, time_only=True)
     send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
     page: pb.ListQueuesResponse = calls.retry_on_overload(send, attempts)
-    raise_unless_ok(page.status)
+    raise_unless_read(page.status)
     return page
