@@ -30,6 +30,8 @@ SOURCES = (
     "bench/*.md",
     "bench/*.svg",
     "examples/*",
+    "examples/conduit/*.md",
+    "examples/conduit/conduit/*.py",
     "proto/primatomic/*",
 )
 """Pages, and files that pages link to."""
