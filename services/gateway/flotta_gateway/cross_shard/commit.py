@@ -11,7 +11,8 @@ Invariants:
 - No attempt begins while one of its shards is a suspect: its last step got no answer, or the map has reported it down
   since. This is a circuit breaker. Only a decide in doubt waits for such a shard while keys are locked.
 - An attempt never waits for a lock. It is aborted, and the request then reserves its keys, shard by shard in the order
-  of their Raft groups. So there are no deadlocks.
+  of their Raft groups. So there are no deadlocks. Only `reservation_rounds` departs from that order, and a cycle that
+  it causes ends when a reservation expires.
 - A decide is retried only at the Raft group that the parts name.
 - All attempts have their home in the same table. A new table of that name would not know the request id.
 - Parts are prepared only for a home that has logged a decide before, so all its replicas can log `kv.fence`.
@@ -74,6 +75,7 @@ from flotta_gateway.cross_shard.parts import (
     fingerprint_of,
     item_count,
     needs_no_locks,
+    reservation_rounds,
     reserved_txn,
     writes_to,
 )
@@ -304,18 +306,20 @@ class _Commit:
     async def _queue(self, parts: Sequence[ShardPart], retries: int) -> bool:
         """Reserve the keys of all parts. Returns False, after a backoff, if that has to begin again."""
         ordered = sorted(parts, key=lambda part: part.group)
-        for count, part in enumerate(ordered, 1):
-            self._reserved = ordered[:count]
-            (answer,) = await self._ask(RESERVE, [(part, reserved_txn(self._request, part))])
-            if isinstance(answer, Reply):
-                self._has_queued |= bool(answer.value)
-            elif not answer.unknown_kind:
-                self.release()
-                if not answer.locked and not self._is_gone(part):
-                    raise RequestFailed(not_written(answer))
-                until_ms = self._deadline_ms - RESERVE_MARGIN_MS
-                await self._gateway.scanner.pause(retries, until_ms, f"nothing was written: {answer.message}")
-                return False
+        self._reserved = ()
+        for together in reservation_rounds(self._request, ordered):
+            self._reserved = [*self._reserved, *together]
+            answers = await self._ask(RESERVE, [(part, reserved_txn(self._request, part)) for part in together])
+            for part, answer in zip(together, answers, strict=True):
+                if isinstance(answer, Reply):
+                    self._has_queued |= bool(answer.value)
+                elif not answer.unknown_kind:
+                    self.release()
+                    if not answer.locked and not self._is_gone(part):
+                        raise RequestFailed(not_written(answer))
+                    until_ms = self._deadline_ms - RESERVE_MARGIN_MS
+                    await self._gateway.scanner.pause(retries, until_ms, f"nothing was written: {answer.message}")
+                    return False
         return True
 
     def release(self) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from itertools import groupby
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, PreconditionFailed
@@ -187,12 +188,29 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
 def reserved_txn(request: CrossShardRequest, part: ShardPart) -> Txn:
     """The keys that a part reserves. Transactions that query and write one table may conflict, but each in
     other shards. So they also reserve a common key, and queue at the first shard while they hold nothing."""
-    writes_table = any(table.name == part.table and table.txn.success for table in request.tables)
-    if not part.queries or not writes_table:
+    if not _has_turn_key(request, part):
         return part.txn
     txn = Txn(compares=part.txn.compares, success=part.txn.success)
     txn.success.add().delete.key = _TURN_KEY
     return txn
+
+
+def reservation_rounds(request: CrossShardRequest, ordered: Sequence[ShardPart]) -> list[list[ShardPart]]:
+    """The parts to reserve together. Each is a round of its own, except that the holder of a table's common key has no
+    such rival in its further shards. One by one, the first reservations would expire before the last is granted."""
+    rounds: list[list[ShardPart]] = []
+    for (_, has_turn_key), parts in groupby(ordered, lambda part: (part.table, _has_turn_key(request, part))):
+        first, *others = parts
+        rounds.append([first])
+        if has_turn_key and others:
+            rounds.append(others)
+        else:
+            rounds += [[part] for part in others]
+    return rounds
+
+
+def _has_turn_key(request: CrossShardRequest, part: ShardPart) -> bool:
+    return bool(part.queries) and any(table.name == part.table and table.txn.success for table in request.tables)
 
 
 def _queried_key(table: CrossShardRequest.Table) -> bytes:
