@@ -793,6 +793,7 @@ class FastPathLanes:
         value_bytes_max: int,
         takes_parts: bool = False,
         index_checks_writes: bool = False,
+        takes_extended_puts: bool = False,
         now_us: int | None = None,
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of

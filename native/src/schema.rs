@@ -319,10 +319,14 @@ pub mod put_request {
     pub const VALUE: u64 = 3;
     pub const OPTIONS: u64 = 4;
 }
-/// flotta.txn.v1.PutStep
+/// flotta.txn.v1.PutStep flotta.txn.v1.PutUnlessStep
 pub mod put_step {
     pub const VALUE: u64 = 2;
     pub const TTL_MS: u64 = 3;
+}
+/// flotta.txn.v1.PutUnlessStep
+pub mod put_unless {
+    pub const UNLESS_KEY: u64 = 4;
 }
 /// flotta.indexes.v1.QueryRequest
 pub mod query_request {
@@ -450,6 +454,8 @@ pub mod status {
 pub mod step {
     pub const PUT: u64 = 2;
     pub const DELETE: u64 = 3;
+    pub const REWRITE: u64 = 6;
+    pub const PUT_UNLESS: u64 = 7;
 }
 /// flotta.txn.v1.StepResult
 pub mod step_result {
@@ -481,7 +487,7 @@ pub mod txn {
     pub const COMPARES: u64 = 1;
     pub const SUCCESS: u64 = 2;
 }
-/// flotta.txn.v1.Compare flotta.txn.v1.PutStep flotta.txn.v1.DeleteStep
+/// flotta.txn.v1.Compare flotta.txn.v1.PutStep flotta.txn.v1.PutUnlessStep flotta.txn.v1.DeleteStep
 pub mod txn_item {
     pub const KEY: u64 = 1;
 }

@@ -24,6 +24,7 @@ const LANE: Lane = Lane {
     ids_until_ms: 500,
     promoted_ms: 100,
     takes_txns: true,
+    takes_extended_puts: true,
     takes_parts: true,
     index_checks_writes: false,
     time_ms: 1_000,

@@ -20,7 +20,7 @@ pub fn check(entry: &[u8]) {
         let named = entry.get(NAME_AT - 1..).filter(|_| entry[0] == FORMAT)?;
         named.strip_prefix(&[name.len() as u8])?.strip_prefix(name.as_bytes())
     };
-    let prepare = args_of("kv.prepare@1").or(args_of("kv.prepare@2"));
+    let prepare = args_of("kv.prepare@1").or(args_of("kv.prepare@2")).or(args_of("kv.prepare@4"));
     assert!(locks.is_empty() || prepare.is_some() || args_of("kv.prepare@3").is_some());
     if let Some(write) = Write::of(entry) {
         assert!(is_known && !is_step && is_noted(write.key, write.request_id) && stamp_ms == write.stamp_ms);

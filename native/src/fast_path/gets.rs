@@ -50,7 +50,9 @@ pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
     let (mut kind, mut shard_id, mut expected) = (0, None, kind::GET);
     for field in Fields(operation) {
         match field? {
-            (operation::KIND, Value::Number(kind::SCAN_SHARDS | kind::SCAN_INDEX | kind::SCAN_EXTENDED)) => kind = kind::SCAN,
+            (operation::KIND, Value::Number(kind::SCAN_SHARDS | kind::SCAN_INDEX | kind::SCAN_EXTENDED)) => {
+                kind = kind::SCAN
+            }
             (operation::KIND, Value::Number(number)) => kind = number,
             (operation::SHARD_ID, Value::Bytes(found)) => shard_id = Some(found),
             (operation::CONSISTENCY, Value::Number(consistency)) if consistency <= consistency::STRONG => {}

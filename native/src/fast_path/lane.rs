@@ -17,6 +17,8 @@ pub struct Lane {
     pub promoted_ms: u64,
     /// Whether all replicas know the entries of transactions.
     pub takes_txns: bool,
+    /// Likewise for the steps `rewrite` and `put_unless`.
+    pub takes_extended_puts: bool,
     /// Whether Python would log any valid step of a two-phase commit as it is.
     pub takes_parts: bool,
     /// A unique or strict index may refuse any put, so none is answered before it is applied.

@@ -231,6 +231,7 @@ mod tests {
             ids_until_ms: 0,
             promoted_ms: 0,
             takes_txns: true,
+            takes_extended_puts: true,
             takes_parts: true,
             index_checks_writes: false,
             time_ms: 4_995,

@@ -7,9 +7,9 @@ use super::lane::Lane;
 use crate::kv::commit_messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;
-use crate::kv::txn::{txn_entry, SimpleTxn};
-use crate::proto::{bytes_of, put_bytes, put_number, Fields, Value};
-use crate::schema::{kind, operation, operation_frame, KEY_BYTES_MAX, TTL_MS_MAX};
+use crate::kv::txn::{has_extended_puts, txn_entry, SimpleTxn};
+use crate::proto::{bytes_in, bytes_of, put_bytes, put_number, Fields, Value};
+use crate::schema::{kind, operation, operation_frame, part_request, KEY_BYTES_MAX, TTL_MS_MAX};
 
 /// Python checks longer request ids.
 const SHORT_ID_BYTES_MAX: usize = 64;
@@ -100,7 +100,10 @@ impl<'a> Put<'a> {
 
     /// Whether the lane takes writes of this kind, shape and size.
     pub fn fits(&self, lane: &Lane) -> bool {
-        let txn_fits = |txn: SimpleTxn<'_>| lane.takes_txns && txn.longest_value() <= lane.value_bytes_max;
+        let txn_fits = |txn: SimpleTxn<'_>| {
+            let knows_steps = lane.takes_extended_puts || !txn.has_extended_puts();
+            lane.takes_txns && knows_steps && txn.longest_value() <= lane.value_bytes_max
+        };
         let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
         match self.kind {
             kind::TXN => SimpleTxn::read(self.value).is_some_and(txn_fits),
@@ -124,9 +127,12 @@ impl<'a> Put<'a> {
         let Put { epoch, key, value, request_id, ttl_ms, if_version_equals, if_not_exists, .. } = *self;
         let step =
             |name: &[u8]| [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, value].concat();
+        let is_extended = || has_extended_puts(bytes_in(value, part_request::TXN));
         match self.kind {
             kind::TXN => return txn_entry(stamp_ms, epoch, key, request_id, value),
+            kind::PREPARE if is_extended() => return step(b"kv.prepare@4"),
             kind::PREPARE => return step(b"kv.prepare@2"),
+            kind::DECIDE if is_extended() => return step(b"kv.decide@4"),
             kind::DECIDE => return step(b"kv.decide@2"),
             kind::FINISH => return step(b"kv.finish@1"),
             _ => {}

@@ -17,12 +17,12 @@ enum Step {
     Finish,
 }
 
-/// The step and its message. Version 3 of the commands has queries, which only Python compares.
+/// The step and its message. Only Python compares queries: version 3 always has some, and `Part` declines them.
 fn read_step(entry: &[u8]) -> Option<(Step, &[u8])> {
     let (name, message) = name_and_args(entry)?;
     let step = match name {
-        b"kv.prepare@1" | b"kv.prepare@2" => Step::Prepare,
-        b"kv.decide@1" | b"kv.decide@2" => Step::Decide,
+        b"kv.prepare@1" | b"kv.prepare@2" | b"kv.prepare@4" => Step::Prepare,
+        b"kv.decide@1" | b"kv.decide@2" | b"kv.decide@4" => Step::Decide,
         b"kv.finish@1" => Step::Finish,
         _ => return None,
     };

@@ -6,9 +6,9 @@
 
 use super::entry::{blake2b, head, number};
 use super::stored::{data_key, expiry_key, Head, ROW_HEAD};
-use crate::proto::{put_bytes, put_message, put_number, Fields, Value};
+use crate::proto::{bytes_of, put_bytes, put_message, put_number, Fields, Value};
 use crate::schema::{
-    commit_response, compare, put_step, relation, step, step_result, target, txn, txn_item,
+    commit_response, compare, put_step, put_unless, relation, step, step_result, target, txn, txn_item,
     FINGERPRINT_BYTES, KEY_BYTES_MAX, TTL_MS_MAX,
 };
 
@@ -32,6 +32,7 @@ struct Step<'a> {
     key: &'a [u8],
     value: &'a [u8],
     ttl_ms: u64,
+    unless_key: &'a [u8],
 }
 
 #[derive(Default)]
@@ -75,7 +76,18 @@ impl<'a> SimpleTxn<'a> {
                 txn.keys.push(key);
             }
         }
-        (!txn.steps.is_empty() && txn.serialised() == message).then_some(txn)
+        (!txn.steps.is_empty() && txn.puts_unless_keys_last() && txn.serialised() == message).then_some(txn)
+    }
+
+    /// Then the stored row decides each `put_unless`, because no earlier step has changed it.
+    fn puts_unless_keys_last(&self) -> bool {
+        self.steps.iter().enumerate().filter(|(_, put)| put.kind == step::PUT_UNLESS).all(|(at, put)| {
+            self.steps[at..].iter().any(|later| later.kind == step::PUT_UNLESS && later.key == put.unless_key)
+        })
+    }
+
+    pub fn has_extended_puts(&self) -> bool {
+        self.steps.iter().any(|step| is_extended_put(step.kind))
     }
 
     pub fn writes(&self, key: &[u8]) -> bool {
@@ -102,6 +114,7 @@ impl<'a> SimpleTxn<'a> {
             put_bytes(&mut part, txn_item::KEY, step.key);
             put_bytes(&mut part, put_step::VALUE, step.value);
             put_number(&mut part, put_step::TTL_MS, step.ttl_ms);
+            put_bytes(&mut part, put_unless::UNLESS_KEY, step.unless_key);
             let mut whole = Vec::with_capacity(part.len() + 4);
             put_bytes(&mut whole, step.kind, &part);
             put_bytes(&mut out, txn::SUCCESS, &whole);
@@ -123,23 +136,33 @@ impl<'a> SimpleTxn<'a> {
             return Some(done);
         }
         put_number(&mut done.response, commit_response::SUCCEEDED, 1);
-        for Step { kind, key, value, ttl_ms } in &self.steps {
+        for Step { kind, key, value, ttl_ms, unless_key } in &self.steps {
             let before = living(key);
-            let deleted = Value::Number(u64::from(*kind == step::DELETE && before.is_some()));
-            put_message(&mut done.response, commit_response::RESULTS, [(step_result::COUNT, deleted)]);
-            if *kind == step::DELETE && before.is_none() {
+            let is_skipped = match *kind {
+                step::DELETE => before.is_none(),
+                step::PUT_UNLESS => living(unless_key).is_some(),
+                _ => false,
+            };
+            let is_counted = matches!(*kind, step::DELETE | step::PUT_UNLESS) && !is_skipped;
+            let count = Value::Number(u64::from(is_counted));
+            put_message(&mut done.response, commit_response::RESULTS, [(step_result::COUNT, count)]);
+            if is_skipped {
                 continue;
             }
             if let Some((head, _)) = stored(key).filter(|(head, _)| head.expire_ms != 0) {
                 done.index.push((expiry_key(head.expire_ms, key), None));
             }
-            let expire_ms = if *ttl_ms == 0 { 0 } else { now_ms.checked_add(*ttl_ms)? };
+            let expire_ms = match before {
+                Some((head, _)) if *kind == step::REWRITE => head.expire_ms,
+                _ if *ttl_ms == 0 => 0,
+                _ => now_ms.checked_add(*ttl_ms)?,
+            };
             if expire_ms != 0 {
                 done.index.push((expiry_key(expire_ms, key), Some(Vec::new())));
             }
             let create_ms = before.map_or(now_ms, |(head, _)| head.create_ms);
             let head = Head { version: revision, create_ms, update_ms: now_ms, expire_ms };
-            done.rows.push((data_key(key), (*kind == step::PUT).then(|| head.row(value))));
+            done.rows.push((data_key(key), (*kind != step::DELETE).then(|| head.row(value))));
         }
         put_number(
             &mut done.response,
@@ -184,14 +207,18 @@ impl<'a> Compare<'a> {
 
 impl<'a> Step<'a> {
     fn read(message: &'a [u8]) -> Option<Self> {
-        let (kind, inner) =
-            Fields(message).next()?.filter(|(kind, _)| matches!(*kind, step::PUT | step::DELETE))?;
+        let (kind, inner) = Fields(message).next()??;
+        let is_put = kind == step::PUT || is_extended_put(kind);
+        if !is_put && kind != step::DELETE {
+            return None;
+        }
         let mut step = Step { kind, ..Step::default() };
         for field in Fields(inner.bytes()?) {
             match (kind, field?) {
                 (_, (txn_item::KEY, key)) => step.key = key.bytes()?,
-                (step::PUT, (put_step::VALUE, value)) => step.value = value.bytes()?,
-                (step::PUT, (put_step::TTL_MS, ttl_ms)) => {
+                (step::PUT_UNLESS, (put_unless::UNLESS_KEY, key)) => step.unless_key = key.bytes()?,
+                (_, (put_step::VALUE, value)) if is_put => step.value = value.bytes()?,
+                (_, (put_step::TTL_MS, ttl_ms)) if is_put => {
                     step.ttl_ms = ttl_ms.number().filter(|ms| *ms <= TTL_MS_MAX)?
                 }
                 _ => return None,
@@ -201,7 +228,17 @@ impl<'a> Step<'a> {
     }
 }
 
-/// The arguments of `kv.txn@1`: flags, epoch, length of the key, length of the request id, key, request id, fingerprint
+fn is_extended_put(kind: u64) -> bool {
+    matches!(kind, step::REWRITE | step::PUT_UNLESS)
+}
+
+/// Whether a serialised simple transaction needs `kv.txn@2`, `kv.prepare@4` or `kv.decide@4`.
+pub fn has_extended_puts(message: &[u8]) -> bool {
+    let mut fields = bytes_of(message, txn::SUCCESS).filter_map(|step| Fields(step).next()?);
+    fields.any(|(kind, _)| is_extended_put(kind))
+}
+
+/// The arguments of `kv.txn`: flags, epoch, length of the key, length of the request id, key, request id, fingerprint
 /// (only with a request id), transaction.
 const EPOCH_AT: usize = 1;
 const KEY_BYTES_AT: usize = 9;
@@ -214,7 +251,7 @@ pub fn key_and_id(args: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((key, rest.get(..length(KEY_BYTES_AT + 2)?)?))
 }
 
-/// The arguments of a `kv.txn@1` without flags, whose transaction is simple.
+/// The arguments of a `kv.txn` without flags, whose transaction is simple.
 pub struct LoggedTxn<'a> {
     pub epoch: u64,
     pub key: &'a [u8],
@@ -236,7 +273,8 @@ impl<'a> LoggedTxn<'a> {
 
 /// The log entry of a transaction, as `txn_payload` makes it.
 pub fn txn_entry(stamp_ms: u64, epoch: u64, key: &[u8], request_id: &[u8], txn: &[u8]) -> Vec<u8> {
-    let mut entry = head(stamp_ms, b"kv.txn@1", 0, epoch, key.len() + request_id.len() + txn.len());
+    let name = if has_extended_puts(txn) { b"kv.txn@2" } else { b"kv.txn@1" };
+    let mut entry = head(stamp_ms, name, 0, epoch, key.len() + request_id.len() + txn.len());
     entry.extend([key, request_id].iter().flat_map(|part| (part.len() as u16).to_be_bytes()));
     entry.extend_from_slice(key);
     if !request_id.is_empty() {

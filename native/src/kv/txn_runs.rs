@@ -47,7 +47,7 @@ impl<'a> Command<'a> {
         let owns =
             |key: &[u8]| shard_index(key, shard.has_tags, shard.count.into()) == Some(shard.index.into());
         match name_and_args(entry)? {
-            (b"kv.txn@1", args) => {
+            (b"kv.txn@1" | b"kv.txn@2", args) => {
                 let logged = LoggedTxn::read(args)?;
                 let owns_all = shard.count == 1 || logged.txn.keys.iter().all(|key| owns(key));
                 (logged.epoch != 0 && logged.epoch == shard.epoch && owns_all).then_some(Command::Txn(logged))

@@ -145,7 +145,14 @@ pub struct KeyMerge {
 #[pymethods]
 impl KeyMerge {
     #[new]
-    fn new(space: &[u8], prefix: &[u8], heads: Vec<Key<'_>>, start: &[u8], end: &[u8], reverse: bool) -> Self {
+    fn new(
+        space: &[u8],
+        prefix: &[u8],
+        heads: Vec<Key<'_>>,
+        start: &[u8],
+        end: &[u8],
+        reverse: bool,
+    ) -> Self {
         let range_of = |head: &Key<'_>| {
             let stem = [space, prefix, head.as_bytes()].concat();
             KeyRange {
@@ -172,7 +179,11 @@ impl KeyMerge {
         }
     }
 
-    fn take<'py>(&mut self, rows: Bound<'py, PyAny>, count: usize) -> PyResult<(Vec<Key<'py>>, Vec<SlowRange>)> {
+    fn take<'py>(
+        &mut self,
+        rows: Bound<'py, PyAny>,
+        count: usize,
+    ) -> PyResult<(Vec<Key<'py>>, Vec<SlowRange>)> {
         let py = rows.py();
         let mut reader = Reader::new(rows, self.reverse)?;
         if !self.has_begun {

@@ -48,7 +48,8 @@ impl FastPathLanes {
 
     #[pyo3(signature = (
         shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns,
-        time_ms, stamp_ms, value_bytes_max, takes_parts=false, index_checks_writes=false, now_us=None
+        time_ms, stamp_ms, value_bytes_max, takes_parts=false, index_checks_writes=false, takes_extended_puts=false,
+        now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -68,6 +69,7 @@ impl FastPathLanes {
         value_bytes_max: usize,
         takes_parts: bool,
         index_checks_writes: bool,
+        takes_extended_puts: bool,
         now_us: Option<u64>,
     ) {
         let opened_us = now_us.unwrap_or_else(|| self.puts.now_us());
@@ -81,6 +83,7 @@ impl FastPathLanes {
             ids_until_ms,
             promoted_ms,
             takes_txns,
+            takes_extended_puts,
             takes_parts,
             index_checks_writes,
             time_ms,

@@ -247,6 +247,24 @@ def test_commit_steps_are_logged_identically_and_lock_their_keys(node: Node) -> 
     assert [request.call for request in node.undecided.values()] == [1, 2, 3]
 
 
+@pytest.mark.parametrize("extended", [{"rewrite": {"key": b"k"}}, {"put_unless": {"key": b"k", "unless_key": b"k"}}])
+def test_extended_puts_get_their_own_commands_once_all_replicas_know_them(node: Node, extended: Any) -> None:
+    txn = Txn(success=[extended])
+    writes = [write(TXN, 1, value=txn.SerializeToString()), step(PREPARE, 2, txn=txn), step(DECIDE, 3, txn=txn)]
+    node.open_lane(takes_parts=True)
+    node.send(*writes)
+    assert node.handed_on() == writes
+    node.open_lane(takes_parts=True, takes_extended_puts=True)
+    node.send(*writes)
+    encoders = [
+        lambda stamp_ms, value: txn_payload(stamp_ms, 1, b"k", "", value, version=2),
+        prepare_payloads[4],
+        decide_payloads[4],
+    ]
+    for (*_, payload), encode, sent in zip(node.applied(4)[1:], encoders, writes, strict=True):
+        assert payload == encode(int.from_bytes(payload[1:9]), sent.value)
+
+
 def test_steps_that_python_would_refuse_or_change_are_left_to_it(node: Node) -> None:
     node.open_lane(takes_parts=True)
     steps = [

@@ -139,6 +139,7 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     expected |= {
         "promoted_ms": 0,
         "takes_txns": True,
+        "takes_extended_puts": False,
         "takes_parts": False,
         "unlocked": 4,
         "index_checks_writes": False,

@@ -11,7 +11,7 @@ from flotta_consensus.api import EntryKind, LogEntry, Members, StateCorrupt
 from flotta_embedded.testing import SimEngine
 from flotta_native import SimpleParts
 from flotta_proto.flotta import cross_shard_pb2 as pb
-from flotta_proto.flotta.txn_pb2 import Compare, Txn
+from flotta_proto.flotta.txn_pb2 import Compare, Step, Txn
 from flotta_proto.kvdb.coordinator_pb2 import IndexField
 from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
@@ -73,6 +73,14 @@ class RandomLog:
             txn.success.add(**({"delete": {"key": key}} if rng.random() < 0.3 else {"put": put}))
         return txn
 
+    def extend(self, txn):
+        """Replace its puts with the steps of version 4."""
+        puts = [step for step in txn.success if step.HasField("put")]
+        is_rewrite = self.rng.random() < 0.5
+        for step in puts:
+            put = {"key": step.put.key, "value": step.put.value, "ttl_ms": step.put.ttl_ms}
+            step.CopyFrom(Step(rewrite=put) if is_rewrite else Step(put_unless={**put, "unless_key": puts[-1].put.key}))
+
     def new_step(self):
         rng, ledger = self.rng, read_ledger(self.ahead.view())
         if rng.random() < len(ledger.parts) / 4:
@@ -82,10 +90,13 @@ class RandomLog:
             return finish_payload, pb.Finish(attempt_id=part.attempt.id, decision=decision)
         attempt = {"id": rng.randbytes(16), "home_group": 5, "fence": self.mostly(ledger.fence, 0, ledger.fence + 1)}
         common = {"attempt": attempt, "epoch": self.mostly(1, 0, 2), "txn": self.txn()}
+        version = rng.choice((1, 2, 4))
+        if version == 4:
+            self.extend(common["txn"])
         if rng.random() < 0.5:
-            return prepare_payloads[rng.choice((1, 2))], pb.Prepare(group=7, **common)
+            return prepare_payloads[version], pb.Prepare(group=7, **common)
         first_ms = self.now_ms + self.mostly(0, -10_000, -10_001, -600_000, 60_000, 60_001)
-        return decide_payloads[rng.choice((1, 2))], pb.Decide(
+        return decide_payloads[version], pb.Decide(
             key=self.keys[0],
             request_id=b"flotta:%d:%d" % (first_ms, len(self.sent)),
             fingerprint=bytes(16),

@@ -37,11 +37,18 @@ def some_txn(rng: Random, revision: int) -> Txn:
         txn.compares.add(
             key=rng.choice(KEYS), target=target, relation=relation, value=rng.choice(VALUES), version=version
         )
-    for key in rng.choices(KEYS, k=rng.choice((1, 1, 2, 2))):
-        if rng.random() < 0.3:
+    written = rng.choices(KEYS, k=rng.choice((1, 1, 2, 2)))
+    unless_key = rng.choice(written) if rng.random() < 0.2 else None
+    for key in written:
+        put = {"key": key, "value": rng.choice(VALUES), "ttl_ms": rng.choice((0, 0, 1, 2, 50))}
+        if unless_key is not None:
+            txn.success.add(put_unless={**put, "unless_key": unless_key})
+        elif rng.random() < 0.25:
+            txn.success.add(rewrite=put)
+        elif rng.random() < 0.4:
             txn.success.add(delete=DeleteStep(key=key))
         else:
-            txn.success.add(put=PutStep(key=key, value=rng.choice(VALUES), ttl_ms=rng.choice((0, 0, 1, 2, 50))))
+            txn.success.add(put=put)
     return txn
 
 
@@ -61,7 +68,7 @@ def history(seed: int) -> list[object]:
         for index in range(first, first + rng.randrange(1, 4)):
             txn, now_ms = some_txn(rng, index), now_ms + rng.randrange(2)
             request_id = rng.choice(("", f"id-{index}", f"id-{index - 1}"))
-            payload = txn_payload(now_ms, 0, first_key(txn), request_id, txn.SerializeToString())
+            payload = txn_payload(now_ms, 0, first_key(txn), request_id, txn.SerializeToString(), version=2)
             entries.append(LogEntry(index, 2, EntryKind.NORMAL, payload))
         seen.append((list(machine.apply_many(entries)), notes[:], list(machine.view().scan(b"", None))))
         notes.clear()

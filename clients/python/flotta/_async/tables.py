@@ -238,7 +238,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         `function` must be a plain (not async) function. It is called again if the key is changed concurrently. If the
         key does not exist, the function receives a copy of `default`; without a default, nothing is written and None is
-        returned. The key keeps its TTL, to within a few milliseconds, unless `ttl_ms` sets a new one.
+        returned. The key keeps its expiry time, unless `ttl_ms` sets a new TTL.
 
         Stored JSON fields that the table's type does not know are kept, also in nested objects.
         """

@@ -47,6 +47,7 @@ class LaneRule(NamedTuple):
     takes_txns: bool
     takes_parts: bool
     index_checks_writes: bool
+    takes_extended_puts: bool
 
 
 class WriteGate(NamedTuple):
@@ -111,4 +112,5 @@ def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule:
     knows_parts = facts.level >= Feature.WAITING_PARTS.level
     may_decline_parts = is_held or facts.has_claims or facts.has_locked_retries
     takes_parts = knows_parts and facts.has_logged_parts and not may_decline_parts
-    return LaneRule(takes_txns, takes_parts, facts.index_checks_writes)
+    takes_extended_puts = facts.level >= Feature.EXTENDED_PUTS.level
+    return LaneRule(takes_txns, takes_parts, facts.index_checks_writes, takes_extended_puts)

@@ -103,6 +103,7 @@ class FastPathControl:
             ids_until_ms=max(ids_until_ms, promoted_ms),
             promoted_ms=promoted_ms,
             takes_txns=gate.lane.takes_txns,
+            takes_extended_puts=gate.lane.takes_extended_puts,
             takes_parts=gate.lane.takes_parts,
             index_checks_writes=gate.lane.index_checks_writes,
             time_ms=stamps.now_ms,
