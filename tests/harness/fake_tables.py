@@ -133,6 +133,9 @@ class FakeTableKv(kv_tables_pb2_grpc.KvServicer):
         table = self._tables.rows.get(request.table)
         return kv_pb2.ScanResponse(status=_none(request)) if table is None else await table.Scan(request.scan, context)
 
+    async def ScanExtended(self, request: Any, context: Any) -> Any:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has no offsets or limits of counts")
+
     async def Batch(self, request: Any, context: Any) -> Any:
         table = self._tables.rows.get(request.table)
         if table is not None:

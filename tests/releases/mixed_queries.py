@@ -5,7 +5,8 @@
 One node and one gateway are of the other release. Nodes of each release lead in turn. Once that node is upgraded, the
 same clients can book a room, but not through the old gateway.
 
-If the other release has such transactions, but without `AnyOf` and queries after writes, those are tested instead.
+If the other release has such transactions, but without `AnyOf` and queries after writes, those are tested instead. So
+are `AnyOf`, offsets and limits of counts outside transactions.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Awaitable, Callable, Collection
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +42,15 @@ OPTIONS = {
     "count with a limit": (lambda t: t.index("by_room").count(limit=2), 2),
     "query with an offset": (lambda t: t.index("by_room").scan(offset=2, limit=2), 1),
     "scan with an offset": (lambda t: t.scan(offset=2), 1),
+}
+# The same outside a transaction, of a table or of its snapshot.
+PLAIN_OPTIONS = {
+    "any of": (lambda rows: count_entries(rows.index("by_room").scan(AnyOf([0, 2]))), 2),
+    "count of any of": (lambda rows: rows.index("by_room").count(AnyOf([0, 2])), 2),
+    "count of an index with a limit": (lambda rows: rows.index("by_room").count(limit=2), 2),
+    "count of keys with a limit": (lambda rows: rows.count(limit=2), 2),
+    "query with an offset": (lambda rows: count_entries(rows.index("by_room").scan(offset=2)), 1),
+    "scan with an offset": (lambda rows: count_entries(rows.scan(offset=2)), 1),
 }
 
 
@@ -140,11 +150,14 @@ async def check_without_queries(cluster: ProcessCluster, via_old: AsyncClient, v
 
 async def check_without_options(cluster: ProcessCluster, via_old: AsyncClient, via_new: AsyncClient) -> None:
     await move_leaders(cluster, OLD_NODE)
+    await check_plain_options(via_new, "an old leader", are_refused=True)
     await check_options(via_new, "an old leader", refused={"any of"})
     await move_leaders(cluster, "node-2")
+    await check_plain_options(via_new, "an old follower", are_refused=False)
     await check_options(via_new, "an old follower", refused=())
+    await check_plain_options(via_old, "an old gateway", are_refused=True)
     await check_options(via_old, "an old gateway", refused={"any of", "after a put", "after a delete"})
-    print("each option of a query in a transaction was refused, or gave the right result")
+    print("each option of a query was refused, or gave the right result")
 
 
 async def check_options(client: AsyncClient, situation: str, refused: Collection[str]) -> None:
@@ -166,6 +179,33 @@ async def check_options(client: AsyncClient, situation: str, refused: Collection
         stored = await table.get("result")
         if (stored and stored.value) != (None if option in refused else {"rows": expected}):
             raise RuntimeError(f"{situation}, {option}: the result is {stored}")
+
+
+async def count_entries(scan: Any) -> int:
+    return len([entry async for entry in scan])
+
+
+async def check_plain_options(client: AsyncClient, situation: str, *, are_refused: bool) -> None:
+    messages = set()
+    for name in SHARDS:
+        table = client.table(name, dict)
+        await table.delete_range()
+        await table.put_many({str(room): {"room": room} for room in range(3)})
+        if (total := await table.index("by_room").count()) != 3:
+            raise RuntimeError(f"{situation}: a count of {name} without options is {total}")
+        async with table.snapshot() as view:
+            for rows, (option, (read, expected)) in product((table, view), PLAIN_OPTIONS.items()):
+                try:
+                    result = await read(rows)
+                except REFUSALS as refusal:
+                    if not are_refused or "AnyOf, offsets" not in str(refusal):
+                        raise
+                    messages.add(f"{type(refusal).__name__}: {refusal}")
+                    continue
+                if are_refused or result != expected:
+                    raise RuntimeError(f"{situation}, {option} of {name}: the result is {result}")
+    for message in sorted(messages):
+        print(f"{situation}: {message}", flush=True)
 
 
 async def run(folder: Path, other: Path, check: Callable[..., Awaitable[None]]) -> None:

@@ -88,7 +88,7 @@ def ranges_of(index: IndexDefinition, query: QueryRequest) -> QueryRanges:
 
 
 def range_of(index: IndexDefinition, query: QueryRequest) -> IndexRange:
-    """Like `ranges_of`, for a query without `any_of`."""
+    """Like `ranges_of`, for a query without `any_of`. It defines the range of the native router."""
     (only,) = ranges_of(index, query).ranges()
     return only
 
