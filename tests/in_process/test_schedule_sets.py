@@ -2,12 +2,14 @@
 
 import asyncio
 from datetime import UTC, timedelta
+from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
 from flotta import Schedule, UpgradeRequiredError
 from flotta._async.queues.schedules import replace_schedules
 from flotta._core.queues.schedule_spec import new_declaration
+from flotta_storage.queues.older_nodes import promotion_obstacle
 from flotta_storage.replicas.replica_table import Replica
 from schedule_sites import HOUR_MS, site_of, utc_ms
 
@@ -135,3 +137,16 @@ def test_older_node_refuses_only_sets_that_it_would_misread(site, monkeypatch):
     with pytest.raises(UpgradeRequiredError, match="without overlap"):
         site.run(site.mail.set_schedules([*NEW, Schedule("sync", HOURLY, "", overlap=False)]))
     assert names(site) == ["cleanup", "digest"]
+
+
+def test_older_node_becomes_no_voter_beside_a_schedule_without_overlap(site):
+    ((node, replica),) = site.leaders()
+
+    def obstacle(level):
+        step = SimpleNamespace(changes=[("voter", 1)])
+        return site.run(promotion_obstacle(node.table, replica, lambda nodes: level, step))
+
+    site.run(site.mail.set_schedules(OLD))
+    assert obstacle(24) and not obstacle(25)
+    site.run(site.mail.schedule("sync", HOURLY, "", overlap=False))
+    assert "without overlap" in obstacle(25) and not obstacle(26)

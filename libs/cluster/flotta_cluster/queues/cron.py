@@ -140,7 +140,7 @@ def load_zone(name: str) -> tzinfo:
     from zoneinfo import ZoneInfo
 
     if name not in _zone_names():
-        raise ScheduleError(f"zone is {name!r:.80}; it must be an IANA name, such as UTC or Europe/Oslo")
+        raise ScheduleError(f"zone is {name!r:.80}; it must be an IANA name that tzdata knows, such as Europe/Oslo")
     with files("tzdata").joinpath("zoneinfo", *name.split("/")).open("rb") as file:
         return ZoneInfo.from_file(file, key=name)
 

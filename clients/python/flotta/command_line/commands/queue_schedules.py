@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import sys
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
@@ -52,12 +54,15 @@ def schedule(
     Examples:
         flotta queue schedule mail digest '0 9 * * *' all
     """
-    with _open_queue(queue, table, gateway, timeout) as handle:
+    with _open_queue(queue, table, gateway, timeout) as handle, warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", UserWarning)
         body = value_bytes(value, file)
         catch_up_ms = duration_ms(catch_up, "--catch-up")
         is_changed = handle.schedule(
             name, cron, body, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=not no_overlap
         )
+    for warning in caught:
+        print(f"flotta: warning: {warning.message}", file=sys.stderr)
     if json_:
         print(json.dumps({"name": name, "changed": is_changed}))
     else:
