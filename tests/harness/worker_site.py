@@ -33,8 +33,10 @@ class WorkerSite:
     def put(self, action: str, name: str = "job", text: str = "", queue: str = "threads", attempts_max: int = 1) -> str:
         return str(self.queue(queue, attempts_max).put(json.dumps({"action": action, "name": name, "text": text})))
 
-    def start(self, *words: str, module: str = "worker_jobs", **variables: str) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "flotta", "worker", module, *words]
+    def start(
+        self, *words: str, module: str = "worker_jobs", launcher: tuple[str, ...] = (), **variables: str
+    ) -> subprocess.Popen[bytes]:
+        command = [*launcher, sys.executable, "-m", "flotta", "worker", module, *words]
         with open(self.folder / "log", "ab") as log:
             process = subprocess.Popen(
                 command, cwd=self.folder, env=self._environ | variables, stderr=log, start_new_session=True
@@ -44,7 +46,7 @@ class WorkerSite:
         return process
 
     def burst(self, *words: str, **variables: str) -> None:
-        assert self.start("--burst", *words, **variables).wait(90) == 0, self.log()
+        assert self.start("--burst", *words, launcher=(), **variables).wait(90) == 0, self.log()
 
     def log(self) -> str:
         return (self.folder / "log").read_text()

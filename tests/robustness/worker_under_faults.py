@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import time
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -151,6 +152,19 @@ def test_jobs_run_together_in_gevent(site):
     site.burst("--queue", "threads", module="jobs")
     assert (site.count("second"), site.dead()) == (1, {})
     assert "Warning" not in site.log()
+
+
+@pytest.mark.system
+def test_process_1_reaps_the_subprocesses_of_a_killed_process(site):
+    def list_children(pid):
+        return Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+
+    site.put("hang", queue="limited")
+    container = site.start(launcher=("unshare", "--pid", "--fork", "--kill-child"))
+    site.wait_for_pid("subprocess")
+    wait_until((site.folder / "dead").exists, "the hook in the new process")
+    (supervisor,) = list_children(container.pid)
+    wait_until(lambda: len(list_children(supervisor)) == 1)
 
 
 def test_hangups_let_jobs_finish(site):

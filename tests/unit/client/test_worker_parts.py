@@ -7,6 +7,7 @@ from flotta import AsyncClient, Client, InvalidArgumentError, cli
 from flotta._core.queues import handlers
 from flotta._workers.options import LoadError
 from flotta._workers.runner.loading import load_handlers
+from flotta._workers.supervisor import health
 from flotta._workers.supervisor.prefetch import AHEAD_MAX, Prefetch
 
 ADDRESS = "unix:/no/such/socket"  # nothing here connects
@@ -118,3 +119,17 @@ def test_slow_job_ends_prefetching():
     running = prefetch_after(0, 100)
     running.note_stall()
     assert (finished.jobs_ahead(8), running.jobs_ahead(8)) == (0, 0)
+
+
+def test_probes_fail_after_a_stall_and_readiness_also_after_a_signal(monkeypatch):
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    monkeypatch.setattr(health, "now_s", lambda: 0)
+    worker = health.WorkerHealth()
+    assert (worker.is_live(), worker.is_ready()) == (True, False)
+    worker.note_serving()
+    assert (worker.is_live(), worker.is_ready()) == (True, True)
+    monkeypatch.setattr(health, "now_s", lambda: 11)
+    assert (worker.is_live(), worker.is_ready()) == (False, False)
+    worker.note_alive()
+    worker.note_stopping()
+    assert (worker.is_live(), worker.is_ready()) == (True, False)

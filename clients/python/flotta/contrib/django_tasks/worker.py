@@ -22,7 +22,7 @@ from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
-from flotta._core.queues.handlers import JobHandler
+from flotta._workers.frameworks import JobHandler
 from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
 

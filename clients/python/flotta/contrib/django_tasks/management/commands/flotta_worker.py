@@ -13,9 +13,7 @@ from django.tasks import task_backends
 from flotta_runtime.config.addresses import check_address
 
 from flotta import FlottaError
-from flotta._workers.options import PROCESSES_MAX, WorkerError, WorkerOptions
-from flotta._workers.runner.loading import after_main_script
-from flotta._workers.supervisor.main_loop import run_worker
+from flotta._workers.frameworks import PROCESSES_MAX, WorkerError, WorkerOptions, after_main_script, run_worker
 from flotta.contrib.django_tasks.backend import TaskBackend
 from flotta.contrib.django_tasks.worker import load_handlers, worker_id
 
