@@ -193,7 +193,7 @@ class Checks(unittest.TestCase):
         tasks.fail_at_first.enqueue(9)
         with self.assertLogs(worker.logger) as retries, self.assertLogs("django.tasks", "ERROR"):
             burst()
-        self.assertEqual(len(retries.records), 1)
+        self.assertEqual([record.levelname for record in retries.records], ["WARNING", "ERROR"])
 
     def test_task_does_not_start_without_its_lease(self):
         result = tasks.fail_at_first.enqueue(0)

@@ -181,7 +181,8 @@ def test_hangups_let_jobs_finish(site):
     assert site.queue().get(job_id) is None
 
 
-def test_refused_token_of_a_function_is_replaced_while_jobs_run(site):
+def test_refused_token_of_a_function_is_replaced_while_jobs_run(site, server):
+    assert server.cli("credential", "create", "other").returncode == 0  # without any, tokens are not checked
     source = CROWDED_MODULE.replace("Client()", "Client(token=Path('token').read_text)")
     (site.folder / "jobs.py").write_text(source)
     (site.folder / "token").write_text("")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import pickle
+from typing import Any
 
 from flotta_runtime.tls.tls_files import TlsFiles
 
@@ -59,7 +60,7 @@ def plain_text(text: str) -> str:
 class _PlainPickler(pickle.Pickler):
     """A name or a number may be a member of one of the application's enums."""
 
-    def reducer_override(self, value: object) -> object:
+    def reducer_override(self, value: object) -> Any:
         """Not called for exact instances of the built-in types."""
         if isinstance(value, str):
             return str, (plain_text(value),)
