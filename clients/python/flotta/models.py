@@ -136,9 +136,15 @@ class TableInfo:
     """The zone that should lead the table's shards; empty if there is no preference."""
 
 
+class _NoDefault(enum.Enum):
+    NO_DEFAULT = enum.auto()
+
+
 @dataclass(frozen=True, slots=True)
 class IndexField:
     """A field of an index. A typed table needs only the path, and takes the rest from its class."""
+
+    NO_DEFAULT = _NoDefault.NO_DEFAULT
 
     path: str
     """A JSON member such as `address.city`, or `$created`, `$updated` or `$tag`."""
@@ -146,7 +152,8 @@ class IndexField:
     """str, int, float, bool, Decimal, date, datetime or UUID, or that name in lower case, as `IndexInfo` has it.
     `datetime` is for times with a time zone, and "naive_datetime" for those without. For a list, its items' type."""
     default: Any = None
-    """The value of rows that lack the member."""
+    """The value of rows that lack the member. None takes it from the table's class; `IndexField.NO_DEFAULT` makes it
+    null whatever the class has."""
     ignore_case: bool = False
     """Compare a string as if the letters A to Z were in lower case. Other letters keep their case."""
     is_list: bool = False

@@ -95,7 +95,7 @@ def test_every_query_warns_at_the_callers_line_after_one_lookup(client, name, re
             assert (caught[0].message.index, caught[0].message.invalid_rows) == ("recent", 2)
         with warnings.catch_warnings(action="error"), pytest.raises(IndexWarning):
             recent.count()
-    assert lookups.call_count == 2  # the key and the count
+    assert lookups.call_count == 3  # the sample, an invalid row and their count
 
 
 def test_default_filter_shows_a_warning_once_for_each_line(recent):
@@ -141,14 +141,15 @@ def test_failed_lookup_does_not_fail_the_query(recent):
         for _ in range(2):
             with pytest.warns(IndexWarning, match="may have invalid rows"):
                 assert recent.count("ann") == 2
-    assert lookups.call_count == 1
+    assert lookups.call_count == 2  # the sample and the invalid rows
 
 
-def test_healthy_index_needs_no_lookup(client, name):
+def test_healthy_index_needs_no_lookup_after_its_sample(client, name):
     orders = client.table(name, Order)
     index = orders.create_index("recent", ["customer", "placed"])
     orders.put("1", Order("ann"))
-    with mock.patch.object(index_audits.IndexAudit, "_cached") as lookups:
+    index.count()
+    with mock.patch.object(index_audits, "send_query") as lookups:
         assert index.count("ann") == 1
     lookups.assert_not_called()
 
@@ -184,7 +185,7 @@ def test_changed_default_raises_unless_the_client_has_chosen_it(client, name, mo
     client.table(name).create_index("plan", fields)
     index = client.table(name, User).index("plan")
     message = "under 'trial', but User reads them as 'free'"
-    for query in (index.count, lambda: list(index.scan("paid")), lambda: index.get("trial")):
+    for query in (index.count, lambda: list(index.scan("free")), lambda: index.get("trial")):
         with pytest.raises(InvalidArgumentError, match=message):
             query()
 

@@ -319,7 +319,7 @@ def test_indexes_of_release_0_6_still_match(given_field, current, earlier, is_wa
     assert bool(review(existing, values).warnings) == is_warned
     if current is not None:
         assert public_field(wanted.definition().fields[0]) == current
-        assert review(wanted.definition(), values) == ([], [], [])
+        assert not any(review(wanted.definition(), values)._replace(required=[]))
         with pytest.raises(AlreadyExistsError):
             wanted.check_matches(define([IndexField(earlier.path, bool)]))
 
@@ -353,7 +353,7 @@ def test_dict_may_store_other_types():
     values = Values(dict)
     index = define([IndexField("age", int, 7)], values)
     assert not is_refused(index, values, {"age": "old"}, b'{"age":"old"}')
-    assert review(index, values) == ([], [], [])
+    assert not any(review(index, values))
 
 
 LETTERS = st.text("\0#%&az{\x7f\x80\ud7ff\ue000\U0010ffff", max_size=3)

@@ -32,6 +32,8 @@ from flotta.models import Codec, Duration, QueueStats, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from flotta._async.client_locks import AsyncClientLocks, AsyncLockBlock
     from flotta._async.queues.queues import AsyncQueue
     from flotta._async.snapshots import AsyncSnapshot
@@ -161,23 +163,29 @@ class AsyncClient(AsyncTable[bytes]):
     def table(self, name: str) -> AsyncTable[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T]) -> AsyncTable[T]: ...
+    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T]) -> AsyncTable[T]: ...
+    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
 
     @overload
-    def table(self, name: str, values: Any) -> AsyncTable[Any]: ...
+    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
 
-    def table(self, name: str, values: Any = bytes) -> AsyncTable[Any]:
+    @overload
+    def table(self, name: str, values: Any, *, by_alias: bool = False) -> AsyncTable[Any]: ...
+
+    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> AsyncTable[Any]:
         """Return a handle for the table called `name`, with the same key/value methods as the client. This sends no
         request; if the table does not exist, the handle's methods raise NoTableError.
 
         `values` is the type of the table's values, or a `Codec`. `str` is stored as UTF-8 and all other types as JSON:
         dataclasses, pydantic models, `int`, `dict`, `list[Order]`. Reading a stored value that does not match the type
         raises DecodeError.
+
+        Fields are stored under their attribute names, or with `by_alias` under their pydantic aliases. A write raises
+        InvalidArgumentError if the class stores the field of a unique or strict index under another name.
         """
-        return AsyncTable(self._calls.of_table(arguments.table(name), values_of(values)))
+        return AsyncTable(self._calls.of_table(arguments.table(name), values_of(values, by_alias)))
 
     @overload
     def queue(
@@ -200,6 +208,20 @@ class AsyncClient(AsyncTable[bytes]):
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
+        by_alias: bool = ...,
+    ) -> AsyncQueue[T]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        values: TypeForm[T],
+        *,
+        table: str = ...,
+        attempts_max: int | None = ...,
+        backoff_ms: Duration | None = ...,
+        backoff_ms_max: Duration | None = ...,
+        by_alias: bool = ...,
     ) -> AsyncQueue[T]: ...
 
     @overload
@@ -212,6 +234,7 @@ class AsyncClient(AsyncTable[bytes]):
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
+        by_alias: bool = ...,
     ) -> AsyncQueue[Any]: ...
 
     def queue(
@@ -223,9 +246,10 @@ class AsyncClient(AsyncTable[bytes]):
         attempts_max: int | None = None,
         backoff_ms: Duration | None = None,
         backoff_ms_max: Duration | None = None,
+        by_alias: bool = False,
     ) -> AsyncQueue[Any]:
         """Return a handle for the durable queue called `name`. This sends no request; the first producer or consumer
-        creates `table`. `values` is the type of the jobs, as in `table`.
+        creates `table`. `values` is the type of the jobs; it and `by_alias` are as in `table`.
 
         Jobs added through this handle are dead after `attempts_max` attempts. Its consumers retry a failed job after
         about `backoff_ms` (1 s), which doubles with each attempt up to `backoff_ms_max` (10 minutes). By default a job
@@ -235,7 +259,7 @@ class AsyncClient(AsyncTable[bytes]):
         from flotta._core.queues.queue_spec import QueueSpec
 
         calls = self._calls.of_table(arguments.name("table", table))
-        return AsyncQueue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max))
+        return AsyncQueue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max, by_alias))
 
     async def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue with jobs, consumers, limits or schedules, by name. A missing table has

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Generic, Self
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._core import arguments
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
@@ -64,6 +65,8 @@ class AsyncKeyCalls(Generic[V]):
         """
         calls = self._calls
         data = value if calls.values is None else calls.encode(key, value)
+        if calls.values is not None and is_check_due(calls):
+            timeout_ms = await check_class(calls, timeout_ms)
         if request_id and calls.connections.salts_request_ids():
             request_id = salt_request_id(request_id)
         request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)
@@ -122,6 +125,10 @@ class AsyncKeyCalls(Generic[V]):
         PayloadTooLargeError and has no effect. The response holds about 17 MiB of values; a `Get` whose value does not
         fit has PayloadTooLargeError as its result.
         """
+        if is_check_due(self._calls):
+            operations = arguments.several(operations)
+            if any(isinstance(operation, Put) for operation in operations):
+                timeout_ms = await check_class(self._calls, timeout_ms)
         return await self._calls.batch(operations, timeout_ms)
 
 

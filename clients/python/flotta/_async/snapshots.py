@@ -24,6 +24,8 @@ from flotta.models import Codec, Data, Duration, Entry, V
 from flotta.transport.methods import service
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from flotta._async.indexes.indexes import AsyncIndex
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
@@ -98,17 +100,20 @@ class AsyncSnapshot(Generic[V]):
     def table(self, name: str) -> AsyncSnapshot[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T] | Codec[T]) -> AsyncSnapshot[T]: ...
+    def table(self, name: str, values: type[T] | Codec[T], *, by_alias: bool = False) -> AsyncSnapshot[T]: ...
 
     @overload
-    def table(self, name: str, values: Any) -> AsyncSnapshot[Any]: ...
+    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> AsyncSnapshot[T]: ...
 
-    def table(self, name: str, values: Any = bytes) -> AsyncSnapshot[Any]:
+    @overload
+    def table(self, name: str, values: Any, *, by_alias: bool = False) -> AsyncSnapshot[Any]: ...
+
+    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> AsyncSnapshot[Any]:
         """Return the view of one of the tables passed to `AsyncClient.snapshot`. It is open as long as this snapshot
-        is. `values` is as in `AsyncClient.table`."""
+        is. `values` and `by_alias` are as in `AsyncClient.table`."""
         if (arguments.table(name) or DEFAULT_TABLE) not in self._snapshots:
             raise InvalidArgumentError(f"table {name} is not in this snapshot, which has {', '.join(self._snapshots)}")
-        view = AsyncSnapshot[Any](self._calls.of_table(name, values_of(values)), self._timeout_ms)
+        view = AsyncSnapshot[Any](self._calls.of_table(name, values_of(values, by_alias)), self._timeout_ms)
         view._snapshots = self._snapshots
         return view
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, get_origin
 import pydantic
 from typing_extensions import TypeAliasType
 
+from flotta._core.field_names import FieldNames
 from flotta._core.round_trips import first_change
 from flotta._core.unknown_fields import UnknownFields, typed_dicts_in
 from flotta.errors import InvalidArgumentError
@@ -17,7 +18,7 @@ _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", 
 
 
 class JsonCodec:
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, by_alias: bool) -> None:
         alias: Any = TypeAliasType  # hides `Annotated` from Python 3.11's unions, which hash their members
         member = alias("Value", kind) if get_origin(kind) is Annotated else kind
         try:
@@ -27,8 +28,10 @@ class JsonCodec:
         except (pydantic.PydanticUserError, TypeError) as error:
             raise InvalidArgumentError(f"values of {kind!r} cannot be stored as JSON; give a codec: {error}") from error
         self.schema = adapter.core_schema
+        self.by_alias = by_alias
+        self.names = FieldNames(self.schema, by_alias)
         self._validate = adapter.validator.validate_json
-        self._dump = partial(adapter.serializer.to_json, by_alias=False, round_trip=True)
+        self._dump = partial(adapter.serializer.to_json, by_alias=by_alias, round_trip=True)
         self._typed_dicts = set(typed_dicts_in(adapter.core_schema))
 
     def decode(self, data: bytes) -> Any:
@@ -47,5 +50,5 @@ class JsonCodec:
         """Like `encode`, but keeps the unknown fields of `stored`, which has just been decoded to `value`."""
         if (known := self._dump(value, warnings=False)) == stored:
             return self.encode
-        unknown = UnknownFields(stored, known, value, self._typed_dicts)
+        unknown = UnknownFields(stored, known, value, self._typed_dicts, self.names.attributes)
         return lambda new: unknown.add_to(self.encode(new), new, partial(matches, new))

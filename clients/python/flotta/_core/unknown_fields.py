@@ -15,9 +15,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
+from flotta._core.field_names import schemas_in
 from flotta._core.round_trips import class_of
 
 _Shape = tuple[frozenset[str], frozenset[str]]  # a TypedDict's required keys, and all its keys
+_Attributes = Mapping[type, Mapping[str, str]]  # by class and stored name, where the two may differ
 _Leaves = dict[tuple[str | int, ...], Any]
 _Row = tuple[tuple[Any, Any], ...]  # the paths and values of an item's leaves, in order
 _CONTAINERS = (dict, list)
@@ -46,7 +48,10 @@ class _ValueNode:
 class UnknownFields:
     """Must be created before the update, which may change `value` in place. `known` is the encoding of `value`."""
 
-    def __init__(self, stored: bytes, known: bytes, value: Any, typed_dicts: Set[_Shape]) -> None:
+    def __init__(
+        self, stored: bytes, known: bytes, value: Any, typed_dicts: Set[_Shape], attributes: _Attributes
+    ) -> None:
+        self._attributes = attributes
         self._typed_dicts = typed_dicts
         self._by_id: dict[int, _ValueNode] = {}
         self._root = self._record(_parse(stored.decode()), _parse(known.decode()), value)
@@ -76,7 +81,7 @@ class UnknownFields:
         is_ambiguous = False
         if value is not None:
             self._by_id[id(value)] = node
-        children = _children(known, value)
+        children = _children(known, value, self._attributes)
         if type(stored) is type(known) is dict:
             if (names := stored.keys() - known.keys()) and self._has_fields(value):
                 aliases = _aliases(value.__class__)
@@ -109,7 +114,8 @@ class UnknownFields:
 
     def _plan(self, node: _ValueNode | None, tree: Any, value: Any) -> None:
         """Fill `_additions`. `node` is what was at this place before."""
-        node, children = self._by_id.get(id(value), node), _children(tree, value)
+        node = self._by_id.get(id(value), node)
+        children = _children(tree, value, self._attributes)
         sources: Mapping[Any, _ValueNode] = {}
         if node is not None and type(node.known) is type(tree) is list and node.has_unknown():
             is_named_tuple = hasattr(value, "_fields") and type(value) is type(node.value)
@@ -177,23 +183,17 @@ def _refuse_ambiguous_pairs(
 
 def typed_dicts_in(schema: Any) -> Iterator[_Shape]:
     """The TypedDicts of a pydantic core schema. Their instances are plain dicts."""
-    if isinstance(schema, dict) and isinstance(schema.get("type"), str):
-        if schema["type"] == "typed-dict":
-            fields = schema["fields"]
+    for part in schemas_in(schema):
+        if part["type"] == "typed-dict":
+            fields = part["fields"]
             yield frozenset(name for name in fields if fields[name].get("required")), frozenset(fields)
-        schema = [part for name, part in schema.items() if name not in ("default", "metadata")]  # these hold user data
-    if isinstance(schema, dict):
-        schema = list(schema.values())
-    if isinstance(schema, list | tuple):
-        for part in schema:
-            yield from typed_dicts_in(part)
 
 
 def _extends(stored: Any, known: Any) -> bool:
     return bool(stored.items() >= known.items() if type(stored) is type(known) is dict else stored == known)
 
 
-def _children(tree: Any, value: Any) -> dict[Any, Any]:
+def _children(tree: Any, value: Any, attributes: _Attributes) -> dict[Any, Any]:
     """The Python object for each object or array within `tree`, which is the JSON of `value`."""
     if type(tree) not in _CONTAINERS:
         return {}
@@ -201,14 +201,15 @@ def _children(tree: Any, value: Any) -> dict[Any, Any]:
     if not (names := [name for name, member in members if type(member) in _CONTAINERS]):
         return {}
     if getattr(type(value), "__pydantic_root_model__", False):
-        return _children(tree, value.root)
+        return _children(tree, value.root, attributes)
     parts: Mapping[Any, Any] = {}
     if type(tree) is list:
         parts = dict(enumerate(value)) if isinstance(value, list | tuple | deque) else {}
         if len(parts) != len(tree) or not all(_may_be(tree[name], parts[name]) for name in names):
             parts = {}
     elif not isinstance(value, Mapping):
-        parts = {name: getattr(value, str(name), None) for name in names}
+        renamed = attributes.get(type(value), {})
+        parts = {name: getattr(value, renamed.get(name, name), None) for name in map(str, names)}
     elif len(value) == len(tree):
         parts = value if value.keys() == tree.keys() else dict(zip(tree, value.values(), strict=True))
     return {name: parts.get(name) for name in names}

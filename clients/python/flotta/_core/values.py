@@ -26,7 +26,7 @@ _PROBLEMS_MAX = 3  # in one message
 class Values:
     """A table's codec, with errors that name the key. They never contain the value, which may be secret."""
 
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, by_alias: bool = False) -> None:
         self.kind = kind
         self.name = kind.__name__ if isinstance(kind, type) else repr(kind)
         self._encode: Callable[[Any], Any]
@@ -48,11 +48,13 @@ class Values:
             self.name = type(kind).__name__
             self.is_ordered = True  # its author knows
         else:
-            self.json = _json_of(_Type(kind))
+            self.json = _json_of(_Type(kind), by_alias)
             self._encode = self.json.encode
             self._decode = self.json.decode
 
-    def __reduce__(self) -> tuple[type[Values], tuple[Any]]:
+    def __reduce__(self) -> tuple[type[Values], tuple[Any, ...]]:
+        if self.json is not None and self.json.by_alias:
+            return Values, (self.kind, True)
         return Values, (self.kind,)
 
     def encode(self, key: object, value: object) -> bytes:
@@ -117,9 +119,9 @@ UNREAD = _Unread()
 """For the entries of a typed table that were read without their values."""
 
 
-def values_of(kind: Any) -> Values | None:
+def values_of(kind: Any, by_alias: bool = False) -> Values | None:
     """None for plain bytes."""
-    return None if kind is bytes else Values(kind)
+    return None if kind is bytes else Values(kind, arguments.flag("by_alias", by_alias))
 
 
 def decode_change(change: Change, values: Values | None) -> Change[Any]:
@@ -144,10 +146,10 @@ class _Type:
 
 
 @lru_cache(maxsize=256)  # a schema takes milliseconds to build, and programs call `table` for each request
-def _json_of(key: _Type) -> JsonCodec:
+def _json_of(key: _Type, by_alias: bool) -> JsonCodec:
     from flotta._core.json_codec import JsonCodec
 
-    return JsonCodec(key.kind)
+    return JsonCodec(key.kind, by_alias)
 
 
 def _problem(error: Exception) -> str:

@@ -33,6 +33,8 @@ from flotta.models import Codec, Duration, QueueStats, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from flotta._sync.client_locks import ClientLocks, LockBlock
     from flotta._sync.queues.queues import Queue
     from flotta._sync.snapshots import Snapshot
@@ -162,23 +164,29 @@ class Client(Table[bytes]):
     def table(self, name: str) -> Table[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T]) -> Table[T]: ...
+    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> Table[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T]) -> Table[T]: ...
+    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> Table[T]: ...
 
     @overload
-    def table(self, name: str, values: Any) -> Table[Any]: ...
+    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> Table[T]: ...
 
-    def table(self, name: str, values: Any = bytes) -> Table[Any]:
+    @overload
+    def table(self, name: str, values: Any, *, by_alias: bool = False) -> Table[Any]: ...
+
+    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> Table[Any]:
         """Return a handle for the table called `name`, with the same key/value methods as the client. This sends no
         request; if the table does not exist, the handle's methods raise NoTableError.
 
         `values` is the type of the table's values, or a `Codec`. `str` is stored as UTF-8 and all other types as JSON:
         dataclasses, pydantic models, `int`, `dict`, `list[Order]`. Reading a stored value that does not match the type
         raises DecodeError.
+
+        Fields are stored under their attribute names, or with `by_alias` under their pydantic aliases. A write raises
+        InvalidArgumentError if the class stores the field of a unique or strict index under another name.
         """
-        return Table(self._calls.of_table(arguments.table(name), values_of(values)))
+        return Table(self._calls.of_table(arguments.table(name), values_of(values, by_alias)))
 
     @overload
     def queue(
@@ -201,6 +209,20 @@ class Client(Table[bytes]):
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
+        by_alias: bool = ...,
+    ) -> Queue[T]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        values: TypeForm[T],
+        *,
+        table: str = ...,
+        attempts_max: int | None = ...,
+        backoff_ms: Duration | None = ...,
+        backoff_ms_max: Duration | None = ...,
+        by_alias: bool = ...,
     ) -> Queue[T]: ...
 
     @overload
@@ -213,6 +235,7 @@ class Client(Table[bytes]):
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
+        by_alias: bool = ...,
     ) -> Queue[Any]: ...
 
     def queue(
@@ -224,9 +247,10 @@ class Client(Table[bytes]):
         attempts_max: int | None = None,
         backoff_ms: Duration | None = None,
         backoff_ms_max: Duration | None = None,
+        by_alias: bool = False,
     ) -> Queue[Any]:
         """Return a handle for the durable queue called `name`. This sends no request; the first producer or consumer
-        creates `table`. `values` is the type of the jobs, as in `table`.
+        creates `table`. `values` is the type of the jobs; it and `by_alias` are as in `table`.
 
         Jobs added through this handle are dead after `attempts_max` attempts. Its consumers retry a failed job after
         about `backoff_ms` (1 s), which doubles with each attempt up to `backoff_ms_max` (10 minutes). By default a job
@@ -236,7 +260,7 @@ class Client(Table[bytes]):
         from flotta._sync.queues.queues import Queue
 
         calls = self._calls.of_table(arguments.name("table", table))
-        return Queue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max))
+        return Queue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max, by_alias))
 
     def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue with jobs, consumers, limits or schedules, by name. A missing table has

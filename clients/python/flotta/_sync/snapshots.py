@@ -25,6 +25,8 @@ from flotta.models import Codec, Data, Duration, Entry, V
 from flotta.transport.methods import service
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from flotta._sync.indexes.indexes import Index
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
@@ -99,17 +101,20 @@ class Snapshot(Generic[V]):
     def table(self, name: str) -> Snapshot[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T] | Codec[T]) -> Snapshot[T]: ...
+    def table(self, name: str, values: type[T] | Codec[T], *, by_alias: bool = False) -> Snapshot[T]: ...
 
     @overload
-    def table(self, name: str, values: Any) -> Snapshot[Any]: ...
+    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> Snapshot[T]: ...
 
-    def table(self, name: str, values: Any = bytes) -> Snapshot[Any]:
+    @overload
+    def table(self, name: str, values: Any, *, by_alias: bool = False) -> Snapshot[Any]: ...
+
+    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> Snapshot[Any]:
         """Return the view of one of the tables passed to `Client.snapshot`. It is open as long as this snapshot
-        is. `values` is as in `Client.table`."""
+        is. `values` and `by_alias` are as in `Client.table`."""
         if (arguments.table(name) or DEFAULT_TABLE) not in self._snapshots:
             raise InvalidArgumentError(f"table {name} is not in this snapshot, which has {', '.join(self._snapshots)}")
-        view = Snapshot[Any](self._calls.of_table(name, values_of(values)), self._timeout_ms)
+        view = Snapshot[Any](self._calls.of_table(name, values_of(values, by_alias)), self._timeout_ms)
         view._snapshots = self._snapshots
         return view
 

@@ -15,6 +15,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import cross_shard
 from flotta._async.commits.transactions import answer_to
+from flotta._async.indexes.class_checks import check_class
 from flotta._async.primitives import run_all
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
@@ -50,6 +51,8 @@ async def put_many(
     most, when = (STEPS_MAX // 2, " with if_absent") if if_absent else (STEPS_MAX, "")
     if len(values) > most:
         raise InvalidArgumentError(f"entries has {len(values)} keys; the limit is {most}{when}")
+    if values:
+        timeout_ms = await check_class(calls, timeout_ms)
     attempts = calls.attempts(timeout_ms)
 
     def txn_of(keys: list[bytes]) -> pb.Txn:

@@ -10,6 +10,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import transactions, value_conditions
+from flotta._async.indexes.class_checks import check_class
 from flotta._core import arguments
 from flotta._core.messages import entry_in, scan_request, sizes
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
@@ -115,6 +116,8 @@ class AsyncConditional(Generic[V]):
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
         commit has already been applied."""
         values = self._calls.values
+        if values and any(step.HasField("put") for step in (*self._txn.success, *self._txn.failure)):
+            timeout_ms = await check_class(self._calls, timeout_ms)
         attempts = self._calls.attempts(timeout_ms)
         if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):
             response = await value_conditions.commit(self._calls, values, self._txn, attempts)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import is_extended
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
@@ -41,6 +42,19 @@ async def list_statuses(calls: AsyncCalls, attempts: Attempts) -> dict[str, pb.I
         listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
     statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
     return dict(sorted(statuses.items()))
+
+
+async def list_definitions(calls: AsyncCalls, attempts: Attempts) -> list[IndexDefinition]:
+    """From the shard map of a gateway, or of a smart client."""
+    cluster = calls.cluster
+    if hasattr(cluster, "map"):
+        await cluster.ping(attempts)
+        routes = cluster.map.current.table(calls.table or DEFAULT_TABLE)
+        return [] if routes is None or routes.options is None else list(routes.options.indexes)
+    request = pb.ListIndexesRequest(table=calls.table, definitions_only=True)
+    with nothing_written():
+        listed: Any = await cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
+    return [status.index for status in (*listed.indexes, *listed.extended_indexes)]
 
 
 async def get_status(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.IndexStatus:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Final, Generic
+from typing import TYPE_CHECKING, Final, Generic
 
+from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -13,13 +14,14 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.indexes.class_checks import expire_checks
 from flotta._async.indexes.index_audits import AsyncIndexAudit
 from flotta._async.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
 from flotta._async.primitives import Event
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.indexes.index_checks import write_check
+from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import only_entry, query_of
 from flotta._core.indexes.index_warnings import indexes_of, warn_unprotected
@@ -28,6 +30,9 @@ from flotta._core.pages import ScanReply
 from flotta._core.transactions.running_functions import running_function
 from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
+
+if TYPE_CHECKING:
+    from flotta._core.indexes.class_fields import SuspectField
 
 POLL_S_MIN: Final = 0.02
 POLL_S_MAX: Final = 0.5
@@ -57,9 +62,9 @@ class AsyncIndexPager(AsyncPager):
 
 class AsyncIndex(Generic[V]):
     """A secondary index, returned by a table's `index` and `create_index`. Queries raise NoIndexError if it does not
-    exist, PreconditionFailedError until it is ready, and InvalidArgumentError if the table's class has another default
-    for a field. They give an IndexWarning if they may miss rows, or run inside `transact`, which protects only
-    those of its own `index`."""
+    exist, PreconditionFailedError until it is ready, and InvalidArgumentError if they depend on a row that lacks a
+    field for which the table's class has another default. They give an IndexWarning if they may miss rows, or run
+    inside `transact`, which protects only those of its own `index`."""
 
     def __init__(self, calls: AsyncCalls, name: str, snapshot: Snapshot | None = None) -> None:
         self._calls = calls
@@ -221,12 +226,29 @@ class AsyncIndex(Generic[V]):
         known = (await list_statuses(calls, attempts)).get(self.name)
         is_new = known is None or bool(known.index.error)
         if known is None or is_new:
+            if aliased := wanted.aliased_fields():
+                await self._refuse_rows_under_aliases(aliased, attempts.timeout_s * 1000)
+                attempts = Attempts(attempts.timeout_s * 1000)
             is_new = await self._start_build(wanted, attempts)
             known = await get_status(calls, self.name, attempts)
         wanted.check_matches(known.index)
         if not is_new and not exist_ok:
             raise AlreadyExistsError(f"index {self.name} of {calls.table} already exists")
         self._remember(wanted, known.index)
+        expire_checks(calls)
+
+    async def _refuse_rows_under_aliases(self, aliased: Sequence[SuspectField], page_timeout_ms: float) -> None:
+        """Reads the whole table."""
+        values = self._calls.values
+        assert values is not None
+        pager = AsyncPager(self._calls.of_table(self._calls.table), page_timeout_ms)
+        async for page in AsyncScan[bytes](pager, scan_request(b"", b"", b""), 0, 0).pages():
+            for entry in page.entries:
+                if path := misplaced_field(aliased, values, entry.value):
+                    raise InvalidArgumentError(
+                        f"row {entry.key!r:.200} lacks {path!r}, which {values.name} also reads through an alias, so "
+                        "the index would miss it. Rewrite such rows, or index the alias with by_alias=True"
+                    )
 
     async def _start_build(self, wanted: WantedIndex, attempts: Attempts) -> bool:
         """False if another client has just taken the name, perhaps with a definition that matches too."""
@@ -245,13 +267,14 @@ class AsyncIndex(Generic[V]):
         chosen_defaults = indexes_of(self._calls.connections).chosen_defaults
         for field in index.fields:
             if field.path in wanted.paths_with_default:
-                chosen_defaults.add((self._calls.table, self.name, values.name, field.path, field.default_part))
+                chosen_defaults.add((self._calls.table, self.name, values.name, field.path, field.default_part or NULL))
 
     async def _finish_creation(
         self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None
     ) -> None:
         attempts = self._calls.attempts(timeout_ms)
         status = await self._wait(on_progress, timeout_ms)
+        expire_checks(self._calls)
         left_s = self._calls.timeout_ms / 1000 if timeout_ms is None else attempts.deadline_s - time.monotonic()
         await AsyncIndexAudit(self._calls, query_of(self._calls.table, self.name, ()), left_s).check_index(status)
 
@@ -260,6 +283,7 @@ class AsyncIndex(Generic[V]):
             values.index_checks = {name: check for name, check in values.index_checks.items() if name != self.name}
         status = await get_status(self._calls, self.name, attempts)
         await send_drop(self._calls, status.index, attempts)
+        expire_checks(self._calls)
 
 
 async def list_indexes(calls: AsyncCalls, timeout_ms: Duration | None) -> list[IndexInfo]:

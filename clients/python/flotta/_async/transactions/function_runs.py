@@ -76,6 +76,7 @@ class AsyncFunctionRun(RunAccesses):
         self.passed_on: Entry | None = None  # the key of the turn after the commit
         self.open_calls: OpenCalls = {}
         self.lock = threading.RLock()  # for `tables` and all below; never held during a request
+        self.writers: set[AsyncCalls] = set()  # the typed handles that have put rows
         self.closed_by = ""  # once this is set, the reads and writes no longer change
         self.committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
 

@@ -17,6 +17,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._async.open_calls import tracked, tracked_read
 from flotta._async.primitives import returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
@@ -35,6 +36,8 @@ from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from flotta._async.queues.jobs import AsyncJob
     from flotta._async.queues.queues import AsyncQueue
     from flotta._async.transactions.txn_indexes import AsyncTransactionIndex
@@ -50,6 +53,7 @@ class AsyncTransaction(Generic[V]):
 
     def __init__(self, calls: AsyncCalls, run: AsyncFunctionRun) -> None:
         self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
+        self._typed_calls = calls
         self._encode = calls.encode
         self._values = calls.values
         self._run = run
@@ -68,21 +72,28 @@ class AsyncTransaction(Generic[V]):
     def table(self, name: str) -> AsyncTransaction[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T]) -> AsyncTransaction[T]: ...
+    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T]) -> AsyncTransaction[T]: ...
+    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Any) -> AsyncTransaction[Any]: ...
+    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
 
-    def table(self, name: str | AsyncTable[Any], values: Any = bytes) -> AsyncTransaction[Any]:
+    @overload
+    def table(self, name: str, values: Any, *, by_alias: bool = False) -> AsyncTransaction[Any]: ...
+
+    def table(
+        self, name: str | AsyncTable[Any], values: Any = bytes, *, by_alias: bool = False
+    ) -> AsyncTransaction[Any]:
         """Return a view of this transaction that reads and writes the table called `name`. All views commit together.
-        `values` is as in `AsyncClient.table`. A table handle of the same client can replace both arguments."""
+        The arguments are as in `AsyncClient.table`. A table handle of the same client can replace them all."""
         if not isinstance(name, AsyncTable):
-            calls = self._calls.of_table(arguments.table(name), values_of(values))
-        elif (calls := name._calls).connections is not self._calls.connections or values is not bytes:
-            raise InvalidArgumentError(f"the handle of table {calls.table} must be of this client, without `values`")
+            calls = self._calls.of_table(arguments.table(name), values_of(values, by_alias))
+        elif (calls := name._calls).connections is not self._calls.connections or values is not bytes or by_alias:
+            raise InvalidArgumentError(
+                f"the handle of table {calls.table} must be of this client, without `values` and `by_alias`"
+            )
         with self._lock:
             self._run.check_open()
             return AsyncTransaction(calls, self._run)
@@ -215,6 +226,7 @@ class AsyncTransaction(Generic[V]):
         with self._lock:
             earlier = self._written.get(name)
             self._write(name, step)
+            self._note_writer()
             if if_absent and (earlier is None or earlier.HasField("put")):
                 self._run.tables[self._table].absent[name] = earlier is None
 
@@ -264,6 +276,7 @@ class AsyncTransaction(Generic[V]):
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read
                     self._run.check_open()
+                    self._note_writer()
                     if ttl is None and entry is not None:
                         self._accesses.rewrite(entry, data)
                     else:
@@ -316,6 +329,9 @@ class AsyncTransaction(Generic[V]):
 
     async def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
+        for writer in list(self._run.writers):
+            if not self._run.closed_by and is_check_due(writer):
+                await check_class(writer, self._left_ms())
         if self._run.jobs is not None and not self._run.closed_by and self._run.jobs.needs_requests():
             duplicates = await self._run.jobs.prepare(
                 self._run.new_attempts(), may_delegate=self._run.may_delegate_dedup()
@@ -334,6 +350,10 @@ class AsyncTransaction(Generic[V]):
 
     async def _get_stored(self, table: str, keys: list[bytes]) -> list[Entry | None]:
         return await self.table(table)._get_all(keys, own_writes=False)
+
+    def _note_writer(self) -> None:
+        if self._values is not None:
+            self._run.writers.add(self._typed_calls)
 
     def _write(self, key: bytes, step: pb.Step) -> None:
         with self._lock:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -12,6 +13,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta._core.indexes.decoded_fields import ABSENT, UNKNOWN, DecodedField, decoded_field, plain_value
 from flotta._core.indexes.field_types import DeclaredField, declared_field
+from flotta._core.indexes.written_fields import unstored_message
 from flotta.errors import InvalidArgumentError
 from flotta.models import IndexField
 
@@ -23,8 +25,12 @@ _NUMBERS: Final = ("int", "float", "decimal")
 
 
 class DefaultConflict(NamedTuple):
+    """Rows that lack the field, if there are any, are indexed under one value and read as another."""
+
+    place: int  # of the field in the index
     path: str
     index_part: bytes
+    class_part: bytes
     message: str
 
 
@@ -36,19 +42,22 @@ class SuspectField(NamedTuple):
     if_missing: bool
     if_long_number: bool  # pydantic reads a JSON number with a point through a float, also for a Decimal
     class_defaults: list[Any]
+    attributes: list[str]
 
 
 class ClassReview(NamedTuple):
     conflicts: list[DefaultConflict]
     warnings: list[str]
     suspects: list[SuspectField]
+    required: list[str]  # the paths without which a row does not decode
+    unstored: list[str]  # a message for each field that the class does not store
 
 
 def complete_field(field: IndexField, codec: JsonCodec, owner: str) -> IndexField:
     """Adds what the caller has left to the class. `field.type` is a name, or empty."""
     path = field.path
-    stored = declared_field(codec.schema, owner, path)
-    decoded = decoded_field(codec.schema, path)
+    stored = declared_field(codec, owner, path)
+    decoded = decoded_field(codec, path)
     derived = _derived_type(stored, decoded)
     kind = str(field.type) or derived
     is_list = field.is_list
@@ -60,8 +69,6 @@ def complete_field(field: IndexField, codec: JsonCodec, owner: str) -> IndexFiel
         raise InvalidArgumentError(f"field {path!r} of {owner} is of type {derived}, not a list")
     if kind not in TYPE_NAMES:
         return field
-    if not field.type:
-        _check_no_alias(path, stored.aliases, kind)
     if is_list or field.default is not None:
         return replace(field, type=kind, is_list=is_list)
     default = _class_default(field, kind, stored, decoded)
@@ -71,12 +78,13 @@ def complete_field(field: IndexField, codec: JsonCodec, owner: str) -> IndexFiel
 def complete_field_from_schema(field: IndexField, codec: JsonCodec, owner: str) -> IndexField:
     """Like `complete_field`, by the rules of release 0.6, which trust the JSON Schema. Indexes of that release must
     still match their `create_index`."""
-    stored = declared_field(codec.schema, owner, field.path)
+    stored = declared_field(codec, owner, field.path)
     kind = str(field.type) or stored.type
     if stored.type and kind != stored.type:
         raise InvalidArgumentError(f"field {field.path!r} of {owner} is of type {stored.type}, not {kind}")
     if not field.type:
-        _check_no_alias(field.path, stored.aliases, kind)
+        if stored.aliases:
+            raise InvalidArgumentError(f"field {field.path!r} has an alias, and needs a type")
         if len(stored.defaults) > 1:
             raise _several_defaults(field.path)
     default = _schema_default(kind, stored) if field.default is None else field.default
@@ -86,11 +94,17 @@ def complete_field_from_schema(field: IndexField, codec: JsonCodec, owner: str) 
 def review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassReview:
     """Compares a serialised definition with the class that reads the rows."""
     index = pb.IndexDefinition.FromString(definition)
-    review = ClassReview([], [], [])
+    review = ClassReview([], [], [], [], [])
     for field in index.fields:
         if field.path.startswith("$"):
             continue
-        decoded = decoded_field(codec.schema, field.path)
+        decoded = decoded_field(codec, field.path)
+        if message := unstored_message(index.name, field.path, decoded, owner):
+            review.unstored.append(message)
+        if not decoded.may_be_stored:
+            continue
+        if decoded.type and not decoded.defaults:
+            review.required.append(field.path)
         if type_name(field) == "str" and _missorts_as_text(decoded):
             review.warnings.append(
                 f"index {index.name} compares {field.path!r} as text, but {owner} reads it as {decoded.type}, which "
@@ -102,15 +116,40 @@ def review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassReview
         if_long_number = type_name(field) == decoded.type == "decimal"
         if if_missing or decoded.has_validator or if_long_number:
             review.suspects.append(
-                SuspectField(field, decoded.has_validator, if_missing, if_long_number, decoded.defaults)
+                SuspectField(
+                    field, decoded.has_validator, if_missing, if_long_number, decoded.defaults, decoded.attributes
+                )
             )
         if len(parts) == 1 and any(default is not ABSENT for default in decoded.defaults):
-            _review_default(review, index.name, field, parts.pop(), codec, owner)
+            _review_default(review, index, field, parts.pop(), codec, owner)
     return review
 
 
+def aliased_fields(codec: JsonCodec, owner: str, fields: Iterable[pb.IndexField]) -> list[SuspectField]:
+    """Those of the fields that the class also reads under another name than it stores."""
+    suspects = []
+    for field in fields:
+        if declared_field(codec, owner, field.path).aliases:
+            decoded = decoded_field(codec, field.path)
+            suspect = SuspectField(
+                field,
+                if_present=False,
+                if_missing=True,
+                if_long_number=False,
+                class_defaults=decoded.defaults,
+                attributes=decoded.attributes,
+            )
+            suspects.append(suspect)
+    return suspects
+
+
 def _review_default(
-    review: ClassReview, index: str, field: pb.IndexField, class_part: bytes | None, codec: JsonCodec, owner: str
+    review: ClassReview,
+    index: pb.IndexDefinition,
+    field: pb.IndexField,
+    class_part: bytes | None,
+    codec: JsonCodec,
+    owner: str,
 ) -> None:
     index_part = field.default_part or NULL
     if class_part is None or class_part == index_part:
@@ -118,19 +157,20 @@ def _review_default(
     index_default = decode_field_part(field.path, index_part)
     class_default = decode_field_part(field.path, class_part)
     message = (
-        f"index {index} finds rows that lack {field.path!r} under {index_default!r:.80}, but {owner} reads them as "
-        f"{class_default!r:.80}. Create an index with a new name"
+        f"index {index.name} finds rows that lack {field.path!r} under {index_default!r:.80}, but {owner} reads "
+        f"them as {class_default!r:.80}. Rewrite such rows, or create an index with a new name"
     )
     if index_part == NULL and _is_missing_from_schema(field.path, codec, owner):
         review.warnings.append(message)  # release 0.6 made this index from this class, and its programs must still run
     else:
-        review.conflicts.append(DefaultConflict(field.path, index_part, message))
+        place = list(index.fields).index(field)
+        review.conflicts.append(DefaultConflict(place, field.path, index_part, class_part, message))
 
 
 def _is_missing_from_schema(path: str, codec: JsonCodec, owner: str) -> bool:
     """Whether a serializer hides the field's default from the JSON Schema."""
     try:
-        defaults = declared_field(codec.schema, owner, path).defaults
+        defaults = declared_field(codec, owner, path).defaults
     except InvalidArgumentError:  # the class does not store the field
         return False
     return len(defaults) != 1 or defaults[0] is None
@@ -155,14 +195,6 @@ def _can_store(kind: str, derived: str, decoded: DecodedField) -> bool:
     if not derived or kind == derived or decoded.has_serializer:
         return True
     return (derived, kind) in (("datetime", "naive_datetime"), ("decimal", "str"))
-
-
-def _check_no_alias(path: str, aliases: list[str], kind: str) -> None:
-    if aliases:
-        raise InvalidArgumentError(
-            f"field {path!r} is also read through the alias {aliases[0]!r}, and the index would miss rows that are "
-            f"stored that way. Rewrite any such rows with `put`, then pass IndexField({path!r}, {kind!r})"
-        )
 
 
 def _several_defaults(path: str) -> InvalidArgumentError:

@@ -8,11 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flotta_cluster.indexes.values import TYPE_NAMES, type_name_of
 
-Schema = Mapping[str, Any]
+from flotta._core.field_names import Schema, all_names, fields_of, has_fields, stored_name
+
+if TYPE_CHECKING:
+    from flotta._core.json_codec import JsonCodec
 
 ABSENT: Final = object()
 """A decoded value has no such member, as in a dict without the key."""
@@ -34,11 +37,14 @@ class DecodedField:
     has_alias: bool = False  # on the field or a parent; likewise below
     has_validator: bool = False  # any code that may change the value while it is decoded
     has_serializer: bool = False
+    attributes: list[str] = field(default_factory=list)  # its path in a decoded value
+    may_be_stored: bool = True  # False: no value of the type is stored with this path
+    stored_instead: str = ""  # the path under which a class stores it, or a parent, if it knows it by an alias
 
 
-def decoded_field(core_schema: Schema, path: str) -> DecodedField:
-    """A field that the type lacks has no type, and the default ABSENT."""
-    return _Walk(core_schema).follow(path)
+def decoded_field(codec: JsonCodec, path: str) -> DecodedField:
+    """`path` has stored names. A field that the type lacks has no type, and the default ABSENT."""
+    return _Walk(codec.schema, codec.by_alias).follow(path)
 
 
 def member_of(value: Any, name: str) -> Any:
@@ -62,15 +68,21 @@ def plain_value(value: Any) -> Any:
 
 
 class _Walk:
-    def __init__(self, root: Schema) -> None:
+    def __init__(self, root: Schema, by_alias: bool) -> None:
+        self._by_alias = by_alias
+        self._is_opaque = False  # whether a schema so far can store members that it does not declare
+        self._allows_extra = False  # whether a class among the latest variants does
         self._root = root
         self._definitions: dict[str, Schema] = {}
         self._field = DecodedField()
 
     def follow(self, path: str) -> DecodedField:
         schemas = [self._root]
-        for name in path.split("."):
-            schemas = self._step(list(self._variants(schemas)), name)
+        names = path.split(".")
+        for depth, name in enumerate(names):
+            parents = list(self._variants(schemas))
+            self._check_stored(parents, names, depth)
+            schemas = self._step(parents, name)
         variants = list(self._variants(schemas))
         if variants and all(variant["type"] in _LISTS for variant in variants):
             self._field.is_list = True
@@ -78,19 +90,46 @@ class _Walk:
         self._field.type = _common_type({kind for variant in variants for kind in _types_of(variant)})
         return self._field
 
+    def _check_stored(self, parents: list[Schema], names: list[str], depth: int) -> None:
+        """Notes whether the parents store `names[depth]`, and what they store in its place."""
+        rest = {".".join(names[depth : end + 1]) for end in range(depth, len(names))}
+        may_be_stored = self._is_opaque or not parents
+        for parent in parents:
+            fields = fields_of(parent)
+            attribute = self._attribute(parent, names[depth])
+            if attribute is not None:
+                may_be_stored |= not fields[attribute].get("serialization_exclude")
+            elif renamed := [other for other in fields if all_names(other, fields[other]) & rest]:
+                name = stored_name(renamed[0], fields[renamed[0]], self._by_alias)
+                self._field.stored_instead = ".".join([*names[:depth], name])
+            elif not has_fields(parent) or self._allows_extra:
+                self._is_opaque = True
+                may_be_stored = True
+        self._field.may_be_stored &= may_be_stored
+
+    def _attribute(self, parent: Schema, name: str) -> str | None:
+        """The one that is stored under `name`."""
+        for attribute, member in fields_of(parent).items():
+            if stored_name(attribute, member, self._by_alias) == name:
+                return attribute
+        return None
+
     def _step(self, parents: list[Schema], name: str) -> list[Schema]:
         """Returns the schemas of the member in each parent, and updates the defaults."""
-        defaults = [member_of(default, name) for default in self._field.defaults]
+        attributes = [self._attribute(parent, name) for parent in parents]
+        decoded_name = next(filter(None, attributes), name)
+        self._field.attributes.append(decoded_name)
+        defaults = [member_of(default, decoded_name) for default in self._field.defaults]
         schemas = []
-        for parent in parents:
-            member = _declared_member(parent, name)
-            if member is None:
+        for parent, attribute in zip(parents, attributes, strict=True):
+            if attribute is None:
                 defaults.append(ABSENT)
                 if parent["type"] in ("dict", "any"):
                     schemas.append(parent.get("values_schema", _ANY))
                 continue
+            member = fields_of(parent)[attribute]
             schemas.append(member["schema"])
-            self._field.has_alias |= member.get("validation_alias", name) != name
+            self._field.has_alias |= member.get("validation_alias", attribute) != attribute
             declared = _declared_default(member["schema"])
             defaults += declared
             if not declared and not member.get("required", True):
@@ -102,6 +141,7 @@ class _Walk:
         """Resolves references, unions and wrappers, omits null, and notes the custom code among them."""
         pending = list(schemas)
         seen: set[int] = set()
+        self._allows_extra = False
         while pending:
             schema = pending.pop()
             if id(schema) in seen:
@@ -110,6 +150,8 @@ class _Walk:
             self._definitions |= {definition["ref"]: definition for definition in schema.get("definitions", ())}
             self._field.has_validator |= _may_change_value(schema)
             self._field.has_serializer |= "serialization" in schema or "ser_json_temporal" in schema.get("config", ())
+            self._is_opaque |= "serialization" in schema
+            self._allows_extra |= schema.get("config", {}).get("extra_fields_behavior") == "allow"
             inner = self._inner(schema)
             pending += inner
             if not inner and schema["type"] != "none":
@@ -133,13 +175,6 @@ class _Walk:
             case "json":  # stored as text
                 return []
         return [schema["schema"]] if "schema" in schema else []
-
-
-def _declared_member(parent: Schema, name: str) -> Schema | None:
-    if parent["type"] == "dataclass-args":
-        return next((member for member in parent["fields"] if member["name"] == name), None)
-    members: Mapping[str, Schema] = parent.get("fields", {})
-    return members.get(name) if parent["type"] in ("model-fields", "typed-dict") else None
 
 
 def _declared_default(schema: Schema) -> list[Any]:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 
+from flotta._core.json_codec import JsonCodec
 from flotta.errors import InvalidArgumentError
 
 _TYPES = {"string": "str", "integer": "int", "number": "float", "boolean": "bool"}
@@ -44,9 +45,9 @@ class DeclaredField(NamedTuple):
     aliases: list[str]  # of the field and its parents
 
 
-def declared_field(core_schema: Any, owner: str, path: str) -> DeclaredField:
+def declared_field(codec: JsonCodec, owner: str, path: str) -> DeclaredField:
     """Raises InvalidArgumentError if there is no such field."""
-    root = _StoredSchema(by_alias=False).generate(core_schema, mode="serialization")
+    root = _StoredSchema(by_alias=codec.by_alias).generate(codec.schema, mode="serialization")
     schemas = [root]
     defaults = list[Any]()
     aliases = list[str]()

@@ -26,7 +26,7 @@ from flotta._core.indexes.decoded_fields import decoded_field, member_of, plain_
 from flotta._core.indexes.index_fields import client_errors
 from flotta._core.indexes.stored_fields import MISSING, parse_row, stored_member, stored_parts
 from flotta._core.values import Values, WriteCheck
-from flotta.errors import DecodeError
+from flotta.errors import DecodeError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from flotta._core.indexes.class_fields import SuspectField
@@ -43,7 +43,7 @@ def write_check(index: IndexDefinition, codec: JsonCodec, is_from_older_sdk: boo
     """
     if index.extraction == FIRST_EXTRACTION or is_from_older_sdk:
         return partial(_check_value, index)
-    typed_paths = {field.path for field in index.fields if decoded_field(codec.schema, field.path).type}
+    typed_paths = {field.path for field in index.fields if decoded_field(codec, field.path).type}
     return partial(_check_stored, index, typed_paths)
 
 
@@ -100,6 +100,26 @@ def _check_size(index: str, size: int) -> None:
         raise InvalidArgument(f"the fields of index {index} take {size} bytes; the limit is {PARTS_BYTES_MAX}")
 
 
+def invalid_reason(index: IndexDefinition, key: bytes, data: bytes) -> str:
+    """Why the index cannot hold a row. Empty if only the first extraction refuses it."""
+    reason = _refusal(index, key, data)
+    for place, field in enumerate(index.fields):
+        if reason and field.type == IndexField.DATETIME:
+            naive = IndexDefinition(name=index.name, fields=index.fields)
+            naive.fields[place].type = IndexField.NAIVE_DATETIME
+            if not _refusal(naive, key, data):
+                return f"{reason}; for times without one, index IndexField({field.path!r}, 'naive_datetime')"
+    return reason
+
+
+def _refusal(index: IndexDefinition, key: bytes, data: bytes) -> str:
+    try:
+        _check_stored(index, {field.path for field in index.fields}, key, None, data)
+    except InvalidArgumentError as error:
+        return str(error)
+    return ""
+
+
 def misplaced_field(suspects: Sequence[SuspectField], values: Values, data: bytes) -> str:
     """The path of a field that the class decodes to another value than the index has. Empty if there is none."""
     relevant = [suspect for suspect in suspects if suspect.if_missing or _may_differ_if_present(suspect, data)]
@@ -124,7 +144,7 @@ def _may_differ_if_present(suspect: SuspectField, data: bytes) -> bool:
 def _is_misplaced(suspect: SuspectField, member: Any, row: object) -> bool:
     field = suspect.field
     indexed = stored_parts(field, member, field.path)
-    value = plain_value(reduce(member_of, field.path.split("."), row))
+    value = plain_value(reduce(member_of, suspect.attributes, row))
     items: Collection[Any] = [value]
     if field.is_list and isinstance(value, Collection):
         items = value or [None]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from enum import Enum
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.definitions import (
@@ -23,9 +23,13 @@ from flotta_proto.flotta.indexes_pb2 import IndexStatus
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta._core import arguments
+from flotta._core.indexes.decoded_fields import ABSENT, decoded_field
 from flotta._core.values import Values
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import IndexField, IndexInfo
+
+if TYPE_CHECKING:
+    from flotta._core.indexes.class_fields import SuspectField
 
 _PYDANTIC_TYPES: Final = {"awaredatetime": "datetime", "naivedatetime": "naive_datetime"}
 
@@ -83,15 +87,39 @@ class WantedIndex:
     def check_matches(self, existing: pb.IndexDefinition) -> None:
         if self._earlier is not None and satisfies(existing, self._earlier):
             return
-        if not satisfies(existing, self.definition()):
-            fields = [public_field(field) for field in existing.fields]
-            other = f"{fields}, unique={existing.unique}, strict={is_strict(existing)}"
+        if not satisfies(existing, self._definition_like(existing)):
             raise AlreadyExistsError(
-                f"index {self._name} has another definition: {other}; drop it, or use another name"
+                f"index {self._name} has another definition: {_describe(existing)}, but this call asks for "
+                f"{_describe(self.definition())}; drop it, or use another name"
             )
 
+    def _definition_like(self, existing: pb.IndexDefinition) -> pb.IndexDefinition:
+        """A class may have changed a default since the index was created. Queries check whether any row is affected."""
+        wanted = self.definition()
+        if self._values is None or self._values.json is None:
+            return wanted
+        for field, other in zip(wanted.fields, existing.fields, strict=False):
+            is_declared = all(
+                default is not ABSENT for default in decoded_field(self._values.json, field.path).defaults
+            )
+            if is_declared and field.path not in self.paths_with_default:
+                field.default_part = other.default_part
+        return wanted
+
+    def aliased_fields(self) -> list[SuspectField]:
+        """Those that rows may have under another name, unless the caller has stated their type."""
+        values = self._values
+        if values is None or values.json is None:
+            return []
+        from flotta._core.indexes.class_fields import aliased_fields  # imports pydantic
+
+        paths = {field.path for field in self._fields if not field.type}
+        return aliased_fields(
+            values.json, values.name, (field for field in self.definition().fields if field.path in paths)
+        )
+
     def would_create(self, existing: pb.IndexDefinition) -> bool:
-        """False for an index that matches only by the rules of release 0.6."""
+        """False for an index that matches only by the rules of release 0.6, or has another default."""
         try:
             return satisfies(existing, self.definition())
         except InvalidArgumentError:
@@ -119,6 +147,10 @@ class WantedIndex:
         return index
 
 
+def _describe(index: pb.IndexDefinition) -> str:
+    return f"{[public_field(field) for field in index.fields]}, unique={index.unique}, strict={is_strict(index)}"
+
+
 def _checked_field(given: str | IndexField) -> IndexField:
     """The field with its type as a name, which is empty if the table's class must supply it."""
     field = given if isinstance(given, IndexField) else IndexField(given)
@@ -142,7 +174,7 @@ def _field_message(field: IndexField) -> pb.IndexField:
         if kind != "str":
             raise InvalidArgumentError(f"ignore_case needs a string, but field {path!r:.80} is of type {kind}")
         message.type = pb.IndexField.STR_IGNORE_CASE
-    if field.default is not None:
+    if field.default is not None and field.default is not IndexField.NO_DEFAULT:
         part = part_of(f"the default for field {path!r}", field.default)
         message.default_part = part_for(message, part, "the default")
     return message

@@ -42,12 +42,13 @@ class QueueSpec:
         attempts_max: int | None,
         backoff_ms: Duration | None,
         backoff_ms_max: Duration | None,
+        by_alias: bool = False,
     ) -> None:
         self.name = arguments.name("name", name)
         if fault := layout.queue_name_fault(self.name):
             raise InvalidArgumentError(f"name {fault}")
         self.keys = layout.QueueKeys(self.name)
-        self._values = values_of(values)
+        self._values = values_of(values, by_alias)
         has_own_backoff = backoff_ms is not None or backoff_ms_max is not None
         self._is_warning_due = has_own_backoff and attempts_max is None
         if attempts_max is None:

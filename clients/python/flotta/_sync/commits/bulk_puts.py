@@ -20,6 +20,7 @@ from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
 from flotta._sync.commits import cross_shard
 from flotta._sync.commits.transactions import answer_to
+from flotta._sync.indexes.class_checks import check_class
 from flotta._sync.primitives import run_all
 from flotta.errors import (
     AlreadyExistsError,
@@ -51,6 +52,8 @@ def put_many(
     most, when = (STEPS_MAX // 2, " with if_absent") if if_absent else (STEPS_MAX, "")
     if len(values) > most:
         raise InvalidArgumentError(f"entries has {len(values)} keys; the limit is {most}{when}")
+    if values:
+        timeout_ms = check_class(calls, timeout_ms)
     attempts = calls.attempts(timeout_ms)
 
     def txn_of(keys: list[bytes]) -> pb.Txn:

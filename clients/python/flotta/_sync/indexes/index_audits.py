@@ -20,19 +20,22 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
 from flotta._core.attempts import Attempts
 from flotta._core.caller_warnings import warn
-from flotta._core.indexes.index_checks import misplaced_field
+from flotta._core.indexes.index_checks import invalid_reason, misplaced_field
 from flotta._core.indexes.index_warnings import (
     AuditFinding,
     indexes_of,
     invalid_rows_message,
     misplaced_row_message,
+    missing_field_message,
 )
+from flotta._core.indexes.missing_fields import missing_required_field
 from flotta._core.messages import raise_unless_read
 from flotta._core.pages import ScanReply
 from flotta._core.values import Values
 from flotta._sync.calls import Calls
+from flotta._sync.indexes.default_checks import check_default
 from flotta._sync.indexes.index_calls import get_status, send_query
-from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
+from flotta.errors import FlottaError, IndexWarning
 
 if TYPE_CHECKING:
     from flotta._core.indexes.class_fields import ClassReview, SuspectField
@@ -61,7 +64,7 @@ class IndexAudit:
         self._is_forced = False
 
     def check_page(self, reply: ScanReply) -> None:
-        """Warns, or raises InvalidArgumentError if the class and the index disagree about a default."""
+        """Warns, or raises InvalidArgumentError if the class and the index disagree about a row's default."""
         definition = reply.columns.index_definition
         has_invalid_rows = reply.columns.has_invalid_rows
         if not definition:  # from an older gateway
@@ -72,14 +75,14 @@ class IndexAudit:
             return
         self._check_class(definition, reply)
         if has_invalid_rows:
-            self._warn(self._cached(_INVALID_ROWS, definition, partial(self._look_up_invalid_rows, True)))
+            self._warn(self._cached(_INVALID_ROWS, definition, partial(self._look_up_invalid_rows, definition, True)))
 
     def check_index(self, status: pb.IndexStatus) -> None:
         """Like `check_page`, but always with fresh lookups, because the status is a few seconds old."""
         self._is_forced = True
         definition = status.index.SerializeToString()
         self._check_class(definition, None)
-        lookup = partial(self._look_up_invalid_rows, status.invalid_rows > 0)
+        lookup = partial(self._look_up_invalid_rows, definition, status.invalid_rows > 0)
         self._warn(self._cached(_INVALID_ROWS, definition, lookup))
 
     def _check_class(self, definition: bytes, reply: ScanReply | None) -> None:
@@ -90,15 +93,20 @@ class IndexAudit:
         for conflict in review.conflicts:
             choice = (self._calls.table, self._query.index, values.name, conflict.path, conflict.index_part)
             if choice not in self._known.chosen_defaults:
-                raise InvalidArgumentError(conflict.message)
+                timeout_s = min(LOOKUP_S, (self._deadline_s - time.monotonic()) / 2)
+                attempts = Attempts(max(timeout_s * 1000, 1))
+                check_default(self._calls, values, self._query, definition, conflict, attempts)
+        for message in review.unstored:
+            self._known.warn_once(self._calls.table, self._query.index, message)
         for message in review.warnings:
             self._warn(AuditFinding(message=message))
-        if not review.suspects:
+        if not review.suspects and not review.required:
             return
-        entries = () if reply is None or self._query.scan.keys_only else reply.response.entries
-        finding = self._find_misplaced_row(review.suspects, values, entries)
+        finding = AuditFinding()
+        if review.suspects and reply is not None and not self._query.scan.keys_only:
+            finding = self._find_misplaced_row(review.suspects, values, reply.response.entries)
         if not finding.message:
-            lookup = partial(self._look_up_sample, review.suspects, values)
+            lookup = partial(self._look_up_sample, review, values)
             finding = self._cached(values.json, definition, lookup)
         self._warn(finding)
 
@@ -136,17 +144,19 @@ class IndexAudit:
         definition = status.index.SerializeToString()
         return AuditFinding(_after(INTERVAL_S), invalid_rows=status.invalid_rows, definition=definition)
 
-    def _look_up_invalid_rows(self, is_expected: bool, attempts: Attempts) -> AuditFinding:
-        """Reads one key, and one page of the count."""
+    def _look_up_invalid_rows(self, definition: bytes, is_expected: bool, attempts: Attempts) -> AuditFinding:
+        """Reads one row, and one page of the count."""
         key = b""
+        reason = ""
         count = 0
         is_complete = False
         try:
-            first = self._read(attempts, invalid=True, keys_only=True, limit=1)
+            first = self._read(attempts, invalid=True, limit=1)
             if not first.entries and not first.next_page_token:
                 return AuditFinding(_after(NO_ROWS_INTERVAL_S))
             if first.entries:
                 key = first.entries[0].key
+                reason = invalid_reason(IndexDefinition.FromString(definition), key, first.entries[0].value)
                 count = 1
                 counted = self._read(attempts, invalid=True, count_only=True)
                 count = max(counted.count, 1)
@@ -154,16 +164,18 @@ class IndexAudit:
         except FlottaError:
             if not is_expected and not key:
                 return AuditFinding(_after(NO_ROWS_INTERVAL_S))
-        message = invalid_rows_message(self._query.index, self._calls.table, count, is_complete, key)
+        message = invalid_rows_message(self._query.index, self._calls.table, count, is_complete, key, reason)
         return AuditFinding(_after(INTERVAL_S), message, key, count)
 
-    def _look_up_sample(self, suspects: Sequence[SuspectField], values: Values, attempts: Attempts) -> AuditFinding:
+    def _look_up_sample(self, review: ClassReview, values: Values, attempts: Attempts) -> AuditFinding:
         """A query does not return the rows that it misses, so this reads the first of the index. Nulls are there."""
         try:
             page = self._read(attempts, invalid=False, limit=SAMPLE_ROWS, limit_bytes=SAMPLE_BYTES)
         except FlottaError:
             return AuditFinding(_after(INTERVAL_S))
-        finding = self._find_misplaced_row(suspects, values, page.entries)
+        finding = self._find_misplaced_row(review.suspects, values, page.entries)
+        if not finding.message:
+            finding = self._find_incomplete_row(review.required, values, page.entries)
         finding.due_s = _after(INTERVAL_S if page.entries else NO_ROWS_INTERVAL_S)
         return finding
 
@@ -173,6 +185,15 @@ class IndexAudit:
         for entry in entries:
             if path := misplaced_field(suspects, values, entry.value):
                 message = misplaced_row_message(self._query.index, values.name, path, entry.key)
+                return AuditFinding(message=message, key=entry.key)
+        return AuditFinding()
+
+    def _find_incomplete_row(
+        self, required: Sequence[str], values: Values, entries: Sequence[KeyValue]
+    ) -> AuditFinding:
+        for entry in entries:
+            if path := missing_required_field(required, values, entry.value):
+                message = missing_field_message(self._query.index, values.name, path, entry.key)
                 return AuditFinding(message=message, key=entry.key)
         return AuditFinding()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import is_extended
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
@@ -42,6 +43,19 @@ def list_statuses(calls: Calls, attempts: Attempts) -> dict[str, pb.IndexStatus]
         listed: Any = calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
     statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
     return dict(sorted(statuses.items()))
+
+
+def list_definitions(calls: Calls, attempts: Attempts) -> list[IndexDefinition]:
+    """From the shard map of a gateway, or of a smart client."""
+    cluster = calls.cluster
+    if hasattr(cluster, "map"):
+        cluster.ping(attempts)
+        routes = cluster.map.current.table(calls.table or DEFAULT_TABLE)
+        return [] if routes is None or routes.options is None else list(routes.options.indexes)
+    request = pb.ListIndexesRequest(table=calls.table, definitions_only=True)
+    with nothing_written():
+        listed: Any = cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
+    return [status.index for status in (*listed.indexes, *listed.extended_indexes)]
 
 
 def get_status(calls: Calls, name: str, attempts: Attempts) -> pb.IndexStatus:

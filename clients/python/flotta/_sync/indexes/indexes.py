@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Final, Generic
+from typing import TYPE_CHECKING, Final, Generic
 
+from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -15,7 +16,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.indexes.index_checks import write_check
+from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import only_entry, query_of
 from flotta._core.indexes.index_warnings import indexes_of, warn_unprotected
@@ -23,12 +24,16 @@ from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.pages import ScanReply
 from flotta._core.transactions.running_functions import running_function
 from flotta._sync.calls import Calls
+from flotta._sync.indexes.class_checks import expire_checks
 from flotta._sync.indexes.index_audits import IndexAudit
 from flotta._sync.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
+
+if TYPE_CHECKING:
+    from flotta._core.indexes.class_fields import SuspectField
 
 POLL_S_MIN: Final = 0.02
 POLL_S_MAX: Final = 0.5
@@ -56,9 +61,9 @@ class IndexPager(Pager):
 
 class Index(Generic[V]):
     """A secondary index, returned by a table's `index` and `create_index`. Queries raise NoIndexError if it does not
-    exist, PreconditionFailedError until it is ready, and InvalidArgumentError if the table's class has another default
-    for a field. They give an IndexWarning if they may miss rows, or run inside `transact`, which protects only
-    those of its own `index`."""
+    exist, PreconditionFailedError until it is ready, and InvalidArgumentError if they depend on a row that lacks a
+    field for which the table's class has another default. They give an IndexWarning if they may miss rows, or run
+    inside `transact`, which protects only those of its own `index`."""
 
     def __init__(self, calls: Calls, name: str, snapshot: Snapshot | None = None) -> None:
         self._calls = calls
@@ -218,12 +223,29 @@ class Index(Generic[V]):
         known = (list_statuses(calls, attempts)).get(self.name)
         is_new = known is None or bool(known.index.error)
         if known is None or is_new:
+            if aliased := wanted.aliased_fields():
+                self._refuse_rows_under_aliases(aliased, attempts.timeout_s * 1000)
+                attempts = Attempts(attempts.timeout_s * 1000)
             is_new = self._start_build(wanted, attempts)
             known = get_status(calls, self.name, attempts)
         wanted.check_matches(known.index)
         if not is_new and not exist_ok:
             raise AlreadyExistsError(f"index {self.name} of {calls.table} already exists")
         self._remember(wanted, known.index)
+        expire_checks(calls)
+
+    def _refuse_rows_under_aliases(self, aliased: Sequence[SuspectField], page_timeout_ms: float) -> None:
+        """Reads the whole table."""
+        values = self._calls.values
+        assert values is not None
+        pager = Pager(self._calls.of_table(self._calls.table), page_timeout_ms)
+        for page in Scan[bytes](pager, scan_request(b"", b"", b""), 0, 0).pages():
+            for entry in page.entries:
+                if path := misplaced_field(aliased, values, entry.value):
+                    raise InvalidArgumentError(
+                        f"row {entry.key!r:.200} lacks {path!r}, which {values.name} also reads through an alias, so "
+                        "the index would miss it. Rewrite such rows, or index the alias with by_alias=True"
+                    )
 
     def _start_build(self, wanted: WantedIndex, attempts: Attempts) -> bool:
         """False if another client has just taken the name, perhaps with a definition that matches too."""
@@ -242,11 +264,12 @@ class Index(Generic[V]):
         chosen_defaults = indexes_of(self._calls.connections).chosen_defaults
         for field in index.fields:
             if field.path in wanted.paths_with_default:
-                chosen_defaults.add((self._calls.table, self.name, values.name, field.path, field.default_part))
+                chosen_defaults.add((self._calls.table, self.name, values.name, field.path, field.default_part or NULL))
 
     def _finish_creation(self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None) -> None:
         attempts = self._calls.attempts(timeout_ms)
         status = self._wait(on_progress, timeout_ms)
+        expire_checks(self._calls)
         left_s = self._calls.timeout_ms / 1000 if timeout_ms is None else attempts.deadline_s - time.monotonic()
         IndexAudit(self._calls, query_of(self._calls.table, self.name, ()), left_s).check_index(status)
 
@@ -255,6 +278,7 @@ class Index(Generic[V]):
             values.index_checks = {name: check for name, check in values.index_checks.items() if name != self.name}
         status = get_status(self._calls, self.name, attempts)
         send_drop(self._calls, status.index, attempts)
+        expire_checks(self._calls)
 
 
 def list_indexes(calls: Calls, timeout_ms: Duration | None) -> list[IndexInfo]:

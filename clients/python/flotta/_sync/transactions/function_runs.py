@@ -77,6 +77,7 @@ class FunctionRun(RunAccesses):
         self.passed_on: Entry | None = None  # the key of the turn after the commit
         self.open_calls: OpenCalls = {}
         self.lock = threading.RLock()  # for `tables` and all below; never held during a request
+        self.writers: set[Calls] = set()  # the typed handles that have put rows
         self.closed_by = ""  # once this is set, the reads and writes no longer change
         self.committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
 

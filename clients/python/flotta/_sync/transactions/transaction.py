@@ -27,6 +27,7 @@ from flotta._core.transactions.txn_fields import KeyErrors, describe, incremente
 from flotta._core.transactions.txn_scans import KeyRange, merge_scan, rows_needed
 from flotta._core.values import values_of
 from flotta._sync.calls import Calls
+from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta._sync.open_calls import tracked, tracked_read
 from flotta._sync.primitives import returned_by
 from flotta._sync.scans import Pager, Scan
@@ -36,6 +37,8 @@ from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from flotta._sync.queues.jobs import Job
     from flotta._sync.queues.queues import Queue
     from flotta._sync.transactions.txn_indexes import TransactionIndex
@@ -51,6 +54,7 @@ class Transaction(Generic[V]):
 
     def __init__(self, calls: Calls, run: FunctionRun) -> None:
         self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
+        self._typed_calls = calls
         self._encode = calls.encode
         self._values = calls.values
         self._run = run
@@ -69,21 +73,26 @@ class Transaction(Generic[V]):
     def table(self, name: str) -> Transaction[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T]) -> Transaction[T]: ...
+    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> Transaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T]) -> Transaction[T]: ...
+    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> Transaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Any) -> Transaction[Any]: ...
+    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> Transaction[T]: ...
 
-    def table(self, name: str | Table[Any], values: Any = bytes) -> Transaction[Any]:
+    @overload
+    def table(self, name: str, values: Any, *, by_alias: bool = False) -> Transaction[Any]: ...
+
+    def table(self, name: str | Table[Any], values: Any = bytes, *, by_alias: bool = False) -> Transaction[Any]:
         """Return a view of this transaction that reads and writes the table called `name`. All views commit together.
-        `values` is as in `Client.table`. A table handle of the same client can replace both arguments."""
+        The arguments are as in `Client.table`. A table handle of the same client can replace them all."""
         if not isinstance(name, Table):
-            calls = self._calls.of_table(arguments.table(name), values_of(values))
-        elif (calls := name._calls).connections is not self._calls.connections or values is not bytes:
-            raise InvalidArgumentError(f"the handle of table {calls.table} must be of this client, without `values`")
+            calls = self._calls.of_table(arguments.table(name), values_of(values, by_alias))
+        elif (calls := name._calls).connections is not self._calls.connections or values is not bytes or by_alias:
+            raise InvalidArgumentError(
+                f"the handle of table {calls.table} must be of this client, without `values` and `by_alias`"
+            )
         with self._lock:
             self._run.check_open()
             return Transaction(calls, self._run)
@@ -214,6 +223,7 @@ class Transaction(Generic[V]):
         with self._lock:
             earlier = self._written.get(name)
             self._write(name, step)
+            self._note_writer()
             if if_absent and (earlier is None or earlier.HasField("put")):
                 self._run.tables[self._table].absent[name] = earlier is None
 
@@ -263,6 +273,7 @@ class Transaction(Generic[V]):
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read
                     self._run.check_open()
+                    self._note_writer()
                     if ttl is None and entry is not None:
                         self._accesses.rewrite(entry, data)
                     else:
@@ -315,6 +326,9 @@ class Transaction(Generic[V]):
 
     def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
+        for writer in list(self._run.writers):
+            if not self._run.closed_by and is_check_due(writer):
+                check_class(writer, self._left_ms())
         if self._run.jobs is not None and not self._run.closed_by and self._run.jobs.needs_requests():
             duplicates = self._run.jobs.prepare(self._run.new_attempts(), may_delegate=self._run.may_delegate_dedup())
             with self._lock:
@@ -331,6 +345,10 @@ class Transaction(Generic[V]):
 
     def _get_stored(self, table: str, keys: list[bytes]) -> list[Entry | None]:
         return self.table(table)._get_all(keys, own_writes=False)
+
+    def _note_writer(self) -> None:
+        if self._values is not None:
+            self._run.writers.add(self._typed_calls)
 
     def _write(self, key: bytes, step: pb.Step) -> None:
         with self._lock:

@@ -10,7 +10,7 @@ from typing import Any
 
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError, Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.indexes.definitions import check_index_name, is_extended
+from flotta_cluster.indexes.definitions import check_index_name, has_extended_fields, is_extended
 from flotta_cluster.indexes.queries import ranges_of
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import check_context
@@ -55,7 +55,17 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
         return response
 
     async def List(self, request: pb.ListIndexesRequest, context: Any) -> pb.ListIndexesResponse:
-        return await self._list(request.table or DEFAULT_TABLE, Right.READ, context)
+        table = request.table or DEFAULT_TABLE
+        shard_map = self._gateway.scanner.maps.current
+        routes = shard_map.table(table)
+        if not request.definitions_only or routes is None or not shard_map.version:
+            return await self._list(table, Right.READ, context)
+        self._gateway.permissions.caller().require(Right.READ, routes.table_id, table)
+        listed = pb.ListIndexesResponse(table_id=routes.table_id)
+        for index in () if routes.options is None else routes.options.indexes:
+            statuses = listed.extended_indexes if has_extended_fields(index) else listed.indexes
+            statuses.add(index=index)
+        return listed
 
     async def _authorize_change(
         self, request: pb.CreateIndexRequest | pb.DropIndexRequest, context: Any

@@ -1,0 +1,129 @@
+"""Compares the class of a typed table with the table's indexes before it writes.
+
+The result belongs to the client, because programs make a new handle for each request. One write at a time refreshes it
+(single-flight). Threads share it without a lock: a race only repeats a lookup.
+
+Invariants:
+- Only a class with aliases can be refused. Its first writes wait for the comparison, and fail if the cluster does.
+- No other write fails because a lookup does.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
+
+from flotta._async.primitives import Event, current_owner
+from flotta._core.attempts import Attempts
+from flotta._core.retries import CLUSTER_FAILURES
+from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, PermissionDeniedError, UnavailableError
+from flotta.models import Duration
+
+if TYPE_CHECKING:
+    from flotta._async.calls import AsyncCalls
+    from flotta._core.indexes.written_fields import Mismatch
+    from flotta._core.json_codec import JsonCodec
+
+INTERVAL_S: Final = 5
+LOOKUP_S: Final = 1
+_CHECKS_MAX: Final = 10_000  # of one client
+_LOG = logging.getLogger("flotta")
+
+
+@dataclass
+class _ClassCheck:
+    due_s: float = 0  # until then, writes proceed
+    mismatches: list[Mismatch] | None = None  # None before the first comparison
+    lookups: dict[object, Event] = field(default_factory=dict)  # those in flight, by event loop or process
+
+
+_CLIENTS: Final[WeakKeyDictionary[object, dict[tuple[str, JsonCodec], _ClassCheck]]] = WeakKeyDictionary()
+
+
+def is_check_due(calls: AsyncCalls) -> bool:
+    """Whether a write must call `check_class` first. Each put asks, so this is no coroutine."""
+    codec = None if calls.values is None else calls.values.json
+    if codec is None or not codec.names.stored:
+        return False
+    try:
+        return time.monotonic() >= _CLIENTS[calls.connections][calls.table, codec].due_s
+    except KeyError:
+        return True
+
+
+def expire_checks(calls: AsyncCalls) -> None:
+    """For a client that has changed the table's indexes."""
+    checks = _CLIENTS.get(calls.connections, {})
+    for table, codec in list(checks):
+        if table == calls.table:
+            checks.pop((table, codec), None)
+
+
+async def check_class(calls: AsyncCalls, timeout_ms: Duration | None) -> Duration | None:
+    """Returns what is left of the timeout. Raises InvalidArgumentError if the class would evade a unique or strict
+    index, and warns once of any other mismatch."""
+    values = calls.values
+    if values is None or values.json is None or not is_check_due(calls):
+        return timeout_ms
+    from flotta._core.indexes.index_warnings import indexes_of
+
+    attempts = calls.attempts(timeout_ms)
+    check = _check_of(calls, values.json)
+    owner = current_owner()
+    while owner in check.lookups and _needs_result(check, values.json):
+        lookup = check.lookups.get(owner)
+        if lookup is not None and not await lookup.wait(attempts.left_s()):
+            raise UnavailableError(f"nothing was done: the indexes of {calls.table} were not listed in time")
+    is_refreshing = _needs_result(check, values.json) or (owner not in check.lookups and is_check_due(calls))
+    if is_refreshing:
+        ended = check.lookups[owner] = Event()
+        try:
+            await _refresh(calls, check, values.json, values.name, attempts)
+        finally:
+            check.lookups.pop(owner, None)
+            ended.set()
+    mismatches = check.mismatches or []
+    for mismatch in mismatches:
+        if mismatch.refuses_writes:
+            raise InvalidArgumentError(f"nothing was written to table {calls.table}: {mismatch.message}")
+    for mismatch in mismatches:
+        indexes_of(calls.connections).warn_once(calls.table, mismatch.index_name, mismatch.message)
+    if is_refreshing and not _needs_result(check, values.json):
+        check.due_s = time.monotonic() + INTERVAL_S
+    return attempts.left_s() * 1000
+
+
+def _check_of(calls: AsyncCalls, codec: JsonCodec) -> _ClassCheck:
+    checks = _CLIENTS.setdefault(calls.connections, {})
+    if len(checks) >= _CHECKS_MAX:
+        checks.clear()
+    return checks.setdefault((calls.table, codec), _ClassCheck())
+
+
+def _needs_result(check: _ClassCheck, codec: JsonCodec) -> bool:
+    return check.mismatches is None and codec.names.has_aliases
+
+
+async def _refresh(
+    calls: AsyncCalls, check: _ClassCheck, codec: JsonCodec, class_name: str, attempts: Attempts
+) -> None:
+    from flotta._async.indexes.index_calls import list_definitions  # programs without typed tables need neither
+    from flotta._core.indexes.written_fields import find_mismatches
+
+    timeout_s = attempts.left_s() if _needs_result(check, codec) else min(LOOKUP_S, attempts.left_s() / 4)
+    try:
+        indexes = await list_definitions(calls, Attempts(timeout_s * 1000))
+    except CLUSTER_FAILURES as error:
+        if _needs_result(check, codec):
+            raise
+        _LOG.debug("the indexes of %s were not listed: %s", calls.table, error)
+    except (NoTableError, PermissionDeniedError):
+        check.mismatches = None  # the write gets this error too, and reports it in its own way
+    except FlottaError as error:
+        _LOG.debug("the gateway does not support indexes: %s", error)
+        check.mismatches = []
+    else:
+        check.mismatches = list(find_mismatches(codec, class_name, indexes))

@@ -1,0 +1,61 @@
+"""The names under which the fields of a pydantic core schema are stored and read. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+Schema = Mapping[str, Any]
+
+
+def schemas_in(schema: Any) -> Iterator[Schema]:
+    """The schema and all that it contains, parents first."""
+    if isinstance(schema, dict) and isinstance(schema.get("type"), str):
+        yield schema
+        schema = [part for name, part in schema.items() if name not in ("default", "metadata")]  # these hold user data
+    if isinstance(schema, dict):
+        schema = list(schema.values())
+    if isinstance(schema, list | tuple):
+        for part in schema:
+            yield from schemas_in(part)
+
+
+def has_fields(schema: Schema) -> bool:
+    return schema["type"] in ("dataclass-args", "model-fields", "typed-dict")
+
+
+def fields_of(schema: Schema) -> Mapping[str, Schema]:
+    """By attribute name."""
+    if schema["type"] == "dataclass-args":
+        return {field["name"]: field for field in schema["fields"]}
+    return schema["fields"] if has_fields(schema) else {}
+
+
+def stored_name(attribute: str, field: Schema, by_alias: bool) -> str:
+    return str(field.get("serialization_alias", attribute)) if by_alias else attribute
+
+
+def all_names(attribute: str, field: Schema) -> set[str]:
+    """The attribute and its aliases. A validation alias is a name, a path, or a list of paths."""
+    names = {attribute, field.get("serialization_alias", attribute)}
+    alias = field.get("validation_alias", attribute)
+    if isinstance(alias, str):
+        return names | {alias}
+    paths = [alias] if isinstance(alias[0], str) else alias
+    return names | {".".join(map(str, path)) for path in paths}
+
+
+class FieldNames:
+    """A summary of all classes in a schema."""
+
+    def __init__(self, root: Schema, by_alias: bool) -> None:
+        self.stored: set[str] = set()
+        self.has_aliases = False
+        self.attributes: dict[type, dict[str, str]] = {}  # by class and stored name; empty without `by_alias`
+        for schema in schemas_in(root):
+            for attribute, field in fields_of(schema).items():
+                self.stored.add(stored_name(attribute, field, by_alias))
+                self.has_aliases |= len(all_names(attribute, field)) > 1
+            if by_alias and schema["type"] in ("model", "dataclass") and not schema.get("root_model"):
+                fields = fields_of(next(filter(has_fields, schemas_in(schema["schema"])), schema))
+                self.attributes[schema["cls"]] = {stored_name(name, fields[name], by_alias): name for name in fields}

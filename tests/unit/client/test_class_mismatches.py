@@ -1,0 +1,114 @@
+"""Which differences between a class and an index matter, and to which queries."""
+
+import pickle
+from dataclasses import dataclass
+from typing import Annotated
+
+import pytest
+from flotta import AnyOf, IndexField
+from flotta._core.indexes.class_fields import review_class
+from flotta._core.indexes.index_fields import WantedIndex
+from flotta._core.indexes.index_queries import query_of
+from flotta._core.indexes.missing_fields import rows_under_default
+from flotta._core.indexes.written_fields import find_mismatches
+from flotta._core.values import Values
+from pydantic import AliasChoices, AliasPath, BaseModel, Field, create_model, model_serializer
+
+
+def model(**fields):
+    return create_model("Model", **{name: (str, field) for name, field in fields.items()})
+
+
+@dataclass
+class Contact:
+    address: Annotated[str, Field(alias="email")]
+
+
+@dataclass
+class Team:
+    members: Annotated[list[Contact], Field(alias="people")]
+    owner: Annotated[Contact | None, Field(alias="boss")] = None
+
+
+class Open(BaseModel, extra="allow"):
+    address: str = Field(alias="email")
+
+
+class Serialized(BaseModel):
+    address: str = Field(alias="email")
+
+    @model_serializer
+    def stored(self):
+        return {"email": self.address}
+
+
+def outcome(values, field, unique):
+    index = WantedIndex("i", [field], unique, False, None).definition()
+    mismatches = find_mismatches(values.json, values.name, [index])
+    return "".join("raises" if mismatch.refuses_writes else "warns" for mismatch in mismatches)
+
+
+@pytest.mark.parametrize(
+    ("kind", "path", "by_name", "by_alias"),
+    [
+        (Contact, "email", "raises", ""),
+        (Contact, "address", "", "raises"),
+        (Contact, "other", "warns", "warns"),
+        (Team, "boss.email", "raises", ""),
+        (Team, "owner.email", "raises", "raises"),
+        (dict[str, Contact], "home.email", "warns", ""),
+        (model(address=Field(validation_alias=AliasChoices("address", "email"))), "email", "raises", "raises"),
+        (model(address=Field(validation_alias=AliasPath("home", "email"))), "home.email", "raises", "raises"),
+        (model(address=Field(serialization_alias="email")), "email", "raises", ""),
+        (model(address=Field(validation_alias="email"), email=Field()), "email", "", ""),
+        (model(email=Field("", exclude=True)), "email", "warns", "warns"),
+        (Open, "email", "raises", ""),
+        (Open, "other", "", ""),
+        (Serialized, "email", "warns", ""),
+        (Contact | model(email=Field()), "email", "warns", ""),
+        (Team | model(email=Field()), "email", "", ""),
+    ],
+)
+def test_only_a_certain_rename_under_a_constraint_is_refused(kind, path, by_name, by_alias):
+    field = IndexField(path, str)
+    assert outcome(Values(kind), field, unique=True) == by_name
+    assert outcome(Values(kind, by_alias=True), field, unique=True) == by_alias
+    assert outcome(Values(kind), field, unique=False) == (by_name and "warns")
+
+
+def test_another_stored_type_warns():
+    assert outcome(Values(Contact), IndexField("address", int), unique=False) == "warns"
+    assert outcome(Values(Contact), IndexField("address", str, is_list=True), unique=False) == "warns"
+    assert outcome(Values(Contact), IndexField("address", "date"), unique=False) == ""
+
+
+def test_unknown_fields_follow_an_object_that_is_stored_by_alias():
+    values = pickle.loads(pickle.dumps(Values(Team, by_alias=True)))
+    _, data = values.update(b"k", b'{"people":[{"email":"a","age":1}],"size":2}', lambda old: Team([], old.members[0]))
+    assert data == b'{"people":[],"boss":{"email":"a","age":1},"size":2}'
+
+
+@pytest.mark.parametrize(
+    ("values", "bounds", "checked"),
+    [
+        (["red", "paid"], {}, None),
+        (["red", AnyOf(["paid", None])], {}, None),
+        (["red"], {"end": "free"}, None),
+        (["red"], {"start": "g", "end": "trial"}, None),
+        (["red"], {"prefix": "p"}, None),
+        (["red", "FREE"], {}, ["red", "trial"]),
+        (["red", "trial"], {}, ["red", "trial"]),
+        (["red"], {"start": "trial"}, ["red", "trial"]),
+        (["red"], {"prefix": "fr"}, ["red", "trial"]),
+        (["red"], {}, ["red", "trial"]),
+        ([AnyOf(["red", "blue"]), AnyOf(["free", "paid"])], {}, [AnyOf(["red", "blue"]), "trial"]),
+        ([], {"start": "red"}, []),
+    ],
+)
+def test_only_a_query_that_includes_a_default_checks_rows(values, bounds, checked):
+    fields = [IndexField("team", str), IndexField("plan", str, "trial", ignore_case=True)]
+    index = WantedIndex("i", fields, False, False, None).definition()
+    codec = Values(model(team=Field(), plan=Field("free"))).json
+    (conflict,) = review_class(codec, "Model", index.SerializeToString()).conflicts
+    expected = None if checked is None else query_of("t", "i", checked)
+    assert rows_under_default(index, query_of("t", "i", values, **bounds), conflict) == expected
