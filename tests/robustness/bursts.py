@@ -32,7 +32,10 @@ BURST_CALLS_MAX = 2_000
 BURST_RATIO_MAX = 1.5
 TIMEOUT_S = 5
 OPEN_CALLS_MAX = 20_000
-OPEN_LARGE_CALLS_MAX = 300
+OPEN_CALLS_BY_KIND = {
+    "large_put": 300,  # for the client's memory
+    "take": 500,  # each call is a consumer, which waits instead of failing
+}
 STARTS_PER_TURN = 1_000  # so that the client's own event loop is not what is overloaded
 
 
@@ -73,7 +76,7 @@ async def check_burst(mix, kind, problems):
 
 async def offer_load(address, kind, rate, seconds):
     calls = []
-    open_max = OPEN_LARGE_CALLS_MAX if kind == "large_put" else OPEN_CALLS_MAX
+    open_max = OPEN_CALLS_BY_KIND.get(kind, OPEN_CALLS_MAX)
     zero_s = time.monotonic()
 
     async def call(n):
@@ -113,7 +116,7 @@ async def check_overload(mix, address, kind, peak, seconds, problems):
     print(f"  overload: {share:.2f} of {peak:.0f}/s, {dict(outcomes)}, median failure after {failure_s:.2f} s")
     print(f"  other client: {dict(quiet)}", flush=True)
     if set(outcomes) == {"ok"}:
-        print("  no call failed: one client process cannot overload the cluster with these calls")
+        print("  no call failed, so this load did not test refusals")
     if share < 2 / 3:
         problems.append("the rate collapsed")
     if failure_s > TIMEOUT_S / 2:

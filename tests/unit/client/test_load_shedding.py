@@ -60,6 +60,18 @@ def test_outage_is_not_taken_for_overload():
     assert set(simulate(lambda _: 1, is_up=lambda now_s: now_s < 10)) == {"ok", "late"}
 
 
+def test_limit_outgrows_calls_that_wait_for_a_lost_shard():
+    limiter = Limiter()
+    limiter.open.update(range(500))
+    limiter.record(4, TIMEOUT_S, 0, is_served=True)
+    limiter.record(5, TIMEOUT_S, 0, is_served=False)
+    admitted = []
+    for tick in range(40):
+        admitted.append(limiter.admits(TIMEOUT_S, tick / 10))
+        limiter.record(0.001, TIMEOUT_S, tick / 10, is_served=True)
+    assert (admitted[0], admitted[-1]) == (False, True)
+
+
 @pytest.fixture(params=["client", "gateway"])
 async def late_client(request, monkeypatch):
     """All its calls time out. The parameter says who notices first."""

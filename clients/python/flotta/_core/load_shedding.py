@@ -20,10 +20,10 @@ OPEN_MIN = 32  # so many open requests are always allowed
 LIMITERS_MAX = 1_024
 # These are multiples of a call's timeout.
 _LATE = 7 / 8  # a call that fails at this age has run out of time
-_SLOW = 1 / 2  # the age of a slow success, and how long it counts as a sign
-_TARGET = 1 / 8  # the latency of one request under the limit
-_QUEUED = 1 / 32  # a success at this age shows that requests still queue
-_RECOVERY = 4  # without such a success; the cluster may first have to finish requests that have timed out
+_SLOW = 1 / 4  # a success at this age lowers the limit
+_FAST = 1 / 10  # the limit rises while all successes are younger
+_INTERVAL = 1 / 16  # between changes of the limit
+_RECOVERY = 4  # shedding outlasts the last success, because the cluster may still work on requests that timed out
 
 
 class Limiter:
@@ -32,43 +32,48 @@ class Limiter:
     def __init__(self) -> None:
         self.open: set[object] = set()
         self.is_shedding = False
+        self._limit: float = OPEN_MIN
+        self._began_s = -math.inf  # of shedding
+        self._adjusted_s = -math.inf
+        self._age_max_s = 0.0  # of the successes since then
+        # When each of these last happened.
+        self._served_s = -math.inf
         self._slow_s = -math.inf
-        self._queued_s = -math.inf
-        self._needed_s = -math.inf  # the last refusal, or the start of shedding
         self._refused_s = -math.inf
-        self._rate = 0.0  # successful requests per second
-        self._successes = 0
-        self._counted_since_s = -math.inf
 
     def admits(self, timeout_s: float, now_s: float) -> bool:
-        """Whether a new call may begin. The limit follows from Little's law."""
-        has_drained = not self.open and now_s - self._refused_s > timeout_s * _QUEUED
-        if has_drained or now_s - self._needed_s > timeout_s or now_s - self._queued_s > timeout_s * _RECOVERY:
+        """Whether a new call may begin."""
+        has_drained = not self.open and now_s - self._refused_s > timeout_s * _INTERVAL
+        is_needless = now_s - max(self._began_s, self._refused_s) > timeout_s
+        if has_drained or is_needless or now_s - self._served_s > timeout_s * _RECOVERY:
             self.is_shedding = False
-        if not self.is_shedding or len(self.open) < max(OPEN_MIN, self._rate * timeout_s * _TARGET):
+        if not self.is_shedding or len(self.open) < self._limit:
             return True
-        self._refused_s = self._needed_s = now_s
+        self._refused_s = now_s
         return False
 
     def record(self, age_s: float, timeout_s: float, now_s: float, *, is_served: bool) -> None:
         """A request has ended, at this age of its call. Needed only while shedding, or with `OPEN_MIN` open ones."""
         if is_served:
-            self._count_success(timeout_s, now_s)
-            if age_s > timeout_s * _QUEUED:
-                self._queued_s = now_s
+            self._served_s = now_s
+            self._age_max_s = max(self._age_max_s, age_s)
             if age_s > timeout_s * _SLOW:
                 self._slow_s = now_s
-        elif age_s > timeout_s * _LATE and not self.is_shedding and now_s - self._slow_s < timeout_s * _SLOW:
-            self._needed_s = now_s
+            if now_s - self._adjusted_s > timeout_s * _INTERVAL:
+                self._adjust_limit(timeout_s, now_s)
+        elif age_s > timeout_s * _LATE and not self.is_shedding and now_s - self._slow_s < timeout_s:
+            self._began_s = now_s
+            self._limit = OPEN_MIN
             self.is_shedding = True
 
-    def _count_success(self, timeout_s: float, now_s: float) -> None:
-        self._successes += 1
-        elapsed_s = now_s - self._counted_since_s
-        if elapsed_s > timeout_s * _TARGET:
-            self._rate = (self._rate + self._successes / elapsed_s) / 2
-            self._successes = 0
-            self._counted_since_s = now_s
+    def _adjust_limit(self, timeout_s: float, now_s: float) -> None:
+        """Only successes count, so the limit outgrows the calls that wait for a lost shard."""
+        if self._age_max_s > timeout_s * _SLOW:
+            self._limit = max(OPEN_MIN, self._limit * 0.75)
+        elif self._age_max_s < timeout_s * _FAST and self._refused_s >= self._adjusted_s:
+            self._limit *= 1.5
+        self._age_max_s = 0.0
+        self._adjusted_s = now_s
 
 
 class Limiters(dict[Hashable, Limiter]):
