@@ -68,6 +68,7 @@ Their calls are awaited, and their iterators and context managers are asynchrono
             "QueueStats",
             "Schedule",
             "ScheduleInfo",
+            "RewriteProgress",
             "Outcome",
             "HeldLock",
             "LockInfo",

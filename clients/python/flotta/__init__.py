@@ -36,6 +36,7 @@ from flotta.errors import (
     PermissionDeniedError,
     PreconditionFailedError,
     RateLimitedError,
+    RewriteError,
     UnansweredReadError,
     UnavailableError,
     UpgradeRequiredError,
@@ -63,6 +64,7 @@ from flotta.models import (
     ScheduleInfo,
     TableInfo,
 )
+from flotta.rewrite_progress import RewriteProgress
 from flotta.urls import split_url
 
 if TYPE_CHECKING:
@@ -162,6 +164,8 @@ __all__ = [
     "QueueStats",
     "RateLimitedError",
     "Request",
+    "RewriteError",
+    "RewriteProgress",
     "Scan",
     "Schedule",
     "ScheduleInfo",

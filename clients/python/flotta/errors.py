@@ -8,6 +8,7 @@ were applied. A missing key is not an error: `get` and `delete` return None.
 from __future__ import annotations
 
 from flotta.changes import Change
+from flotta.rewrite_progress import RewriteProgress
 
 
 class FlottaError(Exception):
@@ -55,6 +56,18 @@ class DecodeError(FlottaError):
         super().__init__(message)
         self.key = key
         self.change: Change | None = None
+
+
+class RewriteError(FlottaError):
+    """`rewrite` has finished, but some rows failed and are unchanged. `failures` maps the first 100 of their keys to
+    their errors, and `progress` has the counts."""
+
+    def __init__(
+        self, message: str, *, progress: RewriteProgress | None = None, failures: dict[bytes, Exception] | None = None
+    ) -> None:
+        super().__init__(message)
+        self.progress = progress or RewriteProgress()
+        self.failures = failures or {}
 
 
 class PermissionDeniedError(FlottaError):

@@ -12,6 +12,7 @@ from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
+from flotta.rewrite_progress import RewriteProgress
 
 if TYPE_CHECKING:
     from flotta._async.commits.conditional import AsyncConditional
@@ -246,6 +247,35 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
+
+    async def rewrite(
+        self,
+        function: Callable[[V], V | Data],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        dry_run: bool = False,
+        rate: int = 0,
+        on_progress: Callable[[RewriteProgress], object] | None = None,
+        on_error: Callable[[bytes, Exception], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> RewriteProgress:
+        """Like `update`, for every key that starts with `prefix` and lies in [start, end). No concurrent write is lost.
+        Unchanged rows are not written, and the rows of queues are skipped.
+
+        `function` must be idempotent, because it can be given its own result. With `dry_run`, nothing is written.
+        `rate` limits the rows read per second; 0 means no limit. `on_progress` is called after each page, and
+        `timeout_ms` applies to each request.
+
+        A row fails if it cannot be decoded, `function` raises, or the new value is refused. The call continues, and
+        raises RewriteError at the end, unless `on_error` takes each key and error. After any other error, some rows may
+        have been written: call it again, or pass the last progress's `next_key` as `start`.
+        """
+        from flotta._async.rewrites import AsyncRewrite
+
+        rewrite = AsyncRewrite(self._calls, function, on_error, timeout_ms)
+        return await rewrite.run(scan_request(prefix, start, end), flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> AsyncConditional[V]:
         """Build a conditional commit, which needs no prior read:

@@ -13,6 +13,7 @@ from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
 from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
+from flotta.rewrite_progress import RewriteProgress
 
 if TYPE_CHECKING:
     from flotta._sync.commits.conditional import Conditional
@@ -247,6 +248,35 @@ class Table(KeyCalls[V]):
 
         updated: V | None = transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
+
+    def rewrite(
+        self,
+        function: Callable[[V], V | Data],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        dry_run: bool = False,
+        rate: int = 0,
+        on_progress: Callable[[RewriteProgress], object] | None = None,
+        on_error: Callable[[bytes, Exception], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> RewriteProgress:
+        """Like `update`, for every key that starts with `prefix` and lies in [start, end). No concurrent write is lost.
+        Unchanged rows are not written, and the rows of queues are skipped.
+
+        `function` must be idempotent, because it can be given its own result. With `dry_run`, nothing is written.
+        `rate` limits the rows read per second; 0 means no limit. `on_progress` is called after each page, and
+        `timeout_ms` applies to each request.
+
+        A row fails if it cannot be decoded, `function` raises, or the new value is refused. The call continues, and
+        raises RewriteError at the end, unless `on_error` takes each key and error. After any other error, some rows may
+        have been written: call it again, or pass the last progress's `next_key` as `start`.
+        """
+        from flotta._sync.rewrites import Rewrite
+
+        rewrite = Rewrite(self._calls, function, on_error, timeout_ms)
+        return rewrite.run(scan_request(prefix, start, end), flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> Conditional[V]:
         """Build a conditional commit, which needs no prior read:

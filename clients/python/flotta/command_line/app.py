@@ -51,6 +51,7 @@ SECTIONS = {
         "worker": "worker.worker",
         "load": "load.load",
         "export": "export.export",
+        "rewrite": "rewrite.rewrite",
     },
     "Tables": {
         "table": "tables.group",

@@ -1,0 +1,190 @@
+"""`Table.rewrite`: scans a range, and writes each page back in conditional commits.
+
+A batch that conflicts or is refused is bisected. A single row that still fails gets a transaction, which queues for a
+hot key, and keeps a TTL on an older cluster too.
+
+Invariants:
+- Progress is reported only when every row of the page is done or has failed.
+- The caller's functions run one at a time, in the caller's thread.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+from flotta_cluster.hashing import table_of
+from flotta_cluster.text_format import count
+from flotta_proto.flotta.kv_pb2 import ScanRequest
+from flotta_proto.flotta.txn_pb2 import CommitResponse
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.commits.bulk_puts import SHARDS_AT_ONCE
+from flotta._async.commits.transactions import answer_to
+from flotta._async.primitives import Event, run_all
+from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._async.transactions.transact import transact
+from flotta._async.transactions.transaction import AsyncTransaction
+from flotta._core import arguments
+from flotta._core.messages import PAGE_ROWS, raise_unless_ok
+from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
+from flotta._interruptions import is_interruption
+from flotta.errors import DuplicateError, FlottaError, InvalidArgumentError, OutcomeUnknownError, RewriteError
+from flotta.models import Duration, Entry, Get
+from flotta.rewrite_progress import RewriteProgress
+
+FAILURES_KEPT = 100
+FAILURES_IN_MESSAGE = 3
+PAGES_PER_S = 10  # with a rate, so that the load is even
+_REFUSALS = (Status.INVALID_ARGUMENT, Status.PRECONDITION_FAILED, Status.PAYLOAD_TOO_LARGE)  # one row may be the cause
+
+
+class AsyncRewrite:
+    """One call of `rewrite`."""
+
+    def __init__(
+        self,
+        calls: AsyncCalls,
+        function: Callable[[Any], Any],
+        on_error: Callable[[bytes, Exception], object] | None,
+        timeout_ms: Duration | None,
+    ) -> None:
+        arguments.callback("function", function, "that takes the value and returns a new one")
+        if on_error is not None:
+            arguments.callback("on_error", on_error, "that takes a key and an exception")
+        self._raw_calls = calls.of_table(calls.table)
+        self._converter = Converter(function, calls.values)
+        self._on_error = on_error
+        self._timeout_ms = timeout_ms
+        self._placement = Placement()
+        self._changed = 0
+        self._failed = 0
+        self._failures: dict[bytes, Exception] = {}
+
+    async def run(
+        self, request: ScanRequest, dry_run: bool, rate: int, on_progress: Callable[[RewriteProgress], object] | None
+    ) -> RewriteProgress:
+        rate = arguments.count("rate", rate, arguments.UINT32_MAX, "for no limit")
+        if on_progress is not None:
+            arguments.callback("on_progress", on_progress, "that takes a RewriteProgress")
+        page_rows = min(max(1, rate // PAGES_PER_S), PAGE_ROWS) if rate else 0
+        scan: AsyncScan = AsyncScan(AsyncPager(self._raw_calls, self._timeout_ms), request, 0, page_rows)
+        progress = RewriteProgress(next_key=request.start)
+        page_began_s = time.monotonic()
+        async for page in scan.pages():
+            rows = application_rows(page)
+            edits = self._convert(rows)
+            if dry_run:
+                self._changed += len(edits)
+            else:
+                await self._write(edits)
+            next_key = key_after(page.entries[-1].key) if page.entries else progress.next_key
+            progress = RewriteProgress(progress.scanned + len(rows), self._changed, self._failed, next_key)
+            if on_progress is not None:
+                on_progress(progress)
+            if rate and page.token:
+                await Event().wait(max(0, page_began_s + len(page.entries) / rate - time.monotonic()))
+                page_began_s = time.monotonic()
+        self._raise_failures(progress)
+        return progress
+
+    def _convert(self, rows: Iterable[Entry]) -> list[Edit]:
+        edits = []
+        for row in rows:
+            outcome = self._try_convert(row)
+            if isinstance(outcome, Exception):
+                self._fail(row.key, outcome)
+            elif outcome is not None:
+                edits.append(outcome)
+        return edits
+
+    def _try_convert(self, row: Entry) -> Edit | Exception | None:
+        try:
+            return self._converter.edit_of(row)
+        except Exception as error:
+            if is_interruption(error, error.__context__, is_cancelled=False):
+                raise
+            return error
+
+    async def _write(self, edits: list[Edit]) -> None:
+        pending = self._placement.group(edits)
+        while pending:
+            batches = pending[-SHARDS_AT_ONCE:]  # depth first, so that a refusal of all writes is raised early
+            del pending[-SHARDS_AT_ONCE:]
+            for batch, response in zip(batches, await self._commit_all(batches), strict=True):
+                if response.shard_count and response.status.shard_id:
+                    self._placement = Placement(table_of(response.status.shard_id), response.shard_count)
+                if response.status.code == Status.OK and response.succeeded:
+                    self._changed += len(batch)
+                elif len(batch) == 1:
+                    await self._write_alone(batch[0].stored.key)
+                elif response.status.code == Status.OK:
+                    pending += await self._reread(batch)
+                else:
+                    pending += self._placement.divide(batch)
+
+    async def _commit_all(self, batches: list[list[Edit]]) -> list[CommitResponse]:
+        """Raises an error only after all commits have ended."""
+
+        async def commit(batch: list[Edit]) -> CommitResponse | FlottaError:
+            try:
+                response = await answer_to(self._raw_calls, txn_of(batch), self._raw_calls.attempts(self._timeout_ms))
+                if response.status.code not in _REFUSALS:
+                    raise_unless_ok(response.status)
+            except FlottaError as error:
+                return error
+            return response
+
+        outcomes = await run_all([partial(commit, batch) for batch in batches])
+        if errors := [outcome for outcome in outcomes if isinstance(outcome, FlottaError)]:
+            raise max(errors, key=lambda error: isinstance(error, OutcomeUnknownError))
+        return [outcome for outcome in outcomes if isinstance(outcome, CommitResponse)]
+
+    async def _reread(self, batch: list[Edit]) -> list[list[Edit]]:
+        """The batches to send after a conflict. Rows that have changed may be hot, so they go separately."""
+        rows = await self._raw_calls.each([Get(edit.stored.key) for edit in batch], lambda: self._timeout_ms)
+        current = []
+        overwritten = []
+        for edit, row in zip(batch, rows, strict=True):
+            if row is None:  # deleted or expired
+                continue
+            if row.version == edit.stored.version:
+                current.append(edit)
+            else:
+                overwritten.append(row)
+        return self._placement.divide(current) + self._placement.divide(self._convert(overwritten))
+
+    async def _write_alone(self, key: bytes) -> None:
+        async def write(t: AsyncTransaction[bytes]) -> Edit | Exception | None:
+            row = await t.get(key)
+            outcome = None if row is None else self._try_convert(row)
+            if isinstance(outcome, Edit):
+                await t.update(key, lambda _: outcome.value)
+            return outcome
+
+        try:
+            result = await transact(self._raw_calls, write, self._timeout_ms, "")
+        except (InvalidArgumentError, DuplicateError) as refusal:
+            result = refusal
+        if isinstance(result, Exception):
+            self._fail(key, result)
+        elif result is not None:
+            self._changed += 1
+
+    def _fail(self, key: bytes, error: Exception) -> None:
+        self._failed += 1
+        if self._on_error is not None:
+            self._on_error(key, error)
+        elif len(self._failures) < FAILURES_KEPT:
+            self._failures[key] = error
+
+    def _raise_failures(self, progress: RewriteProgress) -> None:
+        if not self._failures:
+            return
+        keys = list(self._failures)[:FAILURES_IN_MESSAGE]
+        examples = ", ".join(f"{key!r} ({type(self._failures[key]).__name__})" for key in keys)
+        message = f"{progress.failed} of {count(progress.scanned, 'row')} failed, such as {examples}"
+        raise RewriteError(message, progress=progress, failures=self._failures) from self._failures[keys[0]]

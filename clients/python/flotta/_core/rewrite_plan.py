@@ -1,0 +1,129 @@
+"""Decides what a rewrite writes, and in which commits. Pure.
+
+Invariant: a new value is written only on condition that the row still has the version from which it was computed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from flotta_cluster.hashing import has_tags, table_key_hash, table_of
+from flotta_cluster.queue_rows import QUEUE_PREFIX
+from flotta_cluster.ranges import after_prefix
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+from flotta_proto.flotta.txn_pb2 import Compare, Txn
+
+from flotta._core import arguments
+from flotta._core.values import Values
+from flotta.errors import InvalidArgumentError
+from flotta.models import Entry, Page
+
+BATCH_ROWS_MAX = 1_000
+BATCH_BYTES_MAX = 1 << 20  # the shard's other writes wait behind a batch
+
+
+class Edit(NamedTuple):
+    stored: Entry
+    value: bytes
+
+
+def application_rows(page: Page) -> Sequence[Entry]:
+    """Omits the rows of queues, which exist only in tables with tags."""
+    if all(has_tags(table_of(shard_id)) for shard_id in page.revisions):
+        return [entry for entry in page.entries if not entry.key.startswith(QUEUE_PREFIX)]
+    return page.entries
+
+
+def key_after(key: bytes) -> bytes:
+    """The next possible key, or `key` itself if it is the last one."""
+    if len(key) < KEY_BYTES_MAX:
+        return key + b"\0"
+    return after_prefix(key) or key
+
+
+class Converter:
+    """Applies the caller's function to stored rows."""
+
+    def __init__(self, function: Callable[[Any], Any], values: Values | None) -> None:
+        self._function = function
+        self._values = values
+
+    def edit_of(self, stored: Entry) -> Edit | None:
+        """None if the row needs no write."""
+        if self._values is None:
+            data = arguments.value(self._call(stored.value))
+        else:
+            _, data = self._values.update(stored.key, stored.value, self._call)
+            if self._values.json is not None and _is_same_json(stored.value, data):
+                return None
+        return None if data == stored.value else Edit(stored, data)
+
+    def _call(self, value: Any) -> Any:
+        result = self._function(value)
+        if result is None:
+            raise InvalidArgumentError("function returned None; it must return the value, changed or not")
+        return result
+
+
+def _is_same_json(old: bytes, new: bytes) -> bool:
+    """Ignores spaces and the order of fields, in which other writers differ."""
+    if old == new:
+        return True
+    if old.count(b":") != new.count(b":"):  # a field was added or removed
+        return False
+    old_tree = json.loads(old.decode())
+    new_tree = json.loads(new.decode())
+    if old_tree != new_tree:
+        return False
+    return json.dumps(old_tree, sort_keys=True) == json.dumps(new_tree, sort_keys=True)  # in Python, 1 == 1.0 == True
+
+
+class Placement(NamedTuple):
+    """How a table places its keys, as a commit's response last reported it."""
+
+    table_id: str = ""
+    shards: int = 1
+
+    def group(self, edits: list[Edit]) -> list[list[Edit]]:
+        """Batches of bounded size, each within one shard."""
+        if self.shards == 1:
+            return _limit_size(edits)
+        by_shard: dict[int, list[Edit]] = defaultdict(list)
+        for edit in edits:
+            by_shard[table_key_hash(self.table_id, edit.stored.key) % self.shards].append(edit)
+        return [batch for group in by_shard.values() for batch in _limit_size(group)]
+
+    def divide(self, edits: list[Edit]) -> list[list[Edit]]:
+        """Smaller batches for one that failed: by shard if it spans several, or else by bisection."""
+        batches = self.group(edits)
+        return batches if len(batches) > 1 else _halves(edits)
+
+
+def _limit_size(edits: list[Edit]) -> list[list[Edit]]:
+    if not edits:
+        return []
+    fits = len(edits) <= BATCH_ROWS_MAX and sum(len(edit.value) for edit in edits) <= BATCH_BYTES_MAX
+    if fits or len(edits) == 1:
+        return [edits]
+    return [batch for half in _halves(edits) for batch in _limit_size(half)]
+
+
+def _halves(edits: list[Edit]) -> list[list[Edit]]:
+    middle = len(edits) // 2
+    return [half for half in (edits[:middle], edits[middle:]) if half]
+
+
+def txn_of(batch: list[Edit]) -> Txn:
+    """Only rows that expire need the step `rewrite`, which an older cluster refuses."""
+    txn = Txn()
+    by_version = Compare.VERSION
+    for stored, value in batch:
+        txn.compares.add(key=stored.key, target=by_version, version=stored.version)
+        step = txn.success.add()
+        put = step.rewrite if stored.expire_time_ms else step.put
+        put.key = stored.key
+        put.value = value
+    return txn
