@@ -2,10 +2,13 @@
 
 from collections import Counter
 from contextlib import closing
+from dataclasses import replace
 from random import Random
 
 import pytest
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
+from flotta_storage.core.keys import SPLIT_KEY
+from flotta_storage.core.shard_state import Stage
 from flotta_storage.indexes import entry_cursor, index_cursor
 from flotta_storage.indexes.entry_cursor import EntryCursor, IndexState, open_index_cursor
 from flotta_storage.scans.scan_cursor import check_scan
@@ -14,10 +17,10 @@ from indexed_shard import PLAIN, Shard
 HEADS = [b"s:%c#" % letter for letter in b"abcdefg"]
 
 
-def read(shard, wall_ms=None, **fields):
+def read(shard, wall_ms=None, state=None, **fields):
     scan = ScanRange(**{"index_id": PLAIN.id, "rows_max": 99, "bytes_max": 9_999} | fields)
     with closing(shard.machine.freeze()) as view:
-        index = IndexState(view, view, shard.replica.state(), PLAIN, shard.now_ms, wall_ms, checks_locks=True)
+        index = IndexState(view, view, state or shard.replica.state(), PLAIN, shard.now_ms, wall_ms, checks_locks=True)
         cursor = open_index_cursor(index, scan)
         while not cursor.ended:
             cursor.step()
@@ -57,6 +60,17 @@ def test_any_of_waits_only_for_parts_in_its_ranges(count_only):
     shard.txn(leaves="a", between="b")
     shard.prepare(leaves="z", enters="c", between="bb")
     assert read(shard, heads=[b"s:a#", b"s:c#"], count_only=count_only)[2] == {b"leaves", b"enters"}
+
+
+def test_count_leaves_out_foreign_rows_of_a_merge_or_split():
+    shard = Shard(PLAIN)
+    rows = {f"k{number}": "a" for number in range(20)}
+    shard.txn(**rows)
+    half = replace(shard.replica.state(), shard_count=2)
+    owned = sum(half.owns(key.encode()) for key in rows)
+    assert read(shard, state=replace(half, stage=Stage.TARGET), count_only=True)[1].count == owned < 20
+    shard.engine.write(shard.engine.spaces()[0], [(SPLIT_KEY, b"open")], [])
+    assert read(shard, state=half, count_only=True)[1].count == owned
 
 
 def test_limits_of_bytes_lose_no_entry(monkeypatch):
