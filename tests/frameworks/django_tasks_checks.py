@@ -99,7 +99,8 @@ class Checks(unittest.TestCase):
         for queues in (["default", "mail"], []):
             with override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": queues}}):
                 backend.schedule("digest", "@yearly", tasks.echo)
-                self.assertTrue(backend.schedule("digest", "@yearly", in_mail))
+                with mock.patch.object(tasks, "echo", in_mail):  # as if its decorator had changed
+                    self.assertTrue(backend.schedule("digest", "@yearly", in_mail))
                 self.assertEqual(listed(), [("mail", "digest"), ("mail", "foreign")])
                 with self.assertWarnsRegex(UserWarning, "'mail' has another schedule named 'digest'"):
                     backend.schedule("digest", "@yearly", tasks.echo, ["other"])
@@ -109,6 +110,15 @@ class Checks(unittest.TestCase):
                 self.assertEqual(listed(), [("default", "sync"), ("mail", "foreign")])
                 self.assertFalse(backend.queue("default").schedules()[0].overlap)
                 self.assertTrue(backend.set_schedules([]))
+
+    def test_one_call_can_be_scheduled_in_several_queues(self):
+        queues = ["mail", "default", "images"]
+        self.enterContext(override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": queues}}))
+        for is_first_start in (True, False):
+            with self.assertWarnsRegex(UserWarning, "both tick"):
+                changed = [backend.schedule("pulse", "@yearly", tasks.echo.using(queue_name=name)) for name in queues]
+            self.assertEqual(changed, [is_first_start] * 3)
+            self.assertEqual([len(backend.queue(name).schedules()) for name in queues], [1, 1, 1])
 
     def test_result_and_signals(self):
         seen = []

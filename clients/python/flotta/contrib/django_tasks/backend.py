@@ -36,7 +36,7 @@ from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta import Queue, Schedule
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
 from flotta.contrib.django_tasks.groups import group_of, with_group
-from flotta.contrib.django_tasks.schedules import BackendSchedules, TaskSchedule
+from flotta.contrib.django_tasks.schedules import OVERRIDES_QUEUE, BackendSchedules, TaskSchedule
 
 Record = dict[str, Any]
 QUEUE_NAME_MAX = 30  # Django promises result ids under 64 characters
@@ -101,8 +101,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         catch_up_ms: int | timedelta = CATCH_UP_MS_DEFAULT,
         overlap: bool = True,
     ) -> bool:
-        """Like `Queue.schedule`, in the task's queue. `zone` defaults to the setting `TIME_ZONE`. If the task has moved
-        from another of the backend's queues, its schedule moves too."""
+        """Like `Queue.schedule`, in the task's queue. `zone` defaults to the setting `TIME_ZONE`. If the queue in the
+        task's decorator has changed, its schedule moves too."""
         schedule = TaskSchedule(name, cron, task, args, kwargs, zone=zone, catch_up_ms=catch_up_ms, overlap=overlap)
         return self._schedules().declare(schedule)
 
@@ -164,6 +164,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         if group_of(task):
             raise InvalidTask("a scheduled task cannot have a group")
         call = _call_of(task, schedule.args, schedule.kwargs or {}) | {"run_after": None}
+        if task.queue_name != _import_task(task.module_path).queue_name:
+            call[OVERRIDES_QUEUE] = True
         return self.queue(task.queue_name), Schedule(
             schedule.name,
             schedule.cron,

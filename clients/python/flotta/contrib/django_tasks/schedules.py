@@ -21,6 +21,9 @@ from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, replace_schedules
 from flotta.contrib._tables import SharedTable
 
+OVERRIDES_QUEUE = "overrides_queue"  # a key of a scheduled call whose queue was chosen with `Task.using`
+_CALL_KEYS = frozenset({"task", "args", "kwargs"})
+
 
 @dataclass(frozen=True, slots=True)
 class TaskSchedule:
@@ -50,16 +53,15 @@ class BackendSchedules:
         self._queues = queues
 
     def declare(self, task_schedule: TaskSchedule) -> bool:
-        """A schedule of this name in another queue has moved if it makes the same call. Otherwise it may be wanted."""
+        """A schedule of this name in another queue may be wanted, so it stays unless its task has moved."""
         handle, schedule = self._translate(task_schedule)
         name = schedule.name
         declared = new_declaration(handle._spec, schedule)
         warn_of_long_steps([declared], stacklevel=3)
         others = {QueueKeys(queue).schedule(name): queue for queue in self._all_queues() if queue != declared.queue}
-        call = _call_in(declared.row.SerializeToString())
         moved: dict[bytes, str] = {}
         for row in self._read(others):
-            if _call_in(row.value) == call:
+            if _has_moved(_call_in(row.value), json.loads(declared.row.body)):
                 moved[row.key] = others[row.key]
             else:
                 warnings.warn(
@@ -89,10 +91,17 @@ class BackendSchedules:
         return [row for row in self._shared.run(lambda table: table.get_many(list(keys))) if row is not None]
 
 
-def _call_in(row: bytes) -> list[Any] | None:
-    """The path and the arguments of a schedule's task; None if it has no task."""
+def _has_moved(stored: dict[str, Any] | None, declared: dict[str, Any]) -> bool:
+    """With `Task.using`, a program can schedule one call in several queues."""
+    if stored is None or OVERRIDES_QUEUE in stored or OVERRIDES_QUEUE in declared:
+        return False
+    return all(stored[key] == declared[key] for key in _CALL_KEYS)
+
+
+def _call_in(row: bytes) -> dict[str, Any] | None:
+    """None if the schedule has no task."""
     try:
         call = json.loads(ScheduleRow.FromString(row).body)
-        return [call["task"], call["args"], call["kwargs"]]
-    except (DecodeError, ValueError, TypeError, KeyError):
+    except (DecodeError, ValueError):
         return None
+    return call if isinstance(call, dict) and call.keys() >= _CALL_KEYS else None
