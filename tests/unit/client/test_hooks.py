@@ -150,7 +150,8 @@ import django
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connections
-from flotta._hooks.django_connections import await_as_request, call_as_request
+from flotta import hooks
+from flotta._hooks.django_connections import await_as_request, call_as_request, run_dead_hooks_as_request
 
 call_as_request(id, "Django has no settings yet", None)
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
@@ -176,6 +177,17 @@ async def main():
     print([wrapper.connection for wrapper in set(used)])
 
 asyncio.run(main())
+
+@hooks.on_dead
+def lose_connection(queue, job):
+    query("default").connection.close()
+
+@hooks.on_dead
+async def lose_connection_in_task(queue, job):
+    await sync_to_async(lose_connection)(queue, job)
+
+for _ in range(2):
+    run_dead_hooks_as_request("mail", None, asyncio.run)
 """
 
 

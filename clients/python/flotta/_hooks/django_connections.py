@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from flotta._hooks.async_blocks import RunOnLoop
-from flotta._hooks.calls import await_with_hooks, call_with_hooks
+from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks
+from flotta.models import JobInfo
 
 _LOG = logging.getLogger("flotta.worker")
 
@@ -23,27 +24,41 @@ def call_as_request(handler: Callable[[Any], object], job: object, run: RunOnLoo
     try:
         call_with_hooks(handler, job, run)
     finally:
-        refresh_connections()
+        _refresh_connections()
 
 
-def refresh_connections() -> None:
+async def await_as_request(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
+    """`await_with_hooks`, as under ASGI."""
+    await _await_with_own_connections(await_with_hooks(handler, job))
+
+
+def run_dead_hooks_as_request(queue: str, job: JobInfo[Any], run: RunOnLoop) -> None:
+    """Each hook gets its connections as a handler of its kind does."""
+    _refresh_connections()
+    try:
+        run_dead_hooks(queue, job, lambda work: run(_await_with_own_connections(work)))
+    finally:
+        _refresh_connections()
+
+
+def _refresh_connections() -> None:
     """Close this thread's connections that are broken or too old."""
     if _is_django_loaded():
         _call_or_log(_refresh_databases, _close_caches)
 
 
-async def await_as_request(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
-    """`await_with_hooks`, as under ASGI: each job runs its queries in a new thread, so it closes no connection that
-    another job uses. The thread ends with the job, so its connections cannot be kept."""
+async def _await_with_own_connections(work: Coroutine[Any, Any, None]) -> None:
+    """The work runs its queries in a new thread, so it closes no connection that another job uses. The thread ends
+    with the work, so its connections cannot be kept."""
     if not _is_django_loaded():
-        await await_with_hooks(handler, job)
+        await work
         return
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
     from django.db import connections
 
     async with ThreadSensitiveContext():
         try:
-            await await_with_hooks(handler, job)
+            await work
         finally:
             await sync_to_async(_call_or_log)(connections.close_all, _close_caches)
 

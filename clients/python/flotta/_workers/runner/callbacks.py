@@ -18,8 +18,7 @@ from flotta._core.arguments import secret
 from flotta._core.queues.handlers import JobHandler
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._hooks.async_blocks import RunOnLoop
-from flotta._hooks.calls import run_dead_hooks
-from flotta._hooks.django_connections import refresh_connections
+from flotta._hooks.django_connections import run_dead_hooks_as_request
 from flotta._workers.logs import log_safely
 from flotta._workers.messages import DeadJob, GetToken, LogLine, Notice, NoticeHandled, Report, TokenReply
 from flotta._workers.runner.descriptions import list_clients, plain_text, spec_of
@@ -71,12 +70,10 @@ class ApplicationCallbacks:
 
     def _call_dead_hooks(self, dead: DeadJob) -> None:
         queue = spec_of(self._handlers[dead.handler_index])
-        refresh_connections()
         try:
-            run_dead_hooks(queue.name, _describe(queue, dead), self._run_on_loop)
+            run_dead_hooks_as_request(queue.name, _describe(queue, dead), self._run_on_loop)
         except BaseException as error:
             log_safely(logging.ERROR, f"an on_dead hook failed for job {dead.job_id} of queue {queue.name!r}", error)
-        refresh_connections()
 
 
 def _log(line: LogLine) -> None:
