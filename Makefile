@@ -24,7 +24,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
 	mixed-releases mixed-full-disk sim bank \
-	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
+	bank-cross-shard bank-mirrored bank-embedded self-care overload bursts fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
 	nightly network-test indexes-test bookings-test public-data-test queues-test applications-test
@@ -268,6 +268,9 @@ alerts-test: build ## check which alerts Prometheus fires for real outages; ARGS
 
 overload: build-release ## flood a local test gateway and report the effect on a well-behaved client
 	$(PYTHON) tests/robustness/overload.py
+
+bursts: build-release ## check bursts and overload for each kind of call; ARGS=--help lists the options
+	$(PYTHON) tests/robustness/bursts.py $(ARGS)
 
 fuzz: ## fuzz each decoder for SECONDS=n; new inputs go to native/fuzz/corpus
 	scripts/fuzz.sh $(or $(SECONDS),60)
