@@ -20,7 +20,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, get_overloads
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 LINE = 100
@@ -207,7 +207,7 @@ def _text(thing: Any) -> str:
 
 def _signature(name: str, call: Any) -> str:
     """As in the sources, on several lines if it is long."""
-    signature = inspect.signature(call)
+    signature = _typed_signature(call)
     given, is_keyword_only = [], False
     for one in signature.parameters.values():
         if one.name == "self":
@@ -224,6 +224,20 @@ def _signature(name: str, call: Any) -> str:
     if len(short) <= LINE:
         return short
     return f"{name}(\n{''.join(f'    {one},{chr(10)}' for one in given)}){returned}"
+
+
+def _typed_signature(call: Any) -> inspect.Signature:
+    """A method with a separate overload for bytes needs `Any` in its implementation. Its first other one is precise."""
+    signature = inspect.signature(call)
+    overloads = [inspect.signature(overload) for overload in get_overloads(call)]
+    general = [overload for overload in overloads if not str(overload).startswith("(self:")]
+    if len(general) == len(overloads):
+        return signature
+    parameters = [
+        general[0].parameters[name] if "Any" in str(parameter.annotation) else parameter
+        for name, parameter in signature.parameters.items()
+    ]
+    return general[0].replace(parameters=parameters)
 
 
 def _annotation(found: Any) -> str:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import assert_type
 
-from flotta import AsyncClient, Change, Client, Entry, Table
+from flotta import AsyncClient, Change, Client, Entry, Queue, Table, Transaction
 
 
 @dataclass
@@ -42,3 +42,30 @@ async def with_tasks(client: AsyncClient) -> None:
 assert_type(client.transact(lambda t: t.table("orders", Order).get("7")), Entry[Order] | None)
 assert_type(client.transact(lambda t: t.table("own", OrderCodec()).scan()), list[Entry[Order]])
 assert_type(orders.transact(lambda t: t.table("plain").get("k")), Entry[bytes] | None)
+assert_type(client.table("mixed", Order | int), Table[Order | int])
+assert_type(client.queue("mixed", Order | int), Queue[Order | int])
+assert_type(list(orders.scan(keys_only=True)), list[Entry[Order | None]])
+assert_type(list(orders.index("total").scan(keys_only=True)), list[Entry[Order | None]])
+assert_type(orders.get("7", head_only=True), Entry[Order | None] | None)
+assert_type(list(client.scan(keys_only=True)), list[Entry[bytes]])
+
+
+def text_fits_bytes(t: Transaction[bytes], queue: Queue[bytes]) -> None:
+    client.put("7", "text")
+    client.put_many({"7": "text", "8": b"bytes"})
+    client.update("7", lambda old: old.decode())
+    client.conditional().if_value("7", "text").put("7", "text")
+    queue.put("text")
+    t.put("7", "text")
+    t.enqueue(queue, "text")
+
+
+def text_does_not_fit_a_class(t: Transaction[Order], queue: Queue[Order]) -> None:
+    orders.put("7", "text")  # type: ignore[arg-type]
+    orders.put_many({"7": "text"})  # type: ignore[dict-item]
+    orders.update("7", repr)  # type: ignore[arg-type]
+    orders.conditional().put("7", "text")  # type: ignore[arg-type]
+    queue.put("text")  # type: ignore[arg-type]
+    t.put("7", "text")  # type: ignore[arg-type]
+    t.update("7", repr)  # type: ignore[arg-type]
+    t.enqueue(queue, "text")  # type: ignore[misc]

@@ -67,6 +67,7 @@ WRITES = {
     "batch": lambda users: users.batch(iter([Put("2", ANN)])),
     "put_many": lambda users: users.put_many({"2": ANN}),
     "update": lambda users: users.update("1", lambda user: user),
+    "rewrite": lambda users: users.rewrite(lambda user: user),
     "default": lambda users: users.update("2", lambda user: user, default=ANN),
     "conditional": lambda users: users.conditional().if_absent("1").otherwise().put("2", ANN).commit(),
     "transact": lambda users: users.transact(lambda t: t.put("2", ANN)),

@@ -24,6 +24,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.bulk_puts import SHARDS_AT_ONCE
 from flotta._async.commits.transactions import answer_to
+from flotta._async.indexes.class_checks import check_class
 from flotta._async.primitives import Event, run_all
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.transactions.transact import transact
@@ -55,6 +56,7 @@ class AsyncRewrite:
         arguments.callback("function", function, "that takes the value and returns a new one")
         if on_error is not None:
             arguments.callback("on_error", on_error, "that takes a key and an exception")
+        self._calls = calls
         self._raw_calls = calls.of_table(calls.table)
         self._converter = Converter(function, calls.values)
         self._on_error = on_error
@@ -77,6 +79,8 @@ class AsyncRewrite:
         async for page in scan.pages():
             rows = application_rows(page)
             edits = self._convert(rows)
+            if edits:
+                await check_class(self._calls, self._timeout_ms)
             if dry_run:
                 self._changed += len(edits)
             else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Generic, Self
+from typing import Any, Generic, Literal, Self, overload
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import check_class, is_check_due
@@ -26,6 +26,29 @@ class AsyncKeyCalls(Generic[V]):
         values = "" if self._calls.values is None else f" of {self._calls.values.name}"
         return f"<{type(self).__name__} {self._calls.table!r}{values} at {self._calls.connections.addresses}>"
 
+    @overload
+    async def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        head_only: Literal[False] = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[V] | None: ...
+
+    @overload
+    async def get(
+        self: AsyncKeyCalls[bytes],
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[bytes] | None: ...
+
+    @overload
     async def get(
         self,
         key: Data,
@@ -34,7 +57,17 @@ class AsyncKeyCalls(Generic[V]):
         max_staleness_ms: Duration = 0,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
-    ) -> Entry[V] | None:
+    ) -> Entry[V | None] | None: ...
+
+    async def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[Any] | None:
         """Return the entry for `key`, or None if the key does not exist.
 
         `consistency`: a STRONG read sees every write acknowledged before it. An EVENTUAL read can be served by any
@@ -42,6 +75,32 @@ class AsyncKeyCalls(Generic[V]):
         entry's value is empty.
         """
         return await self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)
+
+    @overload
+    async def put(
+        self,
+        key: Data,
+        value: V,
+        *,
+        ttl_ms: Duration = 0,
+        if_version: int | None = None,
+        if_absent: bool = False,
+        request_id: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> int: ...
+
+    @overload
+    async def put(
+        self: AsyncKeyCalls[bytes],
+        key: Data,
+        value: Data,
+        *,
+        ttl_ms: Duration = 0,
+        if_version: int | None = None,
+        if_absent: bool = False,
+        request_id: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> int: ...
 
     async def put(
         self,
@@ -146,6 +205,29 @@ class AsyncSession(AsyncKeyCalls[V]):
     async def __aexit__(self, *_: object) -> None:
         """The client stays open."""
 
+    @overload
+    async def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.EVENTUAL,
+        max_staleness_ms: Duration = 0,
+        head_only: Literal[False] = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[V] | None: ...
+
+    @overload
+    async def get(
+        self: AsyncSession[bytes],
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.EVENTUAL,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[bytes] | None: ...
+
+    @overload
     async def get(
         self,
         key: Data,
@@ -154,7 +236,17 @@ class AsyncSession(AsyncKeyCalls[V]):
         max_staleness_ms: Duration = 0,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
-    ) -> Entry[V] | None:
+    ) -> Entry[V | None] | None: ...
+
+    async def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.EVENTUAL,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[Any] | None:
         """Read a key, as `AsyncClient.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
         return await self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)

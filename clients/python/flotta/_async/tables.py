@@ -33,6 +33,45 @@ class AsyncTable(AsyncKeyCalls[V]):
         read."""
         return AsyncSession(self._calls.in_session())
 
+    @overload
+    def scan(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: Literal[False] = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[V]: ...
+
+    @overload
+    def scan(
+        self: AsyncTable[bytes],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[bytes]: ...
+
+    @overload
     def scan(
         self,
         prefix: Data = b"",
@@ -49,7 +88,25 @@ class AsyncTable(AsyncKeyCalls[V]):
         token: bytes | str = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
-    ) -> AsyncScan[V]:
+    ) -> AsyncScan[V | None]: ...
+
+    def scan(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[Any]:
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order.
 
         `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
@@ -226,15 +283,37 @@ class AsyncTable(AsyncKeyCalls[V]):
             request_id = salt_request_id(request_id)
         return await transact.transact(self._calls, function, timeout_ms, request_id)
 
+    @overload
+    async def update(
+        self: AsyncTable[bytes],
+        key: Data,
+        function: Callable[[bytes], Data],
+        *,
+        default: bytes | None = None,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> bytes | None: ...
+
+    @overload
     async def update(
         self,
         key: Data,
-        function: Callable[[V], V | Data],
+        function: Callable[[V], V],
         *,
         default: V | None = None,
         ttl_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
-    ) -> V | None:
+    ) -> V | None: ...
+
+    async def update(
+        self,
+        key: Data,
+        function: Callable[[Any], Any],
+        *,
+        default: Any = None,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Any:
         """Atomically replace the value of `key` with `function(value)`. Returns the new value.
 
         `function` must be a plain (not async) function. It is called again if the key is changed concurrently. If the
@@ -248,9 +327,39 @@ class AsyncTable(AsyncKeyCalls[V]):
         updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
 
+    @overload
+    async def rewrite(
+        self: AsyncTable[bytes],
+        function: Callable[[bytes], Data],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        dry_run: bool = False,
+        rate: int = 0,
+        on_progress: Callable[[RewriteProgress], object] | None = None,
+        on_error: Callable[[bytes, Exception], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> RewriteProgress: ...
+
+    @overload
     async def rewrite(
         self,
-        function: Callable[[V], V | Data],
+        function: Callable[[V], V],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        dry_run: bool = False,
+        rate: int = 0,
+        on_progress: Callable[[RewriteProgress], object] | None = None,
+        on_error: Callable[[bytes, Exception], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> RewriteProgress: ...
+
+    async def rewrite(
+        self,
+        function: Callable[[Any], Any],
         prefix: Data = b"",
         *,
         start: Data = b"",
@@ -306,6 +415,28 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.commits import transactions
 
         return await transactions.invoke_many(self._calls, calls, timeout_ms)
+
+    @overload
+    async def put_many(
+        self,
+        entries: Mapping[Any, V],
+        *,
+        ttl_ms: Duration = 0,
+        if_absent: bool = False,
+        atomic: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> None: ...
+
+    @overload
+    async def put_many(
+        self: AsyncTable[bytes],
+        entries: Mapping[Any, Data],
+        *,
+        ttl_ms: Duration = 0,
+        if_absent: bool = False,
+        atomic: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> None: ...
 
     async def put_many(
         self,

@@ -29,6 +29,7 @@ from flotta._interruptions import is_interruption
 from flotta._sync.calls import Calls
 from flotta._sync.commits.bulk_puts import SHARDS_AT_ONCE
 from flotta._sync.commits.transactions import answer_to
+from flotta._sync.indexes.class_checks import check_class
 from flotta._sync.primitives import Event, run_all
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.transactions.transact import transact
@@ -56,6 +57,7 @@ class Rewrite:
         arguments.callback("function", function, "that takes the value and returns a new one")
         if on_error is not None:
             arguments.callback("on_error", on_error, "that takes a key and an exception")
+        self._calls = calls
         self._raw_calls = calls.of_table(calls.table)
         self._converter = Converter(function, calls.values)
         self._on_error = on_error
@@ -78,6 +80,8 @@ class Rewrite:
         for page in scan.pages():
             rows = application_rows(page)
             edits = self._convert(rows)
+            if edits:
+                check_class(self._calls, self._timeout_ms)
             if dry_run:
                 self._changed += len(edits)
             else:

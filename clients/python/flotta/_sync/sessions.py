@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Generic, Self
+from typing import Any, Generic, Literal, Self, overload
 
 from flotta._core import arguments
 from flotta._core.isolation import salt_request_id
@@ -27,6 +27,29 @@ class KeyCalls(Generic[V]):
         values = "" if self._calls.values is None else f" of {self._calls.values.name}"
         return f"<{type(self).__name__} {self._calls.table!r}{values} at {self._calls.connections.addresses}>"
 
+    @overload
+    def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        head_only: Literal[False] = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[V] | None: ...
+
+    @overload
+    def get(
+        self: KeyCalls[bytes],
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[bytes] | None: ...
+
+    @overload
     def get(
         self,
         key: Data,
@@ -35,7 +58,17 @@ class KeyCalls(Generic[V]):
         max_staleness_ms: Duration = 0,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
-    ) -> Entry[V] | None:
+    ) -> Entry[V | None] | None: ...
+
+    def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[Any] | None:
         """Return the entry for `key`, or None if the key does not exist.
 
         `consistency`: a STRONG read sees every write acknowledged before it. An EVENTUAL read can be served by any
@@ -43,6 +76,32 @@ class KeyCalls(Generic[V]):
         entry's value is empty.
         """
         return self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)
+
+    @overload
+    def put(
+        self,
+        key: Data,
+        value: V,
+        *,
+        ttl_ms: Duration = 0,
+        if_version: int | None = None,
+        if_absent: bool = False,
+        request_id: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> int: ...
+
+    @overload
+    def put(
+        self: KeyCalls[bytes],
+        key: Data,
+        value: Data,
+        *,
+        ttl_ms: Duration = 0,
+        if_version: int | None = None,
+        if_absent: bool = False,
+        request_id: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> int: ...
 
     def put(
         self,
@@ -147,6 +206,29 @@ class Session(KeyCalls[V]):
     def __exit__(self, *_: object) -> None:
         """The client stays open."""
 
+    @overload
+    def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.EVENTUAL,
+        max_staleness_ms: Duration = 0,
+        head_only: Literal[False] = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[V] | None: ...
+
+    @overload
+    def get(
+        self: Session[bytes],
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.EVENTUAL,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[bytes] | None: ...
+
+    @overload
     def get(
         self,
         key: Data,
@@ -155,7 +237,17 @@ class Session(KeyCalls[V]):
         max_staleness_ms: Duration = 0,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
-    ) -> Entry[V] | None:
+    ) -> Entry[V | None] | None: ...
+
+    def get(
+        self,
+        key: Data,
+        *,
+        consistency: Consistency = Consistency.EVENTUAL,
+        max_staleness_ms: Duration = 0,
+        head_only: bool = False,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[Any] | None:
         """Read a key, as `Client.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
         return self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
@@ -125,6 +125,39 @@ class Snapshot(Generic[V]):
             return entry
         return None
 
+    @overload
+    def scan(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: Literal[False] = False,
+        page_size: int = 0,
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Scan[V]: ...
+
+    @overload
+    def scan(
+        self: Snapshot[bytes],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        page_size: int = 0,
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Scan[bytes]: ...
+
+    @overload
     def scan(
         self,
         prefix: Data = b"",
@@ -138,7 +171,22 @@ class Snapshot(Generic[V]):
         page_size: int = 0,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
-    ) -> Scan[V]:
+    ) -> Scan[V | None]: ...
+
+    def scan(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        page_size: int = 0,
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Scan[Any]:
         """Scan the snapshot. Takes the same arguments as the table's `scan`."""
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)

@@ -34,6 +34,45 @@ class Table(KeyCalls[V]):
         read."""
         return Session(self._calls.in_session())
 
+    @overload
+    def scan(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: Literal[False] = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Scan[V]: ...
+
+    @overload
+    def scan(
+        self: Table[bytes],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Scan[bytes]: ...
+
+    @overload
     def scan(
         self,
         prefix: Data = b"",
@@ -50,7 +89,25 @@ class Table(KeyCalls[V]):
         token: bytes | str = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
-    ) -> Scan[V]:
+    ) -> Scan[V | None]: ...
+
+    def scan(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Scan[Any]:
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order.
 
         `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
@@ -227,15 +284,37 @@ class Table(KeyCalls[V]):
             request_id = salt_request_id(request_id)
         return transact.transact(self._calls, function, timeout_ms, request_id)
 
+    @overload
+    def update(
+        self: Table[bytes],
+        key: Data,
+        function: Callable[[bytes], Data],
+        *,
+        default: bytes | None = None,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> bytes | None: ...
+
+    @overload
     def update(
         self,
         key: Data,
-        function: Callable[[V], V | Data],
+        function: Callable[[V], V],
         *,
         default: V | None = None,
         ttl_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
-    ) -> V | None:
+    ) -> V | None: ...
+
+    def update(
+        self,
+        key: Data,
+        function: Callable[[Any], Any],
+        *,
+        default: Any = None,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Any:
         """Atomically replace the value of `key` with `function(value)`. Returns the new value.
 
         `function` must be a plain (not async) function. It is called again if the key is changed concurrently. If the
@@ -249,9 +328,39 @@ class Table(KeyCalls[V]):
         updated: V | None = transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
 
+    @overload
+    def rewrite(
+        self: Table[bytes],
+        function: Callable[[bytes], Data],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        dry_run: bool = False,
+        rate: int = 0,
+        on_progress: Callable[[RewriteProgress], object] | None = None,
+        on_error: Callable[[bytes, Exception], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> RewriteProgress: ...
+
+    @overload
     def rewrite(
         self,
-        function: Callable[[V], V | Data],
+        function: Callable[[V], V],
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data = b"",
+        dry_run: bool = False,
+        rate: int = 0,
+        on_progress: Callable[[RewriteProgress], object] | None = None,
+        on_error: Callable[[bytes, Exception], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> RewriteProgress: ...
+
+    def rewrite(
+        self,
+        function: Callable[[Any], Any],
         prefix: Data = b"",
         *,
         start: Data = b"",
@@ -307,6 +416,28 @@ class Table(KeyCalls[V]):
         from flotta._sync.commits import transactions
 
         return transactions.invoke_many(self._calls, calls, timeout_ms)
+
+    @overload
+    def put_many(
+        self,
+        entries: Mapping[Any, V],
+        *,
+        ttl_ms: Duration = 0,
+        if_absent: bool = False,
+        atomic: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> None: ...
+
+    @overload
+    def put_many(
+        self: Table[bytes],
+        entries: Mapping[Any, Data],
+        *,
+        ttl_ms: Duration = 0,
+        if_absent: bool = False,
+        atomic: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> None: ...
 
     def put_many(
         self,

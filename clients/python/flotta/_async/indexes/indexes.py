@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Generic
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, overload
 
 from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta import indexes_pb2 as pb
@@ -71,6 +71,45 @@ class AsyncIndex(Generic[V]):
         self._snapshot = snapshot
         self.name = index_name(name)
 
+    @overload
+    def scan(
+        self,
+        *values: object,
+        start: object = None,
+        end: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: Literal[False] = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[V]: ...
+
+    @overload
+    def scan(
+        self: AsyncIndex[bytes],
+        *values: object,
+        start: object = None,
+        end: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[bytes]: ...
+
+    @overload
     def scan(
         self,
         *values: object,
@@ -87,7 +126,25 @@ class AsyncIndex(Generic[V]):
         token: bytes | str = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
-    ) -> AsyncScan[V]:
+    ) -> AsyncScan[V | None]: ...
+
+    def scan(
+        self,
+        *values: object,
+        start: object = None,
+        end: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        limit: int = 0,
+        offset: int = 0,
+        keys_only: bool = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[Any]:
         """Scan the entries whose leading fields equal `values`, ordered by the fields and then by key.
 
         None matches null, which sorts first. With `start` or `end`, the next field must lie in [start, end), and cannot

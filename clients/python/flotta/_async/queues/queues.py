@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import tzinfo
 from functools import partial
 from types import EllipsisType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, overload
 
 from flotta_cluster import queue_rows as layout
 from flotta_cluster.queue_txns import GroupRows, cancel_txn, grouped_txn, marker_in, redrive_txn
@@ -61,6 +61,32 @@ class AsyncQueue(Generic[V]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in table {self.table!r}>"
 
+    @overload
+    async def put(
+        self,
+        value: V,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> str | None: ...
+
+    @overload
+    async def put(
+        self: AsyncQueue[bytes],
+        value: Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> str | None: ...
+
     async def put(
         self,
         value: V | Data,
@@ -83,6 +109,28 @@ class AsyncQueue(Generic[V]):
         group = checked_group(group, priority)
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
         return job_id if await self._add(txn, group, timeout_ms) else None
+
+    @overload
+    async def put_many(
+        self,
+        values: Iterable[V],
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> list[str]: ...
+
+    @overload
+    async def put_many(
+        self: AsyncQueue[bytes],
+        values: Iterable[Data],
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> list[str]: ...
 
     async def put_many(
         self,
@@ -215,6 +263,34 @@ class AsyncQueue(Generic[V]):
         markers = self._markers(timeout_ms)
         pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
         return await self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
+
+    @overload
+    async def schedule(
+        self,
+        name: str,
+        cron: str,
+        value: V,
+        *,
+        zone: str | tzinfo = "UTC",
+        priority: int = 0,
+        catch_up_ms: Duration = CATCH_UP_MS_DEFAULT,
+        overlap: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> bool: ...
+
+    @overload
+    async def schedule(
+        self: AsyncQueue[bytes],
+        name: str,
+        cron: str,
+        value: Data,
+        *,
+        zone: str | tzinfo = "UTC",
+        priority: int = 0,
+        catch_up_ms: Duration = CATCH_UP_MS_DEFAULT,
+        overlap: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> bool: ...
 
     async def schedule(
         self,

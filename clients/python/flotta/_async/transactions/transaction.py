@@ -218,6 +218,14 @@ class AsyncTransaction(Generic[V]):
         )
         return AsyncTransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)
 
+    @overload
+    def put(self, key: Data, value: V, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None: ...
+
+    @overload
+    def put(
+        self: AsyncTransaction[bytes], key: Data, value: Data, *, ttl_ms: Duration = 0, if_absent: bool = False
+    ) -> None: ...
+
     def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
@@ -254,10 +262,25 @@ class AsyncTransaction(Generic[V]):
                 self._accesses.rewrite(entry, b"%d" % number)
         return number
 
+    @overload
+    async def update(
+        self: AsyncTransaction[bytes],
+        key: Data,
+        function: Callable[[bytes], Data],
+        *,
+        default: bytes | None = None,
+        ttl_ms: Duration | None = None,
+    ) -> bytes | None: ...
+
+    @overload
+    async def update(
+        self, key: Data, function: Callable[[V], V], *, default: V | None = None, ttl_ms: Duration | None = None
+    ) -> V | None: ...
+
     @tracked
     async def update(
-        self, key: Data, function: Callable[[V], V | Data], *, default: V | None = None, ttl_ms: Duration | None = None
-    ) -> V | None:
+        self, key: Data, function: Callable[[Any], Any], *, default: Any = None, ttl_ms: Duration | None = None
+    ) -> Any:
         """Like `AsyncTable.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
         and the stored fields that the table's type does not know."""
         with KeyErrors(self._table, key) as name:
@@ -283,6 +306,34 @@ class AsyncTransaction(Generic[V]):
                         self._accesses.write(name, put_step(name, data, ttl or 0))
                     return cast("V", data if self._values is None else value)
             self._run.new_attempts()  # raises after the deadline
+
+    @overload
+    def enqueue(
+        self,
+        queue: AsyncQueue[T],
+        value: T,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        any_client: bool = False,
+    ) -> str: ...
+
+    @overload
+    def enqueue(
+        self,
+        queue: AsyncQueue[bytes],
+        value: Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        any_client: bool = False,
+    ) -> str: ...
 
     def enqueue(
         self,

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, Literal, Self
+from typing import Any, Generic, Literal, Self, overload
 
 from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta import txn_pb2 as pb
@@ -49,6 +49,12 @@ class Conditional(Generic[V]):
         given = arguments.size("version", version)
         return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VERSION, version=given)
 
+    @overload
+    def if_value(self, key: Data, value: V, relation: Relation = "==") -> Self: ...
+
+    @overload
+    def if_value(self: Conditional[bytes], key: Data, value: Data, relation: Relation = "==") -> Conditional[bytes]: ...
+
     def if_value(self, key: Data, value: V | Data, relation: Relation = "==") -> Self:
         """The key must exist, and its value must compare to `value` as `relation` specifies. Numbers and JSON support
         only `==` and `!=`. JSON is compared after decoding, which takes further round trips unless the stored bytes are
@@ -85,6 +91,14 @@ class Conditional(Generic[V]):
     def count(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
         """Result: the number of keys in the range."""
         return self._add(lambda result: result.count, get=pb.GetStep(**_range(prefix, start, end), count_only=True))
+
+    @overload
+    def put(self, key: Data, value: V, *, ttl_ms: Duration = 0, previous: bool = False) -> Self: ...
+
+    @overload
+    def put(
+        self: Conditional[bytes], key: Data, value: Data, *, ttl_ms: Duration = 0, previous: bool = False
+    ) -> Conditional[bytes]: ...
 
     def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, previous: bool = False) -> Self:
         """Result: None; with `previous`, the entry that was replaced, or None."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import tzinfo
 from functools import partial
 from types import EllipsisType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, overload
 
 from flotta_cluster import queue_rows as layout
 from flotta_cluster.queue_txns import GroupRows, cancel_txn, grouped_txn, marker_in, redrive_txn
@@ -62,6 +62,32 @@ class Queue(Generic[V]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in table {self.table!r}>"
 
+    @overload
+    def put(
+        self,
+        value: V,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> str | None: ...
+
+    @overload
+    def put(
+        self: Queue[bytes],
+        value: Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> str | None: ...
+
     def put(
         self,
         value: V | Data,
@@ -84,6 +110,28 @@ class Queue(Generic[V]):
         group = checked_group(group, priority)
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
         return job_id if self._add(txn, group, timeout_ms) else None
+
+    @overload
+    def put_many(
+        self,
+        values: Iterable[V],
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> list[str]: ...
+
+    @overload
+    def put_many(
+        self: Queue[bytes],
+        values: Iterable[Data],
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        group: str = "",
+        timeout_ms: Duration | None = None,
+    ) -> list[str]: ...
 
     def put_many(
         self,
@@ -216,6 +264,34 @@ class Queue(Generic[V]):
         markers = self._markers(timeout_ms)
         pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
         return self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
+
+    @overload
+    def schedule(
+        self,
+        name: str,
+        cron: str,
+        value: V,
+        *,
+        zone: str | tzinfo = "UTC",
+        priority: int = 0,
+        catch_up_ms: Duration = CATCH_UP_MS_DEFAULT,
+        overlap: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> bool: ...
+
+    @overload
+    def schedule(
+        self: Queue[bytes],
+        name: str,
+        cron: str,
+        value: Data,
+        *,
+        zone: str | tzinfo = "UTC",
+        priority: int = 0,
+        catch_up_ms: Duration = CATCH_UP_MS_DEFAULT,
+        overlap: bool = True,
+        timeout_ms: Duration | None = None,
+    ) -> bool: ...
 
     def schedule(
         self,

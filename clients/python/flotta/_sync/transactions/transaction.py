@@ -215,6 +215,14 @@ class Transaction(Generic[V]):
         )
         return TransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)
 
+    @overload
+    def put(self, key: Data, value: V, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None: ...
+
+    @overload
+    def put(
+        self: Transaction[bytes], key: Data, value: Data, *, ttl_ms: Duration = 0, if_absent: bool = False
+    ) -> None: ...
+
     def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
@@ -251,10 +259,25 @@ class Transaction(Generic[V]):
                 self._accesses.rewrite(entry, b"%d" % number)
         return number
 
+    @overload
+    def update(
+        self: Transaction[bytes],
+        key: Data,
+        function: Callable[[bytes], Data],
+        *,
+        default: bytes | None = None,
+        ttl_ms: Duration | None = None,
+    ) -> bytes | None: ...
+
+    @overload
+    def update(
+        self, key: Data, function: Callable[[V], V], *, default: V | None = None, ttl_ms: Duration | None = None
+    ) -> V | None: ...
+
     @tracked
     def update(
-        self, key: Data, function: Callable[[V], V | Data], *, default: V | None = None, ttl_ms: Duration | None = None
-    ) -> V | None:
+        self, key: Data, function: Callable[[Any], Any], *, default: Any = None, ttl_ms: Duration | None = None
+    ) -> Any:
         """Like `Table.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
         and the stored fields that the table's type does not know."""
         with KeyErrors(self._table, key) as name:
@@ -280,6 +303,34 @@ class Transaction(Generic[V]):
                         self._accesses.write(name, put_step(name, data, ttl or 0))
                     return cast("V", data if self._values is None else value)
             self._run.new_attempts()  # raises after the deadline
+
+    @overload
+    def enqueue(
+        self,
+        queue: Queue[T],
+        value: T,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        any_client: bool = False,
+    ) -> str: ...
+
+    @overload
+    def enqueue(
+        self,
+        queue: Queue[bytes],
+        value: Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        group: str = "",
+        any_client: bool = False,
+    ) -> str: ...
 
     def enqueue(
         self,
