@@ -27,7 +27,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload bursts fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
-	nightly network-test indexes-test bookings-test public-data-test queues-test applications-test
+	nightly network-test indexes-test bookings-test models-test public-data-test queues-test applications-test
 
 ##@ Every day
 
@@ -232,6 +232,9 @@ indexes-test: build ## compare indexes with SQLite, and race for a unique value,
 
 bookings-test: build ## race for rooms with queries in transactions, while leaders are killed and the table splits; RACES=100000
 	BOOKINGS_RACES=$(or $(RACES),100000) $(PYTHON) -m pytest -q -s tests/robustness/booking_races.py
+
+models-test: build ## change the models of the Conduit example under load, with two versions serving
+	$(PYTHON) -m pytest -q -s tests/robustness/changing_models.py
 
 public-data-test: build ## load public data sets as they ship and as pandas saves them, and compare index queries with SQLite
 	$(PYTHON) -m pytest -q -s tests/robustness/public_data.py

@@ -38,7 +38,7 @@ SHARED_JOBS = (
     "fuzz platforms frameworks counts",
     "bank growth limits network mixed soak",
     "indexes public queues",
-    "bookings applications",
+    "bookings models applications",
 )
 FULL_CAMPAIGN_SEEDS = 200
 STOP_GRACE_S = 10
@@ -101,6 +101,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("indexes", indexes, 15 + 2 * minutes, r"equal to SQLite: .*|\d+ failovers"),
         Part("bookings", bookings, 25 + options.races / 500, r"\d+ races, each .*|\d+ clients for one room.*"),
+        Part("models", f"{keep_files}-models make models-test", 35, r"\d+ requests, none failed.*"),
         Part("public-data", public_data, 60, r"^flights-.* equal SQLite's|^\d+ passed"),
         Part("queues", queues, 35, r"\d+ jobs took effect once.*|a job of ten leases ran once"),
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),

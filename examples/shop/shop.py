@@ -1,4 +1,7 @@
-"""The shop from docs/tutorial.md. Start `flotta dev`, then `uvicorn shop:app` and `flotta worker shop`."""
+"""The shop from docs/tutorial.md.
+
+Start `flotta dev`, run `python shop.py`, then start `uvicorn shop:app` and `flotta worker shop`.
+"""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -8,7 +11,15 @@ from typing import Annotated
 
 from fastapi import Body, FastAPI, HTTPException, Query, Request
 from fastapi.responses import JSONResponse
-from flotta import AlreadyExistsError, AsyncClient, AsyncJob, AsyncTransaction, InvalidArgumentError, LockTimeoutError
+from flotta import (
+    AlreadyExistsError,
+    AsyncClient,
+    AsyncJob,
+    AsyncTransaction,
+    Client,
+    InvalidArgumentError,
+    LockTimeoutError,
+)
 
 
 @dataclass
@@ -39,13 +50,21 @@ reports = client.table("reports", int)
 mail = client.queue("mail", Mail)
 
 
+def migrate() -> None:
+    with Client() as admin:
+        admin.create_table("orders", grow=True, exist_ok=True)
+        for name in ("products", "reports"):
+            admin.create_table(name, exist_ok=True)
+        admin.table("orders", Order).create_index("recent", ["customer", "placed"], exist_ok=True)
+
+
+if __name__ == "__main__":
+    migrate()
+
+
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with client:
-        await client.create_table("orders", grow=True, exist_ok=True)
-        for name in ("products", "reports"):
-            await client.create_table(name, exist_ok=True)
-        await orders.create_index("recent", ["customer", "placed"], exist_ok=True)
         yield
 
 

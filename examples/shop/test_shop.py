@@ -10,6 +10,7 @@ from flotta.testing import run_jobs
 
 @pytest.fixture
 def web(flotta_client):
+    shop.migrate()
     with TestClient(shop.app) as web:
         web.put("/products/pear", json={"name": "Pear", "cents": 40})
         yield web

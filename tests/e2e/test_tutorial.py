@@ -77,10 +77,12 @@ def run_earlier_pages(folder: Path, environ: dict[str, str]) -> None:
 def test_tutorial_runs_as_printed_after_the_earlier_pages(tmp_path: Path) -> None:
     for name, code in printed_files().items():
         (tmp_path / name).write_text(code)
-    flotta, uvicorn, worker, tests = blocks("sh")
+    flotta, deployment, worker, tests = blocks("sh")
+    migrate, uvicorn = deployment.splitlines()
     (requests,) = blocks("pycon")
     with dev_server(flotta, tmp_path) as environ:
         run_earlier_pages(tmp_path, environ)
+        output_of(migrate, tmp_path, environ)
         with serving(uvicorn.replace("8000", "0"), "running on", tmp_path, environ) as line:
             (address,) = re.findall(r"http://(\S+)", line)
             (tmp_path / "requests").write_text(requests.replace("localhost:8000", address))

@@ -16,6 +16,7 @@ PAGES = (
     "locks.md",
     "primatomic.md",
     "modelling.md",
+    "changing-models.md",
     "indexes.md",
     "keys.md",
     "queues.md",
