@@ -33,6 +33,7 @@ SIMULATOR = Simulator(
         "shards_split": "splits",
         "shards_merged": "merges",
         "shards_moved": "moves",
+        "expiries_kept": "expiry times kept",
         "rooms_booked": "rooms booked",
         "queried_by_count": "counts committed",
         "queried_by_get": "index gets committed",
