@@ -19,15 +19,15 @@ from worker_site import has_exited, worker_site
 
 
 @pytest.fixture(scope="module")
-def address(tmp_path_factory):
+def server(tmp_path_factory):
     with dev(tmp_path_factory.mktemp("dev") / "data", "--shards", "1") as run:
         run.announced()
-        yield run.endpoints()["gateway"]
+        yield run
 
 
 @pytest.fixture
-def site(address, tmp_path):
-    with worker_site(address, tmp_path) as site:
+def site(server, tmp_path):
+    with worker_site(server.endpoints()["gateway"], tmp_path) as site:
         yield site
 
 
@@ -212,9 +212,9 @@ def manual_blocks():
     return dict(re.findall(r"^```(\w+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
 
 
-def probe(port, path):
+def probe(port, path, method="GET"):
     with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-        connection.request("GET", path)
+        connection.request(method, path)
         return connection.getresponse().status
 
 
@@ -231,10 +231,26 @@ def test_deployment_of_the_manual_is_probed_and_releases_jobs_at_the_stop_timeou
     site.wait_for_pid("polite-1")
     site.wait_for_pid("endless-1")
     assert [probe(port, path) for path in (*paths, "/other")] == [200, 200, 404]
+    assert probe(port, "/livez?verbose", "HEAD") == 200
     worker.send_signal(signal.SIGTERM)
     assert worker.wait(60) == 0
     assert {job.id: job.attempts for job in site.queue().peek()} == dict.fromkeys(job_ids, 0)
     assert re.findall(r"(\w+) attempt 1/1 released .* stop timeout", site.log()) == job_ids[1:]
+
+
+def test_worker_is_not_ready_until_it_has_reached_the_cluster(site, server):
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    (site.folder / "idle.py").write_text("import flotta\nflotta.Client(timeout_ms=1000).queue('idle').handler()(id)")
+    server_pid = int(server.endpoints()["pid"])
+    os.kill(server_pid, signal.SIGSTOP)
+    try:
+        site.start("--health-address", f"127.0.0.1:{port}", module="idle")
+        wait_until(lambda: "serving" in site.log())
+        assert (probe(port, "/livez"), probe(port, "/readyz")) == (200, 503)
+    finally:
+        os.kill(server_pid, signal.SIGCONT)
+    wait_until(lambda: probe(port, "/readyz") == 200)
 
 
 def test_unit_file_of_the_manual_gets_its_notifications(site):

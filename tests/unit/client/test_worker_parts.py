@@ -1,5 +1,7 @@
 """The parts of `flotta worker` that need no server."""
 
+import signal
+import subprocess
 import sys
 
 import pytest
@@ -127,9 +129,42 @@ def test_probes_fail_after_a_stall_and_readiness_also_after_a_signal(monkeypatch
     worker = health.WorkerHealth()
     assert (worker.is_live(), worker.is_ready()) == (True, False)
     worker.note_serving()
+    assert (worker.is_live(), worker.is_ready()) == (True, False)
+    worker.note_cluster_reached()
     assert (worker.is_live(), worker.is_ready()) == (True, True)
     monkeypatch.setattr(health, "now_s", lambda: 11)
     assert (worker.is_live(), worker.is_ready()) == (False, False)
     worker.note_alive()
     worker.note_stopping()
     assert (worker.is_live(), worker.is_ready()) == (True, False)
+
+
+def output_of(program):
+    return subprocess.check_output([sys.executable, "-c", program], stderr=subprocess.STDOUT, text=True, timeout=60)
+
+
+def test_child_of_a_job_gets_a_signal_that_arrives_during_its_fork():
+    program = """
+import os, signal
+from flotta._workers.signals import catch_stop_signals
+os.register_at_fork(after_in_child=lambda: signal.raise_signal(signal.SIGTERM))
+catch_stop_signals(lambda number: None)
+signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGINT])
+if os.fork():
+    print(os.waitstatus_to_exitcode(os.wait()[1]), *signal.pthread_sigmask(signal.SIG_BLOCK, []))
+"""
+    assert list(map(int, output_of(program).split())) == [-signal.SIGTERM, signal.SIGINT]
+
+
+def test_each_record_is_printed_once_after_a_job_has_used_the_root_logger():
+    program = """
+import logging
+from flotta._workers.logs import LOG, set_up_logging
+set_up_logging(quiet=False)
+LOG.info("line 1")
+logging.info("hidden")
+LOG.info("line 2")
+logging.root.handlers[0].setLevel(logging.ERROR)
+LOG.info("line 3")
+"""
+    assert [line[-1] for line in output_of(program).splitlines()] == ["1", "2", "3"]

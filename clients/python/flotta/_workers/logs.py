@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 import traceback
 
 from flotta_cluster.queue_rows import ERROR_BYTES_MAX
@@ -41,7 +42,17 @@ def set_up_logging(*, quiet: bool) -> None:
     elif LOG.level == logging.NOTSET:
         LOG.setLevel(logging.INFO)
     if not LOG.hasHandlers():
-        logging.getLogger("flotta").addHandler(new_stderr_handler())
+        handler = new_stderr_handler()
+        handler.addFilter(lambda record: not _is_printed_by_root(record))
+        logging.getLogger("flotta").addHandler(handler)
+
+
+def _is_printed_by_root(record: logging.LogRecord) -> bool:
+    """A job can configure logging later: even a call of `logging.info` does."""
+    return logging.getLogger("flotta").propagate and any(
+        isinstance(handler, logging.StreamHandler) and handler.stream is sys.stderr and record.levelno >= handler.level
+        for handler in logging.root.handlers
+    )
 
 
 def log_safely(level: int, line: str, error: BaseException | None) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Callable
+from _thread import get_ident
+from collections.abc import Callable, Iterable
 
 FORCING_SIGNALS = [signal.SIGINT, signal.SIGTERM]  # a second one of these kills the running jobs
 if sys.platform == "win32":
@@ -31,4 +32,20 @@ def catch_stop_signals(callback: Callable[[int], object]) -> Callable[[], None]:
     previous = [(number, signal.signal(number, handle)) for number in numbers]
     if sys.platform != "win32":
         os.register_at_fork(after_in_child=restore)
+        _block_during_fork(numbers)
     return restore
+
+
+if sys.platform != "win32":
+
+    def _block_during_fork(numbers: list[signal.Signals]) -> None:
+        """A child would lose a signal that arrives before its handlers are restored, and outlive a `terminate()`."""
+        masks: dict[int, Iterable[int]] = {}  # by thread; a runner must not import `threading` yet
+
+        def block() -> None:
+            masks[get_ident()] = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+
+        def unblock() -> None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, masks.pop(get_ident()))
+
+        os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)

@@ -34,6 +34,7 @@ PREFETCH_POLL_S = 1.0  # so that an idle worker soon asks only for its free slot
 DECISIONS_MAX = 2_000  # no take begins while this many wait for their commit
 RESTART_WAIT_S = 30.0  # for a new runner, if the one for which a job was taken has gone meanwhile
 REFUSED_TOKEN_DELAY_S = 2.0
+UNAVAILABLE_DELAY_S = 1.0
 
 
 class FeedPhase(Enum):
@@ -63,6 +64,7 @@ class QueueFeed:
         self.index = index
         self.handler = handler
         self.phase = FeedPhase.CHECKING
+        self.has_reached_cluster = False
         self.changed_s = 0.0  # when this feed's jobs may last have made a job ready; in the future after a postponement
         self.empty_s = -math.inf  # when the last take began, if it returned no job
         self._options = options
@@ -88,7 +90,7 @@ class QueueFeed:
     def check(self) -> None:
         """Find out whether the cluster refuses this consumer, without taking a job."""
         self._is_taking = True
-        self._consumer.take(0, 0, lambda _: self._end_take(), self._on_take_error)
+        self._consumer.take(0, 0, lambda _: self._on_checked(), self._on_take_error)
 
     def take_if_needed(self, free_slots: int) -> None:
         if self._is_taking or self.phase is not FeedPhase.SERVING or len(self._decisions) >= DECISIONS_MAX:
@@ -99,6 +101,9 @@ class QueueFeed:
         ahead = 0 if self._options.in_process else self._prefetch.jobs_ahead(free_slots + self._running)
         count = min(free_slots + ahead - len(self._waiting), TAKE_JOBS_MAX)
         if count <= 0 or len(self._waiting) > ahead // 2 or now_s() < self._take_at_s:
+            return
+        if not self.has_reached_cluster:  # a take from an empty queue would never tell
+            self.check()
             return
         self._is_taking = True
         on_jobs = partial(self._on_jobs, now_s(), free_slots)
@@ -229,6 +234,10 @@ class QueueFeed:
         if self.phase is FeedPhase.CHECKING:
             self.phase = FeedPhase.SERVING
 
+    def _on_checked(self) -> None:
+        self.has_reached_cluster = True
+        self._end_take()
+
     def _on_jobs(self, began_s: float, free_slots: int, jobs: list[HeldJob]) -> None:
         self._end_take()
         self._may_hold_last_attempts = any(job.is_on_last_attempt for job in jobs)
@@ -249,6 +258,7 @@ class QueueFeed:
             self._on_error(error)
         elif isinstance(error, UnavailableError):
             LOG.warning("queue %r is unavailable, and the worker keeps trying: %s", name, error)
+            self._take_at_s = now_s() + UNAVAILABLE_DELAY_S
         elif isinstance(error, PermissionDeniedError) and may_be_stale_token:
             LOG.error("queue %r refuses the token, and the worker keeps trying with new ones: %s", name, error)
             self._take_at_s = now_s() + REFUSED_TOKEN_DELAY_S

@@ -1,6 +1,7 @@
 """Reports the supervisor's health: over HTTP for Kubernetes' probes, and to systemd as sd_notify(3) describes.
 
-An outage of the cluster does not count, because restarting the worker would only kill its jobs.
+An outage of the cluster does not count, because restarting the worker would only kill its jobs. But a worker that has
+never reached the cluster is not ready, because its address or certificates may be wrong.
 """
 
 from __future__ import annotations
@@ -33,13 +34,14 @@ class WorkerHealth:
         self._alive_s = now_s()
         self._watchdog_due_s = 0.0 if os.environ.get("WATCHDOG_USEC") else math.inf
         self._is_serving = False
+        self._has_reached_cluster = False
         self._has_warned = False
 
     def is_live(self) -> bool:
         return now_s() - self._alive_s < STALL_S
 
     def is_ready(self) -> bool:
-        return self._is_serving and self.is_live()
+        return self._is_serving and self._has_reached_cluster and self.is_live()
 
     def note_alive(self) -> None:
         self._alive_s = now_s()
@@ -50,6 +52,9 @@ class WorkerHealth:
     def note_serving(self) -> None:
         self._is_serving = True
         self._notify_systemd(b"READY=1")
+
+    def note_cluster_reached(self) -> None:
+        self._has_reached_cluster = True
 
     def note_stopping(self) -> None:
         self._is_serving = False
@@ -89,11 +94,14 @@ class _ProbeHandler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         status = HTTPStatus.NOT_FOUND
-        if (check := self.server.checks.get(self.path)) is not None:
+        if (check := self.server.checks.get(self.path.partition("?")[0])) is not None:
             status = HTTPStatus.OK if check() else HTTPStatus.SERVICE_UNAVAILABLE
         self.send_response(status)
         self.send_header("Content-Length", "0")
         self.end_headers()
+
+    def do_HEAD(self) -> None:
+        self.do_GET()
 
     def log_message(self, format: str, *args: object) -> None:
         """Probes would flood the log."""

@@ -142,6 +142,8 @@ class _Supervisor:
             self._has_started = True
             self._health.note_serving()
             self._on_start(list(dict.fromkeys(feed.handler.queue.name for feed in self._feeds)))
+        if all(feed.has_reached_cluster for feed in self._feeds):
+            self._health.note_cluster_reached()
         for feed in self._feeds:
             self._pool.start_jobs(feed)
         if self._outbox.is_full:

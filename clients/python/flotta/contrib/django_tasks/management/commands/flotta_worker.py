@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from argparse import ArgumentParser
+from argparse import ArgumentParser, ArgumentTypeError
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.tasks import task_backends
 from flotta_runtime.config.addresses import check_address
+from flotta_runtime.config.durations import parse_duration
 
 from flotta import FlottaError
 from flotta._workers.frameworks import PROCESSES_MAX, WorkerError, WorkerOptions, after_main_script, run_worker
@@ -31,8 +32,8 @@ class Command(BaseCommand):  # type: ignore[misc]
         parser.add_argument("--burst", action="store_true", help="Exit once no task is ready.")
         parser.add_argument(
             "--stop-timeout",
-            type=float,
-            metavar="SECONDS",
+            type=_parse_seconds,
+            metavar="DURATION",
             help="Kill and release tasks that still run this long after SIGTERM. Needs --processes.",
         )
         parser.add_argument("--health-address", metavar="HOST:PORT", help="Serve /livez and /readyz over HTTP.")
@@ -82,6 +83,15 @@ class Command(BaseCommand):  # type: ignore[misc]
     def _announce(self, names: list[str]) -> None:
         self.stdout.write(f"Worker {worker_id()} serves {', '.join(names)}.")
         self.stdout.flush()
+
+
+def _parse_seconds(text: str) -> float:
+    """As for `flotta worker`, a number without a unit is in seconds."""
+    try:
+        duration_ms = parse_duration(text)
+        return duration_ms / 1000 if isinstance(duration_ms, int) else float(text)
+    except ValueError:
+        raise ArgumentTypeError(f"{text!r} is not a duration, such as 50s or 2m") from None
 
 
 def _check_deployment(processes: int | None, stop_timeout: float | None, health_address: str | None) -> None:
