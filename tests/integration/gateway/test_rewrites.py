@@ -92,6 +92,17 @@ def test_equal_value_of_another_type_is_a_change(client):
     assert client.get("ann").value == b'{"active":true}'
 
 
+def test_row_whose_number_would_be_rounded_fails(client):
+    rounded = ["12345678901234567.89", "1e400", "[-0.1234567890123456789]"]
+    exact = ["0.10000000000000001", "0.30000000000000004", "1.1000000000000000000", "1e300", "1" * 30]
+    client.put_many({number: f'{{"name": "ann", "sum": {number}}}' for number in rounded + exact})
+    with pytest.raises(RewriteError) as raised:
+        client.table("default", dict).rewrite(lambda user: user | {"age": 1})
+    assert [key.decode() for key in raised.value.failures] == rounded
+    assert client.table("default", User).rewrite(lambda user: user).changed == 8  # unknown fields keep their text
+    assert all(number.encode() in client.get(number).value for number in rounded)
+
+
 def test_failed_rows_are_named_and_others_written(client):
     table = client.table(client.create_table("unique").name, dict)
     client.set_table_options("unique", value_bytes_max=2_000)

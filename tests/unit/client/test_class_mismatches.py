@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import pytest
-from flotta import AnyOf, IndexField
+from flotta import AnyOf, IndexField, InvalidArgumentError
 from flotta._core.indexes.class_fields import review_class
 from flotta._core.indexes.index_fields import WantedIndex
 from flotta._core.indexes.index_queries import query_of
@@ -59,7 +59,7 @@ def outcome(values, field, unique):
         (dict[str, Contact], "home.email", "warns", ""),
         (model(address=Field(validation_alias=AliasChoices("address", "email"))), "email", "raises", "raises"),
         (model(address=Field(validation_alias=AliasPath("home", "email"))), "home.email", "raises", "raises"),
-        (model(address=Field(serialization_alias="email")), "email", "raises", ""),
+        (model(address=Field(serialization_alias="email", validation_alias="email")), "email", "raises", ""),
         (model(address=Field(validation_alias="email"), email=Field()), "email", "", ""),
         (model(email=Field("", exclude=True)), "email", "warns", "warns"),
         (Open, "email", "raises", ""),
@@ -80,6 +80,23 @@ def test_another_stored_type_warns():
     assert outcome(Values(Contact), IndexField("address", int), unique=False) == "warns"
     assert outcome(Values(Contact), IndexField("address", str, is_list=True), unique=False) == "warns"
     assert outcome(Values(Contact), IndexField("address", "date"), unique=False) == ""
+
+
+def test_alias_that_the_class_does_not_read_is_refused():
+    class ByName(BaseModel, validate_by_name=True, validate_by_alias=False):
+        address: str = Field("", alias="email")
+
+    write_only = model(address=Field("", serialization_alias="email"))
+    assert outcome(Values(write_only), IndexField("email", str), unique=True) == "raises"
+    for kind in (write_only, list[write_only], ByName):
+        with pytest.raises(InvalidArgumentError, match="'address' under 'email', which its class does not read"):
+            Values(kind, by_alias=True)
+
+
+@pytest.mark.parametrize("kind", [Team, create_model("Model", members=(list[Contact], Field(alias="people")))])
+def test_unknown_fields_survive_in_a_row_that_was_stored_by_name(kind):
+    _, data = Values(kind, by_alias=True).update(b"k", b'{"members":[{"address":"a","age":1}]}', lambda old: old)
+    assert data.replace(b',"boss":null', b"") == b'{"people":[{"email":"a","age":1}]}'
 
 
 def test_unknown_fields_follow_an_object_that_is_stored_by_alias():

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from flotta.errors import InvalidArgumentError
+
 Schema = Mapping[str, Any]
 
 
@@ -36,13 +38,33 @@ def stored_name(attribute: str, field: Schema, by_alias: bool) -> str:
 
 
 def all_names(attribute: str, field: Schema) -> set[str]:
-    """The attribute and its aliases. A validation alias is a name, a path, or a list of paths."""
-    names = {attribute, field.get("serialization_alias", attribute)}
+    """The attribute and its aliases."""
+    return {attribute, field.get("serialization_alias", attribute), *_validation_aliases(attribute, field)}
+
+
+def _validation_aliases(attribute: str, field: Schema) -> set[str]:
+    """The schema has a name, a path, or a list of paths."""
     alias = field.get("validation_alias", attribute)
     if isinstance(alias, str):
-        return names | {alias}
+        return {alias}
     paths = [alias] if isinstance(alias[0], str) else alias
-    return names | {".".join(map(str, path)) for path in paths}
+    return {".".join(map(str, path)) for path in paths}
+
+
+def _attributes_by_alias(class_schema: Schema) -> dict[str, str]:
+    """Refuses an alias that the class does not read: an update would replace the stored value with the default."""
+    reads_aliases = class_schema.get("config", {}).get("validate_by_alias", True)
+    fields = fields_of(next(filter(has_fields, schemas_in(class_schema)), class_schema))
+    attributes = {}
+    for attribute, field in fields.items():
+        name = stored_name(attribute, field, by_alias=True)
+        if name != attribute and not (reads_aliases and name in _validation_aliases(attribute, field)):
+            advice = f"use Field(alias={name!r})" if reads_aliases else "remove validate_by_alias=False"
+            raise InvalidArgumentError(
+                f"by_alias would store field {attribute!r} under {name!r}, which its class does not read; {advice}"
+            )
+        attributes[name] = attribute
+    return attributes
 
 
 class FieldNames:
@@ -56,6 +78,7 @@ class FieldNames:
             for attribute, field in fields_of(schema).items():
                 self.stored.add(stored_name(attribute, field, by_alias))
                 self.has_aliases |= len(all_names(attribute, field)) > 1
-            if by_alias and schema["type"] in ("model", "dataclass") and not schema.get("root_model"):
-                fields = fields_of(next(filter(has_fields, schemas_in(schema["schema"])), schema))
-                self.attributes[schema["cls"]] = {stored_name(name, fields[name], by_alias): name for name in fields}
+            if by_alias and schema["type"] in ("model", "dataclass", "typed-dict") and not schema.get("root_model"):
+                attributes = _attributes_by_alias(schema)
+                if "cls" in schema:
+                    self.attributes[schema["cls"]] = attributes

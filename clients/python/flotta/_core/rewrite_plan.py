@@ -6,8 +6,10 @@ Invariant: a new value is written only on condition that the row still has the v
 from __future__ import annotations
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from decimal import Context, Decimal
 from typing import Any, NamedTuple
 
 from flotta_cluster.hashing import has_tags, table_key_hash, table_of
@@ -23,6 +25,7 @@ from flotta.models import Entry, Page
 
 BATCH_ROWS_MAX = 1_000
 BATCH_BYTES_MAX = 1 << 20  # the shard's other writes wait behind a batch
+_LONG_NUMBER = re.compile(rb"[:,\[]\s*-?(?:[0-9.]{17}|[0-9.]+[eE][+-]?[0-9]{3})")  # a float holds any other
 
 
 class Edit(NamedTuple):
@@ -57,8 +60,10 @@ class Converter:
             data = arguments.value(self._call(stored.value))
         else:
             _, data = self._values.update(stored.key, stored.value, self._call)
-            if self._values.json is not None and _is_same_json(stored.value, data):
-                return None
+            if self._values.json is not None:
+                if _is_same_json(stored.value, data):
+                    return None
+                _refuse_rounding(stored.value, data)
         return None if data == stored.value else Edit(stored, data)
 
     def _call(self, value: Any) -> Any:
@@ -79,6 +84,26 @@ def _is_same_json(old: bytes, new: bytes) -> bool:
     if old_tree != new_tree:
         return False
     return json.dumps(old_tree, sort_keys=True) == json.dumps(new_tree, sort_keys=True)  # in Python, 1 == 1.0 == True
+
+
+def _refuse_rounding(old: bytes, new: bytes) -> None:
+    """Decoding makes a float of each number with a point, also in fields that the function does not touch."""
+    if _LONG_NUMBER.search(old) and not all(map(_fits_float, _non_integers(old) - _non_integers(new))):
+        raise InvalidArgumentError("the row has a number that a float would round; rewrite it as bytes (--raw)")
+
+
+def _non_integers(data: bytes) -> set[str]:
+    numbers: set[str] = set()
+    json.loads(data.decode(), parse_float=numbers.add)
+    return numbers
+
+
+def _fits_float(number: str) -> bool:
+    """Also true of 0.10000000000000001, which is how C prints the float 0.1."""
+    exact = Decimal(number)
+    nearest = float(number)
+    printed = Context(prec=len(exact.as_tuple().digits)).create_decimal_from_float(nearest)
+    return exact in (Decimal(repr(nearest)), printed)
 
 
 class Placement(NamedTuple):

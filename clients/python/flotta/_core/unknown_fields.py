@@ -84,7 +84,7 @@ class UnknownFields:
         children = _children(known, value, self._attributes)
         if type(stored) is type(known) is dict:
             if (names := stored.keys() - known.keys()) and self._has_fields(value):
-                aliases = _aliases(value.__class__)
+                aliases = self._written_names(value.__class__)
                 node.unknown = {name: stored[name] for name in stored if name in names and name not in aliases}
                 stored = {aliases[name]: stored[name] for name in stored if name in aliases} | stored
         elif type(stored) is not list or type(known) is not list or not children:
@@ -105,6 +105,13 @@ class UnknownFields:
         if is_ambiguous and node.has_unknown():
             raise TypeError(_AMBIGUOUS)
         return node
+
+    def _written_names(self, kind: type) -> dict[str, str]:
+        """For each name that the class knows, the one under which it writes that field."""
+        if kind not in self._attributes:
+            return _aliases(kind)
+        written = {attribute: name for name, attribute in self._attributes[kind].items()}
+        return written | {alias: written.get(attribute, attribute) for alias, attribute in _aliases(kind).items()}
 
     def _has_fields(self, value: Any) -> bool:
         """False for a dict that is no TypedDict. It takes any key, so a validator has removed those that it lacks."""
