@@ -315,7 +315,10 @@ class Checks(unittest.TestCase):
             self.assertIsNone(self.connection.default_channel.basic_get(self.name))
         program, *words = shlex.split(warning.call_args.args[-1])
         command = [Path(sys.executable).with_name(program), *words, "--json", "--gateway", URL.partition("://")[2]]
-        self.assertEqual(subprocess.check_output(command, timeout=60), b'{"moved": 3, "left": 1}\n')
+        self.jobs.schedule("leap-day", "0 0 29 2 *", b"")
+        result = subprocess.run(command, capture_output=True, timeout=60, check=True)
+        self.assertEqual(result.stdout, b'{"moved": 3, "left": 1}\n')
+        self.assertIn(b"the queue keeps its 1 schedule", result.stderr)
         self.consume(no_ack=True)
         self.assertEqual([self.receive().headers["task"] for _ in range(3)], ["urgent", "first", "second"])
 

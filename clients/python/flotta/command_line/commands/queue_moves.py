@@ -36,7 +36,8 @@ def move(
     """Move the ready jobs to another queue.
 
     A job keeps its body, priority, group and limit of attempts. It gets a new id, fresh attempts and the default
-    backoff. The command takes jobs as a consumer does, so delays, pauses and limits apply.
+    backoff. The command takes jobs as a consumer does, so delays, pauses and limits apply. Dead jobs and schedules
+    stay where they are. Between queues on different shards, jobs over 3 MiB can exceed the limit of a transaction.
 
     Examples:
         flotta queue move mail newsletter
@@ -62,6 +63,9 @@ def move(
     print(json.dumps({"moved": moved, "left": left}) if json_ else f"moved {count(moved, 'job')}")
     if left:
         typer.echo(f"warning: {count(left, 'job')} could not be taken yet; --follow waits for them", err=True)
+    for number, noun in ((stats.dead, "dead job"), (stats.schedules, "schedule")):
+        if number:
+            typer.echo(f"warning: the queue keeps its {count(number, noun)}", err=True)
 
 
 def _move_jobs(client: Client, jobs: Sequence[Job[bytes]], target: Queue[bytes]) -> None:
