@@ -33,6 +33,7 @@ class Values:
         self._decode: Callable[[bytes], Any]
         self.json: JsonCodec | None = None
         self.index_checks: dict[str, WriteCheck] = {}  # by index; replaced, since threads iterate it
+        self.class_check: Any = None  # of `class_checks`, so that a put need not look it up
         self.is_ordered = kind is str  # whether its bytes sort as its values do
         if kind is str:
             self._encode = str.encode

@@ -46,21 +46,24 @@ _CLIENTS: Final[WeakKeyDictionary[object, dict[tuple[str, JsonCodec], _ClassChec
 
 def is_check_due(calls: Calls) -> bool:
     """Whether a write must call `check_class` first. Each put asks, so this is no coroutine."""
-    codec = None if calls.values is None else calls.values.json
-    if codec is None or not codec.names.stored:
+    values = calls.values
+    if values is None or values.json is None:
         return False
-    try:
-        return time.monotonic() >= _CLIENTS[calls.connections][calls.table, codec].due_s
-    except KeyError:
-        return True
+    if values.class_check is not None and time.monotonic() < values.class_check.due_s:
+        return False
+    if not values.json.names.stored:
+        return False
+    check = _check_of(calls, values.json)
+    values.class_check = check
+    return time.monotonic() >= check.due_s
 
 
 def expire_checks(calls: Calls) -> None:
     """For a client that has changed the table's indexes."""
     checks = _CLIENTS.get(calls.connections, {})
     for table, codec in list(checks):
-        if table == calls.table:
-            checks.pop((table, codec), None)
+        if table == calls.table and (check := checks.pop((table, codec), None)):
+            check.due_s = 0  # handles still refer to it
 
 
 def check_class(calls: Calls, timeout_ms: Duration | None) -> Duration | None:
@@ -101,7 +104,7 @@ def _check_of(calls: Calls, codec: JsonCodec) -> _ClassCheck:
     checks = _CLIENTS.setdefault(calls.connections, {})
     if len(checks) >= _CHECKS_MAX:
         checks.clear()
-    return checks.setdefault((calls.table, codec), _ClassCheck())
+    return checks.get((calls.table, codec)) or checks.setdefault((calls.table, codec), _ClassCheck())
 
 
 def _needs_result(check: _ClassCheck, codec: JsonCodec) -> bool:
