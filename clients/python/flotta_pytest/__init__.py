@@ -5,21 +5,24 @@ pytest loads this module in every project of the environment, so it is outside `
 
 from __future__ import annotations
 
+import inspect
 import os
 import platform
 import subprocess
 import sys
 import time
-from collections.abc import Generator, Iterator
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
     from flotta import Client
+
+    from flotta_pytest._cleanup import Cleaner
 
 START_S = 120.0
 STOP_S = 30.0
@@ -89,17 +92,38 @@ def _flotta_redirect(
         del pytestconfig.stash[_REDIRECT]
 
 
+@pytest.fixture(scope="session")
+def flotta_schema() -> Callable[[Client], object] | None:
+    """Override this fixture to return a function that creates your tables and indexes with the client it is given.
+    `flotta_client` then keeps them between tests, and only resets their rows."""
+    return None
+
+
+@pytest.fixture(scope="session")
+def _flotta_cleaner() -> Cleaner:
+    from flotta_pytest._cleanup import Cleaner
+
+    return Cleaner()
+
+
 @pytest.fixture
-def flotta_client(flotta_url: str, _flotta_redirect: pytest.MonkeyPatch) -> Iterator[Client]:
-    """A client for a cluster that contains only the empty table `default`. During the test, all clients without an
-    explicit address use that cluster."""
+def flotta_client(
+    flotta_url: str,
+    _flotta_redirect: pytest.MonkeyPatch,
+    _flotta_cleaner: Cleaner,
+    flotta_schema: Any,
+) -> Iterator[Client]:
+    """A client for a cluster that contains only the empty table `default`, and what `flotta_schema` creates. During the
+    test, all clients without an explicit address use that cluster."""
     from flotta import Client
     from flotta._core import isolation
 
+    if flotta_schema is not None and (not callable(flotta_schema) or inspect.iscoroutinefunction(flotta_schema)):
+        pytest.fail("flotta_schema must return a plain (not async) function that takes a Client", pytrace=False)
     _flotta_redirect.setattr(isolation, "salt", os.urandom(8).hex())
     _flotta_redirect.setenv(isolation.SALT_VARIABLE, isolation.salt)
     with Client(flotta_url, timeout_ms=TIMEOUT_MS) as client:
-        _delete_all_data(client)
+        _flotta_cleaner.reset(client, flotta_schema)
         yield client
 
 
@@ -124,6 +148,8 @@ def _borrow_server(url: str) -> Iterator[str]:
     from flotta import Client, FlottaError
     from flotta.urls import client_url
 
+    from flotta_pytest._cleanup import delete_all_data
+
     with ExitStack() as stack:
         try:
             client = stack.enter_context(Client(url, token=client_url(url).token or "", timeout_ms=TIMEOUT_MS))
@@ -133,7 +159,7 @@ def _borrow_server(url: str) -> Iterator[str]:
         if has_data:
             pytest.fail("--flotta-url: the server has data, which tests would delete; use an empty one", pytrace=False)
         yield url
-        _delete_all_data(client)
+        delete_all_data(client)
 
 
 def _run_server(folder: Path) -> Iterator[str]:
@@ -167,18 +193,3 @@ def _run_server(folder: Path) -> Iterator[str]:
             server.communicate(timeout=STOP_S)
         finally:
             server.kill()
-
-
-def _delete_all_data(client: Client) -> None:
-    from flotta import InvalidArgumentError
-    from flotta_cluster.tables.table_options import OPTIONS  # pytest loads this plugin in every run
-
-    for table in client.tables():
-        if table.name != "default":
-            client.drop_table(table.name)
-        elif defaults := {name: option.kind() for name, option in OPTIONS.items() if getattr(table, name)}:
-            client.set_table_options(table.name, **defaults)
-    with suppress(InvalidArgumentError):  # a server of an earlier release has no indexes
-        for index in client.indexes():
-            client.drop_index(index.name)
-    client.delete_range(count=False)

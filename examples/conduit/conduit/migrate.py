@@ -12,6 +12,7 @@ def migrate(client: Client) -> None:
         client.create_table(name, grow=True, exist_ok=True)
     for name in ("follows", "favorites", "comments"):
         client.create_table(name, grow=True, tags=True, exist_ok=True)
+    client.create_table("queues", tags=True, exist_ok=True)
 
     users = client.table("users", User)
     for field in ("username", "email"):

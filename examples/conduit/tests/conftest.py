@@ -8,11 +8,15 @@ from fastapi.testclient import TestClient
 os.environ["CONDUIT_SECRET"] = secrets.token_hex(32)
 
 
+@pytest.fixture(scope="session")
+def flotta_schema():
+    return migrate
+
+
 @pytest.fixture
 def web(flotta_client):
     from conduit.app import app  # needs the secret
 
-    migrate(flotta_client)
     with TestClient(app, base_url="http://testserver/api") as web:
         yield web
 

@@ -1,6 +1,7 @@
 """The pytest fixtures keep a user's tests away from the cluster that the environment names."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import pytest
 from dev_process import dev
 
 CHECKS = Path(__file__).resolve().parents[2] / "frameworks" / "fixture_checks.py"
+SDK_PAGE = CHECKS.parents[2] / "docs" / "sdk.md"
 
 
 @pytest.fixture(scope="module")
@@ -46,3 +48,14 @@ def test_running_server_must_be_empty_and_is_left_empty(gateway, tmp_path):
         assert client.delete("account")
         assert "\n1 passed in" in run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}")
         assert client.count() == 0
+
+
+def test_schema_is_kept_until_a_test_changes_it(gateway, tmp_path):
+    (example,) = re.findall(r"```python\n(@pytest.fixture.*?)```", SDK_PAGE.read_text(), re.DOTALL)
+    checks = CHECKS.with_name("schema_fixture_checks.py").read_text()
+    assert example in checks
+    (tmp_path / "test_user.py").write_text(checks)
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        client.delete_range()
+    output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}")
+    assert "\n5 passed in" in output, output

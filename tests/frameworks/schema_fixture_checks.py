@@ -1,0 +1,61 @@
+"""A user's tests with `flotta_schema`, in this order. tests/integration/dev/test_pytest_fixtures.py runs them."""
+
+import pytest
+from flotta import DuplicateError, IndexField
+
+CREATED = []
+
+
+def migrate(client):
+    CREATED.append(client.create_table("users"))
+    client.create_table("queues", tags=True)
+    client.table("users").create_index("name", [IndexField("name", str)], unique=True)
+    client.table("users", dict).put("root", {"name": "root"})
+
+
+def use_everything(client):
+    assert [table.name for table in client.tables()] == ["default", "queues", "users"]
+    users = client.table("users", dict)
+    assert [entry.key for entry in users.index("name").scan()] == [b"root"]
+    users.put("ann", {"name": "ann"}, request_id="sign-up")
+    with pytest.raises(DuplicateError):
+        users.put("other", {"name": "ann"})
+    assert users.delete("root")
+    mail = client.queue("mail")
+    mail.put("first")
+    with mail.consume() as jobs:
+        job = next(iter(jobs))
+        assert job.value == b"first"
+        job.ack()
+    mail.put("left over")
+    mail.pause()
+
+
+def test_first_test_creates_the_schema(flotta_client):
+    use_everything(flotta_client)
+    flotta_client.create_table("extra")
+
+
+def test_schema_is_kept(flotta_client):
+    use_everything(flotta_client)
+    assert len(CREATED) == 1
+    flotta_client.table("users").drop_index("name")
+
+
+def test_dropped_index_is_created_again(flotta_client):
+    use_everything(flotta_client)
+    flotta_client.set_table_options("users", read_only=True)
+
+
+def test_changed_table_is_created_again(flotta_client):
+    use_everything(flotta_client)
+
+
+@pytest.mark.parametrize("flotta_schema", [None])
+def test_without_a_schema(flotta_client):
+    assert [table.name for table in flotta_client.tables()] == ["default"]
+
+
+@pytest.fixture(scope="session")
+def flotta_schema():
+    return migrate
