@@ -38,7 +38,7 @@ SHARED_JOBS = (
     "fuzz platforms frameworks counts",
     "bank growth limits network mixed soak",
     "indexes public queues",
-    "bookings models applications",
+    "bookings models rewrite applications",
 )
 FULL_CAMPAIGN_SEEDS = 200
 STOP_GRACE_S = 10
@@ -82,6 +82,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     bank = f"{keep_files}-bank BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
     indexes = f"{keep_files}-indexes INDEXES_SEED={base} make indexes-test MINUTES={minutes}"
     bookings = f"{keep_files}-bookings BOOKINGS_SEED={base} make bookings-test RACES={options.races}"
+    rewrite = f"{keep_files}-rewrite {PYTHON} -m pytest -q -s tests/robustness/rewrite_under_faults.py"
     public_data = f"{keep_files}-public-data PUBLIC_DATA_SEED={base} make public-data-test"
     queues = f"{keep_files}-queues QUEUES_SEED={base} make queues-test"
     frameworks = f"make test-frameworks SEEDS={seeds} SIM_BASE={base}"
@@ -102,6 +103,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("indexes", indexes, 15 + 2 * minutes, r"equal to SQLite: .*|\d+ failovers"),
         Part("bookings", bookings, 25 + options.races / 500, r"\d+ races, each .*|\d+ clients for one room.*"),
         Part("models", f"{keep_files}-models make models-test", 35, r"\d+ requests, none failed.*"),
+        Part("rewrite", rewrite, 35, r"^rewrite of .*"),
         Part("public-data", public_data, 60, r"^flights-.* equal SQLite's|^\d+ passed"),
         Part("queues", queues, 35, r"\d+ jobs took effect once.*|a job of ten leases ran once"),
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),

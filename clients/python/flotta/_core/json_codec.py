@@ -50,5 +50,7 @@ class JsonCodec:
         """Like `encode`, but keeps the unknown fields of `stored`, which has just been decoded to `value`."""
         if (known := self._dump(value, warnings=False)) == stored:
             return self.encode
+        if stored.endswith(b"}") and known.startswith(stored[:-1] + b","):  # the type has only appended fields
+            return self.encode
         unknown = UnknownFields(stored, known, value, self._typed_dicts, self.names.attributes)
         return lambda new: unknown.add_to(self.encode(new), new, partial(matches, new))

@@ -1,0 +1,19 @@
+"""The events that a campaign of this world must trigger."""
+
+from __future__ import annotations
+
+from campaign import Simulator
+
+from worlds.rewrites.world import run_rewrites
+
+_DEMANDED = (
+    "rows_updated",
+    "rows_deleted",
+    "rows_reread",
+    "rewrites_resumed",
+    "calls_disturbed",
+    "crashes",
+    "reshards",
+)
+
+SIMULATOR = Simulator("rewrites", run_rewrites, {name: name.replace("_", " ") for name in _DEMANDED})
