@@ -5,13 +5,15 @@ import pytest
 from calm_cluster import small_cluster
 from calm_site import CalmSite
 from credential_users import Users
-from cross_shard_steps import NUMBERS, Node, create, keep_parts_open, new_key, puts, value_in
+from cross_shard_steps import NUMBERS, Node, create, keep_parts_open, new_key, puts, request_at, value_in
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_kinds import KINDS
+from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_gateway.cross_shard.commit import _Commit
 from flotta_proto.flotta import access_pb2, indexes_pb2, tables_pb2
 from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -87,6 +89,45 @@ def test_an_open_lane_acknowledges_no_put_behind_a_prepare(node, monkeypatch):
     monkeypatch.undo()
     node.cluster.wait(3_000)
     assert put(node, key).status.code == Status.OK
+
+
+def lock_room(node, index_id, room):
+    """Opens a part that has queried the room, and whose home never answers."""
+    prepare = node.prepare_of(node.attempt(), Txn())
+    prepare.queries.add(index_id=index_id, start=b"s:%b#" % room, end=b"s:%b$" % room, digest=digest_of_rows([]))
+    assert Verdict.FromString(node.ask(pb.PREPARE_QUERIED, 1, prepare).value).kind == Verdict.PREPARED
+    return prepare.attempt
+
+
+@pytest.mark.parametrize("kind", [pb.PUT, pb.TXN], ids=pb.OperationKind.Name)
+@pytest.mark.parametrize("lock", ["key", "range"])
+def test_a_waiting_write_and_queries_of_other_ranges_do_not_delay_each_other(node, kind, lock):
+    index_id = blue_query(node).index_id
+    key = new_key()
+    lock_room(node, index_id, b"blue")
+    if lock == "key":
+        rival = node.attempt()
+        node.prepare(rival, puts(key))
+    else:
+        rival = lock_room(node, index_id, b"red")
+    value = RED if kind == pb.PUT else puts(key, value=RED).SerializeToString()
+    write = node.send(kind, key=key, value=value)
+    assert node.reply(write) is None
+    lock_room(node, index_id, b"green")
+    node.finish(rival)
+    assert node.reply(write).code == Status.OK
+
+
+def test_a_function_that_waits_for_a_key_does_not_wait_for_queries(node):
+    lock_room(node, blue_query(node).index_id, b"blue")
+    key = new_key()
+    put(node, key, b"5")
+    rival = node.attempt()
+    node.prepare(rival, puts(key))
+    call = node.send(pb.CALL, **request_at(node, pb.CALL, key))
+    assert node.reply(call) is None
+    node.finish(rival)
+    assert node.reply(call).code == Status.OK
 
 
 def test_a_reserved_query_delays_only_writers_of_its_range(node):

@@ -9,11 +9,13 @@ from __future__ import annotations
 from flotta_cluster.features import Feature
 from flotta_cluster.requests.txn_checks import PUT_KINDS
 from flotta_consensus.api import StateCorrupt
-from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, RESERVE, TXN, Operation
+from flotta_proto.flotta.txn_pb2 import DeleteStep, PutStep, Step, Txn
+from google.protobuf.message import DecodeError
 
 from flotta_storage.core import keys
 from flotta_storage.core.entry_ranges import EntryRanges, IndexFootprint
-from flotta_storage.core.key_locks import Footprint
+from flotta_storage.core.key_locks import Footprint, footprint_of
 from flotta_storage.core.rows import encode_row
 from flotta_storage.cross_shard.query_locks import changed_entries, queried_ranges
 from flotta_storage.indexes.catalog import Rows
@@ -35,6 +37,29 @@ def with_entries(wanted: Footprint, txn: Txn, replica: Replica, level: int) -> F
         # A client reserves before it knows its values, and mostly writes into the ranges that it queries.
         changed += queried.bounds
     return wanted._replace(entries=IndexFootprint(queried, EntryRanges(changed)))
+
+
+def claim_of(request: Operation, replica: Replica, level: int) -> Footprint | None:
+    """None: the request does not wait for reservations, or is malformed and will be refused."""
+    if request.kind == CLEAR:
+        return Footprint(clears=[(request.scan.start, request.scan.end)])
+    if (txn := _as_txn(request)) is None:
+        return None
+    footprint = footprint_of(txn)._replace(queries=request.queries)
+    return with_entries(footprint, txn, replica, level)
+
+
+def _as_txn(request: Operation) -> Txn | None:
+    if request.kind == PUT:
+        return Txn(success=[Step(put=PutStep(key=request.key, value=request.value))])
+    if request.kind == DELETE:
+        return Txn(success=[Step(delete=DeleteStep(key=request.key))])
+    if request.kind not in (TXN, RESERVE):
+        return None
+    try:
+        return Txn.FromString(request.value)
+    except DecodeError:
+        return None
 
 
 def _expected_rows(txn: Txn, now_ms: int) -> Rows:

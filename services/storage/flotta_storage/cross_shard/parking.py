@@ -19,6 +19,7 @@ from typing import Final
 
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN
 
+from flotta_storage.core.entry_ranges import EntryRanges, IndexFootprint
 from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.cross_shard.index_compares import query_blocker
 from flotta_storage.cross_shard.query_locks import blocking_query, read_query_locks
@@ -28,6 +29,7 @@ from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 WAITERS_MAX: Final = 2_000  # of one shard
 RESERVATIONS_MAX: Final = 1_000  # of those
 POLL_MS: Final = 50
+_NO_ENTRIES: Final = IndexFootprint(EntryRanges(()), EntryRanges(()))
 
 
 def blocking_vote(replica: Replica, wanted: Footprint) -> int:
@@ -64,6 +66,8 @@ class Parking:
     ) -> None:
         """Wait until no lock blocks the footprint, nor an earlier reservation its writes. `after_vote`: also wait for
         this part, which has locked a unique value or a range of an index."""
+        if wanted.entries is None and not (after_vote or wanted.clears):
+            wanted = wanted._replace(entries=_NO_ENTRIES)  # no query has stopped it; if one does, it comes again
         last_poll_ms = until_ms - POLL_MS  # the write needs the time after `until_ms`
         waiter = Waiter(until_ms, done, partial(blocking_vote, replica, wanted), claim=wanted, vote=after_vote)
         if wanted.writes or wanted.clears:

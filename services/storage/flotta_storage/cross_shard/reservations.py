@@ -12,14 +12,12 @@ from typing import Final
 
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, RESERVE_MARGIN_MS
 from flotta_consensus.api import Outcome
-from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PREPARE, PREPARE_QUERIED, PUT, RESERVE, TXN, Operation, Reply
-from flotta_proto.flotta.txn_pb2 import DeleteStep, PutStep, Step, Txn
-from google.protobuf.message import DecodeError
+from flotta_proto.flotta.storage_pb2 import PREPARE, PREPARE_QUERIED, RESERVE, Operation, Reply
 
 from flotta_storage.cluster.stamps import upkeep_stamp_ms
-from flotta_storage.core.key_locks import Footprint, footprint_of
+from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Refusal
-from flotta_storage.cross_shard.index_claims import with_entries
+from flotta_storage.cross_shard.index_claims import claim_of
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
@@ -55,7 +53,7 @@ class Reservations:
             if request.kind not in _PREPARES and replica.holds.pause is None:  # otherwise, its rows are not logged yet
                 parking.hand_over(replica, request.ticket)
             return True
-        wanted = _footprint(request, replica, replica.level(shards.levels))
+        wanted = claim_of(request, replica, replica.level(shards.levels))
         size = _size(request)
         if wanted is None or parking.is_full(replica) or not parking.is_reserved(replica, wanted):
             return False
@@ -75,7 +73,7 @@ class Reservations:
             if isinstance(admitted, Reply):
                 answer([admitted], 0)
                 continue
-            wanted = _footprint(request, admitted.replica, admitted.gate.level)
+            wanted = claim_of(request, admitted.replica, admitted.gate.level)
             if wanted is None or not request.ticket or request.hold_ms > HOLD_MS_MAX:
                 text = f"a reservation needs a txn, a ticket, and a hold_ms of at most {HOLD_MS_MAX}"
                 answer([replies.refused(request, Refusal("ticket", text))], 0)
@@ -123,26 +121,3 @@ class Reservations:
 def _size(request: Operation) -> int:
     query_bytes = sum(query.ByteSize() for query in request.queries)
     return len(request.key) + len(request.value) + query_bytes + OVERHEAD_BYTES
-
-
-def _footprint(request: Operation, replica: Replica, level: int) -> Footprint | None:
-    """None: the request does not wait for reservations, or is malformed and will be refused."""
-    if request.kind == CLEAR:
-        return Footprint(clears=[(request.scan.start, request.scan.end)])
-    if (txn := _as_txn(request)) is None:
-        return None
-    footprint = footprint_of(txn)._replace(queries=request.queries)
-    return with_entries(footprint, txn, replica, level)
-
-
-def _as_txn(request: Operation) -> Txn | None:
-    if request.kind == PUT:
-        return Txn(success=[Step(put=PutStep(key=request.key, value=request.value))])
-    if request.kind == DELETE:
-        return Txn(success=[Step(delete=DeleteStep(key=request.key))])
-    if request.kind not in (TXN, RESERVE):
-        return None
-    try:
-        return Txn.FromString(request.value)
-    except DecodeError:
-        return None

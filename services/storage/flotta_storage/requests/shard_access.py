@@ -20,6 +20,7 @@ from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_gate import GateFacts, WriteGate, decide_gate
+from flotta_storage.cross_shard.index_claims import claim_of
 from flotta_storage.cross_shard.parking import Parking
 from flotta_storage.cross_shard.part_commands import stored_part
 from flotta_storage.cross_shard.waiters import Blocked
@@ -171,6 +172,8 @@ class ShardAccess:
     ) -> None:
         """Start an admitted request again when no lock or earlier reservation blocks it any more."""
         self.parking.release(replica, request.ticket)
+        if after_vote:  # it may be the lock of a query
+            wanted = claim_of(request, replica, replica.level(self.levels)) or wanted
         end_ms = self.groups.now_ms() + self.deadlines.of(request)
 
         def done(blocked: Blocked | None) -> None:
