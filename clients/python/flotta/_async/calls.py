@@ -13,6 +13,7 @@ from flotta._async.connections import AsyncConnections, Cluster
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.isolation import salt_request_id
+from flotta._core.load_shedding import Admission
 from flotta._core.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import raise_in_doubt, renewed_id
@@ -28,6 +29,8 @@ BATCH_ITEMS = 1_000  # what a gateway takes by default
 class AsyncCalls:
     """The requests of a client or a session to one table. `ids` is None if the client gives writes no request ids,
     `session` if there is no session, `values` if the values are bytes."""
+
+    _admission: Admission | None = None  # None: each request is a call of its own
 
     def __init__(
         self,
@@ -58,6 +61,18 @@ class AsyncCalls:
         """Requests to another table, outside of the session."""
         return AsyncCalls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
 
+    def part_of(self, admission: Admission) -> AsyncCalls:
+        """The same requests as parts of one call, so that load shedding can refuse only the first."""
+        calls = AsyncCalls(self.connections, self.timeout_ms, self.ids, self._session, self.table, self.values)
+        calls._admission = admission
+        return calls
+
+    def never_shed(self) -> AsyncCalls:
+        """The same requests, for keeping or returning what the client holds."""
+        admission = Admission()
+        admission.continues = True
+        return self.part_of(admission)
+
     def encode(self, key: object, value: object) -> bytes:
         return arguments.value(value) if self.values is None else self.values.encode(key, value)
 
@@ -66,7 +81,10 @@ class AsyncCalls:
 
     def attempts(self, timeout_ms: Duration | None) -> Attempts:
         """The attempts of a call that begins now. None: the timeout of the client."""
-        return Attempts(self.timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms))
+        attempts = Attempts(self.timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms))
+        if self._admission is not None:
+            attempts.admission = self._admission
+        return attempts
 
     async def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
         """The entry that a read found."""
@@ -132,8 +150,9 @@ class AsyncCalls:
         """The results of any number of gets or deletes, in several batches. The first error is raised."""
         results: list[Any] = []
         size = BATCH_ITEMS
+        calls = self.part_of(self._admission or Admission())
         while len(results) < len(operations):
-            answered = await self.batch(operations[len(results) : len(results) + size], timeout_ms())
+            answered = await calls.batch(operations[len(results) : len(results) + size], timeout_ms())
             count = next((at for at, result in enumerate(answered) if isinstance(result, FlottaError)), len(answered))
             results += answered[:count]
             size = min(BATCH_ITEMS, 2 * size)

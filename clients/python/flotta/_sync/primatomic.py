@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
 _KEYS = service(pb, "KeyValueService", "namespaces")
 _REGIONS = service(memory_pb2, "MemoryService", "regions of memory")
+_NEVER_SHED = ("KeepAlive", "ReleaseLock", "ReleaseRWLock")
 
 
 class Client(Locks):
@@ -197,6 +198,7 @@ class Client(Locks):
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"{method}: {error}") from error
         attempts = Attempts(min(self._timeout_ms + wait_ms, most_ms))
+        attempts.admission.continues = method in _NEVER_SHED
         writes: tuple[PutRequest, ...] = ()
         if changes and safe:
             request_id = secrets.token_hex(16)

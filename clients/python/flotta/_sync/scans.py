@@ -71,7 +71,7 @@ class Pager:
 
     def _page_attempts(self, request: ScanRequest) -> Attempts:
         attempts = self._attempts or self._calls.attempts(self._timeout_ms)
-        attempts.admission.continues = bool(request.page_token)
+        attempts.admission.continues |= bool(request.page_token)
         return attempts
 
     def _send(self, request: ScanRequest, attempts: Attempts) -> Any:

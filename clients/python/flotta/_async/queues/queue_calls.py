@@ -57,6 +57,7 @@ async def with_table(calls: AsyncCalls, attempts: Attempts, send: Callable[[], A
 
 async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
     """A table without tags would accept jobs that no consumer can take. The check needs no coordinator."""
+    calls = calls.part_of(attempts.admission)
     name = calls.table
     probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
     began_s = time.monotonic()
@@ -136,8 +137,9 @@ def scan_rows(
 async def read_rows(
     calls: AsyncCalls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
 ) -> dict[bytes, Entry]:
+    gets = [Get(key, head_only=head_only) for key in keys]
     with nothing_written():
-        entries = await calls.each([Get(key, head_only=head_only) for key in keys], partial(_left_ms, attempts))
+        entries = await calls.part_of(attempts.admission).each(gets, partial(_left_ms, attempts))
     return {entry.key: entry for entry in entries if entry is not None}
 
 

@@ -58,6 +58,7 @@ def with_table(calls: Calls, attempts: Attempts, send: Callable[[], R]) -> R:
 
 def ensure_table(calls: Calls, attempts: Attempts) -> None:
     """A table without tags would accept jobs that no consumer can take. The check needs no coordinator."""
+    calls = calls.part_of(attempts.admission)
     name = calls.table
     probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
     began_s = time.monotonic()
@@ -137,8 +138,9 @@ def scan_rows(
 def read_rows(
     calls: Calls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
 ) -> dict[bytes, Entry]:
+    gets = [Get(key, head_only=head_only) for key in keys]
     with nothing_written():
-        entries = calls.each([Get(key, head_only=head_only) for key in keys], partial(_left_ms, attempts))
+        entries = calls.part_of(attempts.admission).each(gets, partial(_left_ms, attempts))
     return {entry.key: entry for entry in entries if entry is not None}
 
 

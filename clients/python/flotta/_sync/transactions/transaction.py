@@ -53,7 +53,8 @@ class Transaction(Generic[V]):
     """The transaction that `transact` passes to its function. Writes are buffered until the function returns."""
 
     def __init__(self, calls: Calls, run: FunctionRun) -> None:
-        self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
+        # Reads stay bytes, so that a change to a value changes no later read.
+        self._calls = calls.of_table(calls.table).part_of(run.attempts.admission)
         self._typed_calls = calls
         self._encode = calls.encode
         self._values = calls.values

@@ -1,0 +1,88 @@
+"""A client that sheds load refuses a call whole or not at all, and keeps the jobs and locks that it has."""
+
+import flotta
+import pytest
+from flotta._core.load_shedding import Limiter, Limiters
+from whole_cluster import running_in_thread
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    with running_in_thread(tmp_path_factory.mktemp("shed"), nodes=1, backup_dir=None) as (loop, whole):
+        loop.run(whole.create(2, 1))
+        yield f"127.0.0.1:{whole.gateway.port}"
+
+
+@pytest.fixture
+def client(address):
+    with flotta.Client(address, timeout_ms=20_000) as client:
+        yield client
+
+
+@pytest.fixture
+def admit_only(monkeypatch):
+    """Admits so many calls, and refuses all later ones of any kind."""
+
+    def shed_after(calls):
+        answers = iter([True] * calls)
+        limiter = Limiter()
+        limiter.is_shedding = True
+        monkeypatch.setattr(limiter, "admits", lambda *_: next(answers, False))
+        monkeypatch.setattr(Limiters, "__getitem__", lambda *_: limiter)
+
+    return shed_after
+
+
+def test_transaction_is_refused_only_at_its_first_request(client, admit_only):
+    queue = client.queue("mail")
+
+    def count(t):
+        t.enqueue(queue, b"job", dedup="once")
+        number = t.increment("a")
+        t.get_many(["b", "c"])
+        t.scan("d")
+        return number
+
+    assert client.transact(count) == 1
+    admit_only(1)
+    assert client.transact(count) == 2
+    with pytest.raises(flotta.RateLimitedError):
+        client.transact(count)
+
+
+KEYS = [f"row{number}" for number in range(1_001)]
+DELETIONS = {
+    "delete_range": (lambda client: client.delete_range("row"), len(KEYS)),
+    "delete_many": (lambda client: client.delete_many(KEYS), len(KEYS)),
+    "pop": (lambda client: client.pop("row0").value, b"v"),
+}
+
+
+@pytest.mark.parametrize("name", DELETIONS)
+def test_deletion_is_not_refused_halfway(client, admit_only, name):
+    delete, result = DELETIONS[name]
+    client.put_many(dict.fromkeys(KEYS, b"v"))
+    admit_only(1)
+    assert delete(client) == result
+
+
+def test_consumer_renews_acknowledges_and_closes(client, admit_only, monkeypatch, caplog):
+    queue = client.queue("held")
+    queue.put(b"job")
+    with queue.consume() as consumer:
+        (job,) = consumer.take()
+        admit_only(0)
+        job._keeper._renew(job._keeper.lease, None)
+        job.ack()
+    monkeypatch.undo()
+    assert "overloaded" not in caplog.text
+    assert (queue.stats().running, queue.stats().consumers) == (0, 0)
+
+
+def test_lock_is_renewed_and_released(client, admit_only, monkeypatch):
+    with client.lock("job") as held:
+        admit_only(0)
+        assert held._held._locks._keep_alive([held._held._lease]) == []
+    monkeypatch.undo()
+    with client.lock("job", timeout_ms=1_000) as again:
+        assert again.token > held.token
