@@ -28,6 +28,7 @@ from flotta._core.queues import queue_spec
 from flotta._workers.supervisor.feeds import QueueFeed
 from flotta.contrib.django_tasks import TaskBackend, TaskSchedule, with_group, worker
 from flotta.contrib.django_tasks.backend import record_key
+from flotta.contrib.django_tasks.management.commands.flotta_worker import Command
 from flotta_cluster.queue_rows import QueueKeys
 from waiting import wait_until
 
@@ -268,6 +269,11 @@ class Checks(unittest.TestCase):
             self.assertRaisesRegex(InvalidTaskBackend, name, TaskBackend, "a", {**params, "OPTIONS": {name: 0}})
         for word, message in (("post", "not in QUEUES"), ("--threads=0", "1 to 256"), ("--backend=b", "BACKEND")):
             self.assertRaisesRegex(CommandError, message, burst, word)
+        for text, message in (("soon", "not a duration"), ("0s", "greater than 0"), ("50s", "needs --processes")):
+            self.assertRaisesRegex(CommandError, message, burst, f"--stop-timeout={text}")
+        parser = Command().create_parser("manage.py", "flotta_worker")
+        for text in ("2m", "120"):
+            self.assertEqual(parser.parse_args(["--stop-timeout", text]).stop_timeout, 120)
         with override_settings(TASKS={"default": {**params, "QUEUES": []}}):
             self.assertRaisesRegex(CommandError, "name the queues", burst)
             self.assertEqual(len(tasks.echo.using(queue_name="q" * 30).enqueue().id), 63)
