@@ -76,6 +76,12 @@ def test_only_a_certain_rename_under_a_constraint_is_refused(kind, path, by_name
     assert outcome(Values(kind), field, unique=False) == (by_name and "warns")
 
 
+def test_attribute_with_the_stored_name_of_another_is_refused():
+    kind = model(login=Field(alias="email"), email=Field("", alias="contact"))
+    with pytest.raises(InvalidArgumentError, match="which field 'email' would read too"):
+        Values(kind, by_alias=True)
+
+
 def test_another_stored_type_warns():
     assert outcome(Values(Contact), IndexField("address", int), unique=False) == "warns"
     assert outcome(Values(Contact), IndexField("address", str, is_list=True), unique=False) == "warns"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
 from datetime import timedelta
@@ -70,6 +71,7 @@ def nowhere() -> Iterator[primatomic.Client]:
         (lambda c: c.create_lock("a", "k", ttl_ms="5"), "ttl_ms is of type str"),
         (lambda c: c.lock("a", "k", ttl_ms="5"), "ttl_ms is of type str"),
         (lambda c: c.lock("a", "k", timeout_ms=math.nan), "timeout_ms is nan; it must be a number of milliseconds"),
+        (lambda c: c.lock("a", "k", on_lost=asyncio.sleep), "on_lost is async; it must be an ordinary function"),
         (lambda c: c.lock("a", "k", on_lost=5), "on_lost is 5; it must be an ordinary function without arguments"),
         (lambda c: c.acquire_lock("a", "k", timeout_ms="5"), "timeout_ms is of type str"),
         (lambda c: c.release_lock("a", None), "key is None"),

@@ -186,7 +186,9 @@ def function(given: object) -> None:
 
 
 def callback(name: str, given: object, form: str = "without arguments") -> Callable[[], object]:
-    if not callable(given) or inspect.iscoroutinefunction(given):
+    if inspect.iscoroutinefunction(given):
+        raise InvalidArgumentError(f"{name} is async; it must be an ordinary function {form}")
+    if not callable(given):
         raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be an ordinary function {form}")
     return given
 

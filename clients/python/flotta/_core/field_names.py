@@ -63,6 +63,11 @@ def _attributes_by_alias(class_schema: Schema) -> dict[str, str]:
             raise InvalidArgumentError(
                 f"by_alias would store field {attribute!r} under {name!r}, which its class does not read; {advice}"
             )
+        if name in fields and stored_name(name, fields[name], by_alias=True) != name:  # decoding falls back to names
+            raise InvalidArgumentError(
+                f"by_alias would store field {attribute!r} under {name!r}, which field {name!r} would read too; "
+                f"rename the attribute {name!r}"
+            )
         attributes[name] = attribute
     return attributes
 
