@@ -88,6 +88,7 @@ class Array:
         (lambda c: c.session().get(None), "key is None"),
         (lambda c: c.session().batch([Get(None)]), "operations[0]: key is None"),
         (lambda c: c.count(None), "prefix is None"),
+        (lambda c: c.index("i").count(["a"]), "values[0] is of type list; to match any of its items, wrap it in AnyOf"),
         (lambda c: c.put_many([("a", "b")]), "entries is of type list; it must be a dict of keys and values"),
         (lambda c: c.put_many({"a": "1", "b": None}), "the value of 'b' is None; it must be str or bytes"),
         (lambda c: c.put_many({"": "1"}), "key must not be empty"),

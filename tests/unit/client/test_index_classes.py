@@ -15,6 +15,7 @@ from flotta._core.indexes.class_fields import review_class
 from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, public_field
 from flotta._core.indexes.stored_fields import parse_row, stored_member, stored_parts
+from flotta._core.indexes.written_fields import find_mismatches
 from flotta._core.values import Values
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.definitions import SECOND_EXTRACTION, part_for
@@ -370,3 +371,14 @@ def test_prefix_and_its_range_for_older_gateways_match_the_same_strings(prefix, 
         for text in (other, prefix + other):
             position = encode_field_part("a", text) + KEY
             assert (start <= position and (not end or position < end)) == text.startswith(prefix)
+
+
+@pytest.mark.parametrize(("default", "outcome"), [(None, "neither finds"), (1, "under that field's default")])
+def test_warning_says_where_the_rows_of_an_older_class_are_indexed(default, outcome):
+    @dataclass
+    class Issue:
+        title: str
+
+    index = WantedIndex("i", [IndexField("sprint", int, default=default)], False, False, None).definition()
+    (mismatch,) = find_mismatches(Values(Issue).json, "Issue", [index])
+    assert outcome in mismatch.message

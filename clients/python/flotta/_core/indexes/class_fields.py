@@ -99,7 +99,7 @@ def review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassReview
         if field.path.startswith("$"):
             continue
         decoded = decoded_field(codec, field.path)
-        if message := unstored_message(index.name, field.path, decoded, owner):
+        if message := unstored_message(index.name, field, decoded, owner):
             review.unstored.append(message)
         if not decoded.may_be_stored:
             continue

@@ -14,6 +14,8 @@ from flotta.any_of import AnyOf
 from flotta.errors import DuplicateError, InvalidArgumentError
 from flotta.models import Entry, V
 
+_COLLECTIONS = (list, tuple, set, frozenset)
+
 
 def query_of(
     table: str,
@@ -29,6 +31,9 @@ def query_of(
     for at, value in enumerate(values):
         if isinstance(value, AnyOf):
             _add_any_of(query, value)
+        elif isinstance(value, _COLLECTIONS):
+            kind = type(value).__name__
+            raise InvalidArgumentError(f"values[{at}] is of type {kind}; to match any of its items, wrap it in AnyOf")
         else:
             query.values.append(part_of(f"values[{at}]", value))
     if start is not None:

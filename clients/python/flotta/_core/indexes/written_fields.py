@@ -30,7 +30,7 @@ def find_mismatches(codec: JsonCodec, owner: str, indexes: Iterable[IndexDefinit
             if index.error or field.path.startswith("$"):
                 continue
             decoded = decoded_field(codec, field.path)
-            if message := unstored_message(index.name, field.path, decoded, owner):
+            if message := unstored_message(index.name, field, decoded, owner):
                 is_renamed = bool(decoded.stored_instead) and not decoded.may_be_stored
                 yield Mismatch(index.name, message, refuses_writes=is_constraint and is_renamed)
             elif not is_constraint and _has_other_type(field, decoded):  # otherwise the cluster refuses the rows
@@ -43,9 +43,12 @@ def find_mismatches(codec: JsonCodec, owner: str, indexes: Iterable[IndexDefinit
                 yield Mismatch(index.name, message, refuses_writes=False)
 
 
-def unstored_message(index: str, path: str, decoded: DecodedField, owner: str) -> str:
-    """Empty if the class may store the field under this path."""
+def unstored_message(index: str, field: IndexField, decoded: DecodedField, owner: str) -> str:
+    """Empty if the class may store the field under its path."""
+    path = field.path
     outcome = "so the index neither finds nor checks the rows that it writes by that field"
+    if field.default_part:
+        outcome = "so the index has the rows that it creates under that field's default"
     if decoded.stored_instead:
         return (
             f"index {index} covers {path!r}, but {owner} stores that under {decoded.stored_instead!r}, {outcome}. "
