@@ -6,11 +6,17 @@ import flotta
 import pytest
 from flotta._async.channels import AsyncChannels
 from flotta._core.load_shedding import Limiter
+from flotta.transport.calls import SHORT, Rpc
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, Status
+from http2_peer import Wired
 
 TIMEOUT_S = 5
 RATE = 200  # requests per second
+
+
+def request_at(now_s, timeout_s=TIMEOUT_S):
+    return Rpc(SHORT, "", b"", now_s + timeout_s)
 
 
 def simulate(arrivals, requests=1, is_up=lambda _: True, counted_from_s=0):
@@ -22,21 +28,22 @@ def simulate(arrivals, requests=1, is_up=lambda _: True, counted_from_s=0):
         now_s = tick / RATE
         if now_s == counted_from_s:
             outcomes.clear()
-        for number in range(arrivals(now_s)):
+        for _ in range(arrivals(now_s)):
             if limiter.admits(TIMEOUT_S, now_s):
-                queue.append((now_s, number, requests))
-                limiter.open.add((now_s, number))
+                request = request_at(now_s)
+                queue.append((now_s, request, requests))
+                limiter.open[request] = False  # it is sent at once
             else:
                 outcomes["refused"] += 1
         if not queue or not (is_up(now_s) or now_s - queue[0][0] >= TIMEOUT_S):
             continue
-        began_s, number, left = queue.popleft()
+        began_s, request, left = queue.popleft()
         is_served = now_s - began_s < TIMEOUT_S
         limiter.record(now_s - began_s, TIMEOUT_S, now_s, is_served=is_served)
         if is_served and left > 1:
-            queue.append((began_s, number, left - 1))
+            queue.append((began_s, request, left - 1))
         else:
-            limiter.open.remove((began_s, number))
+            del limiter.open[request]
             outcomes["ok" if is_served else "late"] += 1
     return outcomes
 
@@ -62,7 +69,7 @@ def test_outage_is_not_taken_for_overload():
 
 def test_limit_outgrows_calls_that_wait_for_a_lost_shard():
     limiter = Limiter()
-    limiter.open.update(range(500))
+    limiter.open.update({request_at(0): False for _ in range(500)})
     limiter.record(4, TIMEOUT_S, 0, is_served=True)
     limiter.record(5, TIMEOUT_S, 0, is_served=False)
     admitted = []
@@ -70,6 +77,41 @@ def test_limit_outgrows_calls_that_wait_for_a_lost_shard():
         admitted.append(limiter.admits(TIMEOUT_S, tick / 10))
         limiter.record(0.001, TIMEOUT_S, tick / 10, is_served=True)
     assert (admitted[0], admitted[-1]) == (False, True)
+
+
+def test_overload_sheds_only_old_calls_that_have_not_begun():
+    limiter = Limiter()
+    limiter.open = {request_at(1): True, request_at(2): False, request_at(5): True, request_at(1, 60): True}
+    limiter.record(4, TIMEOUT_S, 5, is_served=True)
+    assert not any(request.is_shed for request in limiter.open)
+    limiter.record(5, TIMEOUT_S, 5, is_served=False)
+    assert [request.is_shed for request in limiter.open] == [True, False, False, False]
+
+
+def test_shed_request_fails_only_if_it_was_not_sent():
+    wired = Wired()
+    sent = wired.submit(b"sent")
+    wired.settle()
+    before, shed, after = map(wired.submit, [b"before", b"shed", b"after"])
+    sent.is_shed = True
+    shed.is_shed = True
+    assert wired.settle() == [shed]
+    assert not shed.failure.was_sent
+    wired.peer.echo_all()
+    wired.settle()
+    assert [call.reply for call in (sent, before, shed, after)] == [b"sent", b"before", None, b"after"]
+
+
+@pytest.mark.parametrize(("was_sent", "error"), [(False, flotta.RateLimitedError), (True, flotta.OutcomeUnknownError)])
+async def test_shed_write_is_in_doubt_if_it_was_sent(monkeypatch, was_sent, error):
+    async def shed(_channels, _address, call, *_):
+        call.is_shed = True
+        raise RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded", was_sent=was_sent)
+
+    monkeypatch.setattr(AsyncChannels, "call", shed)
+    async with flotta.AsyncClient("127.0.0.1:1") as client:
+        with pytest.raises(error):
+            await client.put("k", "v")
 
 
 @pytest.fixture(params=["client", "gateway"])

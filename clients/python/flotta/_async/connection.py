@@ -27,6 +27,8 @@ from flotta.transport.liveness import TICK_S
 from flotta.transport.socket_watcher import SocketWatcher
 from flotta.transport.wire import BaseConnection, Job, Wire
 
+_TIMER_SLACK_S = 2e-6  # for each open call: the timer visits them all, which must leave time to serve them
+
 
 class AsyncConnection(BaseConnection):
     def __init__(self, wire: Wire, kind: Kind) -> None:
@@ -140,7 +142,7 @@ class AsyncConnection(BaseConnection):
             elif deadline_s < next_s:
                 next_s = deadline_s
         if next_s < self._timer_s and not self.core.ended:
-            self._set_timer(next_s)
+            self._set_timer(max(next_s, now_s + len(self._deadlines) * _TIMER_SLACK_S))
 
     def _end(self) -> None:
         if not self._loop.is_closed():

@@ -155,7 +155,9 @@ class AsyncGateways:
         `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
         `retry_fields`: serialised fields that are added to the message after an attempt in doubt.
         """
-        limiter = attempts.admission.limiter or self._admit(method, table, attempts, waits)
+        admission = attempts.admission
+        may_refuse = not (admission.limiter or admission.continues or attempts.in_doubt)
+        limiter = admission.limiter or self._admit(method, table, attempts, waits, may_refuse)
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
         data = message.SerializeToString() if isinstance(message, Message) else message
@@ -185,11 +187,12 @@ class AsyncGateways:
             try:
                 reply = None
                 try:
-                    limiter.open.add(call)
+                    limiter.open[call] = may_refuse
+                    may_refuse = False  # a retry may be in doubt
                     answered = await self._channels.call(address, call, self._reach_s, check_age)
                     reply = method.parse(answered.reply or b"")
                 finally:
-                    limiter.open.discard(call)
+                    limiter.open.pop(call, None)
                     _record_outcome(limiter, attempts, reply)
                 if isinstance(status := getattr(reply, "status", None), pb.Status) and status.cut_off:
                     self._channels.retire(kind)  # behind a load balancer, a new connection may reach another gateway
@@ -200,17 +203,17 @@ class AsyncGateways:
                     self.switch_from(address)
                 return reply
             except RpcError as error:
+                if call.is_shed and not error.was_sent:
+                    raise _shed_error(limiter) from None
                 failovers += error.is_failover
                 traits = _Traits(is_safe, writes, changes, outlasts_overload)
                 await self._prepare_retry(error, address, method, attempts, traits)
 
-    def _admit(self, method: Method, table: str, attempts: Attempts, waits: bool) -> Limiter:
+    def _admit(self, method: Method, table: str, attempts: Attempts, waits: bool, may_refuse: bool) -> Limiter:
         """The limiter of a call that begins with this request. Raises RateLimitedError if the call is shed."""
         limiter = Limiter() if waits else self._limiters[method.path, table]  # a long poll is slow without any load
-        may_refuse = limiter.is_shedding and not (attempts.admission.continues or attempts.in_doubt)
-        if may_refuse and not limiter.admits(attempts.timeout_s, time.monotonic()):
-            text = f"the cluster is overloaded: {len(limiter.open)} such calls of this client are waiting already"
-            raise RateLimitedError(text, retry_after_ms=SHED_RETRY_AFTER_MS)
+        if may_refuse and limiter.is_shedding and not limiter.admits(attempts.timeout_s, time.monotonic()):
+            raise _shed_error(limiter)
         attempts.admission.limiter = limiter
         return limiter
 
@@ -289,6 +292,11 @@ class AsyncGateways:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
         return unreachable_error(address, error.details, error.certificate, in_doubt, self._channels.tls)
+
+
+def _shed_error(limiter: Limiter) -> RateLimitedError:
+    text = f"the cluster is overloaded: {len(limiter.open)} such calls of this client are waiting already"
+    return RateLimitedError(text, retry_after_ms=SHED_RETRY_AFTER_MS)
 
 
 def _record_outcome(limiter: Limiter, attempts: Attempts, reply: Any) -> None:

@@ -7,7 +7,7 @@ too. Only the client knows where a call begins, so it refuses the excess there.
 Invariants:
 - Nothing is refused until one call has run out of time while others succeeded slowly. A burst that fits in its timeout
   lacks the first sign, and an outage the second.
-- Only the first request of a call is refused.
+- Only the first request of a call is refused, and only before it is sent.
 - Threads share this without a lock: a race can only blur a measurement.
 """
 
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable
+from typing import Protocol
 
 OPEN_MIN = 32  # so many open requests are always allowed
 LIMITERS_MAX = 1_024
@@ -26,11 +27,16 @@ _INTERVAL = 1 / 16  # between changes of the limit
 _RECOVERY = 4  # shedding outlasts the last success, because the cluster may still work on requests that timed out
 
 
+class OpenRequest(Protocol):
+    deadline_s: float
+    is_shed: bool  # has no effect once the request is sent
+
+
 class Limiter:
     """For the calls of one kind. The caller keeps their requests in `open`."""
 
     def __init__(self) -> None:
-        self.open: set[object] = set()
+        self.open: dict[OpenRequest, bool] = {}  # whether each may be refused
         self.is_shedding = False
         self._limit: float = OPEN_MIN
         self._began_s = -math.inf  # of shedding
@@ -43,7 +49,7 @@ class Limiter:
 
     def admits(self, timeout_s: float, now_s: float) -> bool:
         """Whether a new call may begin."""
-        has_drained = not self.open and now_s - self._refused_s > timeout_s * _INTERVAL
+        has_drained = not self.open and now_s - self._refused_s > timeout_s * _SLOW
         is_needless = now_s - max(self._began_s, self._refused_s) > timeout_s
         if has_drained or is_needless or now_s - self._served_s > timeout_s * _RECOVERY:
             self.is_shedding = False
@@ -65,13 +71,20 @@ class Limiter:
             self._began_s = now_s
             self._limit = OPEN_MIN
             self.is_shedding = True
+            self._shed_backlog(now_s + timeout_s * (1 - _FAST))
+
+    def _shed_backlog(self, due_s: float) -> None:
+        """Otherwise, for one more timeout, each request would be sent just before its deadline."""
+        for request, may_refuse in self.open.copy().items():
+            if may_refuse and request.deadline_s < due_s:
+                request.is_shed = True
 
     def _adjust_limit(self, timeout_s: float, now_s: float) -> None:
         """Only successes count, so the limit outgrows the calls that wait for a lost shard."""
         if self._age_max_s > timeout_s * _SLOW:
             self._limit = max(OPEN_MIN, self._limit * 0.75)
         elif self._age_max_s < timeout_s * _FAST and self._refused_s >= self._adjusted_s:
-            self._limit *= 1.5
+            self._limit *= 3 if self._age_max_s < timeout_s * _FAST / 3 else 1.5
         self._age_max_s = 0.0
         self._adjusted_s = now_s
 

@@ -35,6 +35,7 @@ class Rpc:
 
     may_fail_over = False  # its caller can retry it at another gateway, even after it was sent
     failover_delay_s = 0.0  # but not before it has been open for so long
+    is_shed = False  # it fails at its turn, instead of being sent; any thread may set it
     submitted_s = 0.0
     trailers: Mapping[str, str] = {}
     waiter: Any = None  # wakes the caller

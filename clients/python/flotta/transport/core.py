@@ -188,7 +188,11 @@ class Core:
             http2.write(self._check, b"")
             http2.close(self._check)
         while (call := self._queue.first) is not None and not self.is_retired:
-            if self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
+            if call.is_shed:
+                self._queue.remove(call)
+                call.failure = RpcError(Code.RESOURCE_EXHAUSTED, "the call was shed", was_sent=False)
+                self.finished.append(call)
+            elif self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
                 if not self._pipeline.write(self._queue, now_s):
                     break
             elif http2.room > 0:
