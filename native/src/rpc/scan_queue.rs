@@ -11,6 +11,10 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 const LANE_RUNNING_MAX: usize = 32;
+const LANE_RUNNING_MIN: usize = 4;
+/// A scan that takes this much longer than the fastest of its lane lowers the lane's limit. It has probably queued at a
+/// node, which cuts late scans short, and a count then starts over.
+const SLOW: Duration = Duration::from_millis(250);
 /// A scan is late if it has waited this many times as long as it has left.
 const LATE_RATIO: u32 = 16;
 
@@ -43,8 +47,10 @@ struct Waiting<T> {
 
 struct Lane<T> {
     waiting: BTreeMap<u64, Waiting<T>>,
-    /// Scans that have their verdict, and have not left.
-    running: usize,
+    /// Scans that have their verdict, and have not left, with the start of those that were not refused.
+    running: HashMap<u64, Option<Instant>>,
+    running_max: usize,
+    fastest: Duration,
     started: u64,
     /// The mean time between two starts. It is set only while the lane is overloaded.
     interval: Option<Duration>,
@@ -53,7 +59,21 @@ struct Lane<T> {
 
 impl<T> Lane<T> {
     fn new() -> Lane<T> {
-        Lane { waiting: BTreeMap::new(), running: 0, started: 0, interval: None, is_in_order: false }
+        Lane {
+            waiting: BTreeMap::new(),
+            running: HashMap::new(),
+            running_max: LANE_RUNNING_MAX,
+            fastest: Duration::MAX,
+            started: 0,
+            interval: None,
+            is_in_order: false,
+        }
+    }
+
+    fn adjust_limit(&mut self, took: Duration) {
+        self.fastest = self.fastest.min(took);
+        let wanted = if took > self.fastest + SLOW { self.running_max - 1 } else { self.running_max + 1 };
+        self.running_max = wanted.clamp(LANE_RUNNING_MIN, LANE_RUNNING_MAX);
     }
 
     fn is_too_long(&self, deadline: Option<Instant>, now: Instant) -> bool {
@@ -62,16 +82,17 @@ impl<T> Lane<T> {
     }
 
     fn pop(&mut self, now: Instant) -> Option<Verdict<T>> {
-        let (_, first) = self.waiting.pop_first()?;
+        let (number, first) = self.waiting.pop_first()?;
         let waited = now.saturating_duration_since(first.since);
         let is_late = first.deadline.is_some_and(|deadline| now + waited / LATE_RATIO > deadline);
         if is_late || self.interval.is_some() {
             self.interval = Some(waited / (self.started - first.started_before + 1) as u32);
         }
-        self.running += 1;
         if is_late {
+            self.running.insert(number, None);
             return Some(Verdict::Refuse(first.item));
         }
+        self.running.insert(number, Some(now));
         self.started += 1;
         Some(Verdict::Start(first.item))
     }
@@ -110,7 +131,7 @@ impl<T> ScanQueue<T> {
             lane.interval = None;
         }
         if lane.is_too_long(deadline, now) {
-            lane.running += 1;
+            lane.running.insert(self.newest, None);
             self.refused.push(item);
         } else {
             lane.waiting
@@ -145,23 +166,24 @@ impl<T> ScanQueue<T> {
                 continue;
             };
             self.order.push_back(key);
-            if lane.running == 0 || (lane.running < LANE_RUNNING_MAX && has_turn(&first.item)) {
+            if lane.running.is_empty() || (lane.running.len() < lane.running_max && has_turn(&first.item)) {
                 return lane.pop(now);
             }
         }
         None
     }
 
-    pub fn leave(&mut self, place: Place) {
+    pub fn leave(&mut self, place: Place, now: Instant) {
         let lane = self.lanes.get_mut(&place.lane).expect("the lane of a place exists");
-        if lane.waiting.remove(&place.number).is_none() {
-            lane.running -= 1;
+        lane.waiting.remove(&place.number);
+        if let Some(Some(started)) = lane.running.remove(&place.number) {
+            lane.adjust_limit(now.saturating_duration_since(started));
         }
         self.remove_if_unused(place.lane);
     }
 
     fn remove_if_unused(&mut self, key: LaneKey) {
-        if self.lanes.get(&key).is_some_and(|lane| lane.running == 0 && !lane.is_in_order) {
+        if self.lanes.get(&key).is_some_and(|lane| lane.running.is_empty() && !lane.is_in_order) {
             self.lanes.remove(&key);
         }
     }
@@ -200,7 +222,7 @@ mod tests {
                     Verdict::Refuse(_) => outcomes.refused_late += 1,
                 }
                 let (Verdict::Start(id) | Verdict::Refuse(id)) = verdict;
-                queue.leave(places.remove(&id).unwrap());
+                queue.leave(places.remove(&id).unwrap(), now);
             }
         }
         assert!(queue.is_idle() && queue.lanes.is_empty());
@@ -220,6 +242,24 @@ mod tests {
         assert!(outcomes.refused_at_once > 10 * outcomes.refused_late, "{outcomes:?}");
     }
 
+    /// How many scans start together after the first ones, of which the nth took `took(n)`.
+    fn limit_after(took: impl Fn(u32) -> Duration) -> usize {
+        let now = Instant::now();
+        let mut queue = ScanQueue::default();
+        let places: Vec<_> = (0..100).map(|_| queue.push(BUSY, (), None, now)).collect();
+        let started = std::iter::from_fn(|| queue.pop(now, true, |_| true)).count();
+        for (n, place) in (0..).zip(places).take(started) {
+            queue.leave(place, now + took(n));
+        }
+        std::iter::from_fn(|| queue.pop(now, true, |_| true)).count()
+    }
+
+    #[test]
+    fn queueing_at_nodes_lowers_the_limit_but_distance_does_not() {
+        assert_eq!(limit_after(|n| n * SLOW), LANE_RUNNING_MIN);
+        assert_eq!(limit_after(|_| 2 * SLOW), LANE_RUNNING_MAX);
+    }
+
     #[test]
     fn full_lane_does_not_delay_another_one() {
         let now = Instant::now();
@@ -230,7 +270,7 @@ mod tests {
         queue.push(QUIET, "quiet", None, now);
         assert_eq!(queue.pop(now, false, |_| true), None);
         assert_eq!(queue.pop(now, true, |_| true), Some(Verdict::Start("quiet")));
-        places.into_iter().for_each(|place| queue.leave(place));
+        places.into_iter().for_each(|place| queue.leave(place, now));
         assert_eq!(queue.pop(now, true, |_| true), None);
         assert!(!queue.lanes.contains_key(&BUSY));
     }

@@ -89,7 +89,7 @@ impl UnaryRequest {
 
     fn leave_scan_queue(&mut self, server: &Server) {
         if let Some(place) = self.scan.take() {
-            lock(&server.scans).leave(place);
+            lock(&server.scans).leave(place, Instant::now());
         }
     }
 

@@ -1,6 +1,7 @@
 """Admission control for the pages that Python makes: a page waits here until there is memory for it.
+Snapshots being opened, and commits across shards, also wait in such a queue (`turn`).
 
-Lanes take turns, so a client's burst does not delay another client by its length. Load shedding follows the rules of
+Lanes take turns, so a client's burst does not delay another client by its length. Load shedding resembles that of
 the native router's queue (`native/src/rpc/scan_queue.rs`).
 
 Invariants:
@@ -13,7 +14,8 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, OrderedDict
-from collections.abc import Hashable
+from collections.abc import AsyncIterator, Hashable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -27,12 +29,14 @@ LANE_RUNNING_MAX: Final = 16
 PAGE_COST_MIN: Final = 1 << 20  # a count needs no memory, but must not flood the nodes either
 SHARD_COST_MIN: Final = 128 << 10
 WAIT_SHARE: Final = 15 / 16  # of a page's time; after that its work would probably be wasted
-OVERLOADED: Final = "the cluster is overloaded: too many scans and queries are waiting at this gateway"
+OVERLOADED_WAIT_SHARE: Final = 3 / 4  # otherwise all pages of a backlog would start just before their deadlines
+OVERLOADED: Final = "the cluster is overloaded: too many such requests are waiting at this gateway"
 
 
 class LaneKey(NamedTuple):
     client: str
     target: Hashable  # the shards that the page reads
+    running_max: int = LANE_RUNNING_MAX
 
 
 @dataclass(slots=True)
@@ -48,6 +52,11 @@ class _Lane:
     waiting: OrderedDict[asyncio.Future[bool], Permit] = field(default_factory=OrderedDict)
     started: int = 0
     interval_ms: float | None = None  # the mean time between two starts; set only while the lane is overloaded
+    missed_ms: float = 0  # the longest wait that ended in a refusal
+
+    def is_overloaded_for(self, left_ms: float) -> bool:
+        """A page with a short timeout proves nothing about those with much more time."""
+        return self.missed_ms > left_ms / 2
 
 
 class PageQueue:
@@ -69,6 +78,15 @@ class PageQueue:
         else:
             await self._wait(permit, deadline_ms)
         return permit
+
+    @asynccontextmanager
+    async def turn(self, key: LaneKey, deadline_ms: float) -> AsyncIterator[None]:
+        """Like `acquire` and `release`, for work that reads no rows."""
+        permit = await self.acquire(key, 0, 0, deadline_ms)
+        try:
+            yield
+        finally:
+            self.release(permit)
 
     def try_extend(self, permit: Permit, size: int) -> bool:
         """Add `size` bytes to a running page, if they are free."""
@@ -95,14 +113,19 @@ class PageQueue:
         left_ms = deadline_ms - began_ms
         lane = self._lanes.get(permit.lane) or _Lane()
         needed_ms = 2 * len(lane.waiting) * (lane.interval_ms or 0)
-        if self._waiting >= WAITING_MAX or needed_ms > left_ms:
+        if self._waiting >= WAITING_MAX or (needed_ms > left_ms and lane.is_overloaded_for(left_ms)):
             raise RateLimited(OVERLOADED, retry_after_ms=max(math.ceil(needed_ms), OVERLOAD_RETRY_AFTER_MS))
         started_before = lane.started
         may_start = await self._wait_in_lane(lane, permit, left_ms * WAIT_SHARE)
         waited_ms = self._clock.monotonic_ms() - began_ms
+        if may_start and lane.is_overloaded_for(left_ms) and waited_ms > left_ms * OVERLOADED_WAIT_SHARE:
+            may_start = False
+            lane.started -= 1
+            self.release(permit)
         if not may_start or lane.interval_ms is not None:
             lane.interval_ms = waited_ms / max(lane.started - started_before, 1)
         if not may_start:
+            lane.missed_ms = max(lane.missed_ms, waited_ms)
             raise RateLimited(OVERLOADED, retry_after_ms=max(math.ceil(waited_ms), OVERLOAD_RETRY_AFTER_MS))
 
     async def _wait_in_lane(self, lane: _Lane, permit: Permit, timeout_ms: float) -> bool:
@@ -155,7 +178,7 @@ class PageQueue:
         """A dynamic threshold: a target may grow while it has at most twice the free capacity."""
         key = permit.lane
         free = self._capacity - self._used
-        return self._running[key] < LANE_RUNNING_MAX and self._used_by_target[key.target] <= 2 * free
+        return self._running[key] < key.running_max and self._used_by_target[key.target] <= 2 * free
 
     def _fits(self, permit: Permit) -> bool:
         return self._used + permit.cost <= self._capacity

@@ -46,10 +46,11 @@ from flotta_gateway.dispatch.call import Caller, Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import answers_to
 from flotta_gateway.dispatch.shard_calls import ShardCall
-from flotta_gateway.page_queue import LaneKey, PageQueue, Permit
+from flotta_gateway.page_queue import LANE_RUNNING_MAX, LaneKey, PageQueue, Permit
 from flotta_gateway.settings import SCAN_BYTES_DEFAULT
 from flotta_gateway.tenant_rates import TenantRates
 
+ROW_COUNTS_MAX: Final = 3  # of one lane; more would queue at the nodes, be cut short there, and have to count again
 _JITTER: Final = 0.5
 _NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"
 SHARDS_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
@@ -265,8 +266,10 @@ class _PageWork:
         """Count the rows up to one key. A shard stops counting after a while. The page ends at the first key, in the
         order of the scan, at which a shard has stopped. Shards that got further count again, up to that key."""
         every = await self._residues(plan)
-        await self._reserve(every, len(every) * plan.heads_bytes)
-        parts = await self._complete(every, plan.piece(len(every)))
+        piece = plan.piece(len(every))
+        running_max = LANE_RUNNING_MAX if piece.index_id or len(every) == 1 else ROW_COUNTS_MAX
+        await self._reserve(every, len(every) * plan.heads_bytes, running_max)
+        parts = await self._complete(every, piece)
         while (least := frontier(plan, parts)) is not None:
             bound, _ = least
             further = [residue for residue, part in parts.items() if part.rest != bound]
@@ -355,10 +358,10 @@ class _PageWork:
             requests.append(request)
         return await self.source.ask(residues, requests, self.deadline_ms)
 
-    async def _reserve(self, residues: Sequence[Residue], size: int) -> None:
+    async def _reserve(self, residues: Sequence[Residue], size: int, running_max: int = LANE_RUNNING_MAX) -> None:
         """Wait for a turn to ask these shards, with `size` bytes of memory. It replaces what the page had reserved."""
         self.end()
-        lane = LaneKey(self.client, (self.table, len(residues), *residues[:1]))
+        lane = LaneKey(self.client, (self.table, len(residues), *residues[:1]), running_max)
         self._permit = await self.scanner.queue.acquire(lane, size, len(residues), self.deadline_ms)
         if size:
             self._take(size)

@@ -1,6 +1,7 @@
 """The queue in which the gateway's pages wait for memory."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from flotta_cluster.errors import RateLimited
@@ -56,10 +57,26 @@ async def test_lane_refuses_at_once_after_a_page_ran_out_of_time():
     patient = await ask(queue, "a", count=LANE_RUNNING_MAX + 1_000)
     with pytest.raises(RateLimited, match="overloaded"):
         await asyncio.gather(*await ask(queue, "a", timeout_ms=20))
-    (refused,) = await ask(queue, "a", timeout_ms=5_000)
+    (refused,) = await ask(queue, "a", timeout_ms=20)
     assert refused.exception().retry_after_ms > 5_000
+    patient += await ask(queue, "a", timeout_ms=20_000)  # the estimate is too long for it too, but is no proof
     for task in patient:
         queue.release(await task)
+
+
+async def test_overloaded_lane_skips_pages_that_are_nearly_late():
+    clock = SimpleNamespace(monotonic_ms=lambda: 0)
+    queue = PageQueue(128 * MIB, clock)
+    lane = LaneKey("a", "t", running_max=1)
+    async with queue.turn(lane, 1):
+        late, nearly_late, patient = [asyncio.create_task(queue.acquire(lane, 0, 1, ms)) for ms in (1, 60_000, 90_000)]
+        await asyncio.sleep(0)
+        clock.monotonic_ms = lambda: 50_000
+        with pytest.raises(RateLimited):
+            await late
+    with pytest.raises(RateLimited):
+        await nearly_late
+    assert (await patient).lane == lane
 
 
 @pytest.mark.parametrize("value_bytes", [1, 2 * MIB])

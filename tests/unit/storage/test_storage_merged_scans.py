@@ -59,6 +59,20 @@ def test_a_slow_node_returns_the_rows_so_far(reverse):
     assert world.page(lambda: world.advance(60_000), count_only=True) is None
 
 
+def test_counts_are_declined_while_single_shards_count_slowly():
+    world = MergingNodes(2, 1)
+    (node,) = world.nodes
+    count = pb.Operation(kind=pb.SCAN, shard_id="shard-0", scan=pb.ScanRange(rows_max=10_000, count_only=True))
+    node.handler.handle([count], node.into([]), 0, ())
+    while node.passes:
+        world.advance(60)
+        node.passes.pop(0)()
+    assert world.page(count_only=True) is None
+    assert keys_in(world.pages()) == sorted(KEYS)
+    world.advance(1_000)
+    assert world.page(count_only=True).count == len(KEYS)
+
+
 def test_each_row_expires_by_the_time_of_its_shard():
     world = MergingNodes(2, 1)
     world.put(b"x0", b"", ttl_ms=500)

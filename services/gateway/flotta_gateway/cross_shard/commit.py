@@ -23,7 +23,9 @@ from __future__ import annotations
 import asyncio
 import enum
 import itertools
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
@@ -81,12 +83,14 @@ from flotta_gateway.cross_shard.parts import (
 )
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.face_context import FaceContext
+from flotta_gateway.page_queue import LaneKey, PageQueue
 from flotta_gateway.permissions import Usage
 
 FINISH_MS: Final = 1_000  # after that, the shards ask the home
 RENEW_EVERY_MS: Final = 250
 FIRST_RECOUNT_MS: Final = 100  # of a request that queues with a query; each further pause is twice as long
 EXTRA_MS_PER_ITEM: Final = 5  # a step may take this much longer for each compare, write and KiB of its transaction
+ATTEMPTS_MAX: Final = 32  # of one connection at the same shards; the renewals of many more would crowd out their steps
 FENCES_MAX: Final = 10_000
 _REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a retry of the decide would get the same
 _CHANGING: Final = "nothing was written: the shards of the transaction are being changed, or wait for another shard"
@@ -107,9 +111,11 @@ class CrossShardCommits:
         self._gateway = gateway
         self._limits = RequestLimits(value_bytes_max=gateway.settings.value_bytes_max)
         self._fences: dict[int, int] = {}  # by group
+        # Only lanes have a limit, so that attempts at a lost shard delay no others.
+        self._attempts = PageQueue(sys.maxsize, gateway.clock)
 
     async def commit(
-        self, request: CrossShardRequest, deadline_ms: float, lost: Reply | None = None
+        self, request: CrossShardRequest, deadline_ms: float, lost: Reply | None = None, client: str = ""
     ) -> CrossShardResponse:
         """Commit, or raise a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open.
         `lost`: the router's attempt and its home, if that attempt may have committed."""
@@ -121,7 +127,7 @@ class CrossShardCommits:
             self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
             check_request(request, self._limits)
             lost_attempt = None if lost is None else pb.Attempt.FromString(lost.value)
-            return await commit.run(lost_attempt)
+            return await commit.run(lost_attempt, self._attempts, client)
         except (RequestFailed, ServiceError) as error:
             if not commit.in_doubt or (isinstance(error, RequestFailed) and is_duplicate(error.failure)):
                 raise
@@ -174,7 +180,7 @@ class _Commit:
     def _random(self) -> bytes:
         return b"".join(int(self._gateway.jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
 
-    async def run(self, lost: pb.Attempt | None) -> CrossShardResponse:
+    async def run(self, lost: pb.Attempt | None, attempts: PageQueue, client: str) -> CrossShardResponse:
         has_met_lock = False
         for retries in itertools.count():
             parts, map_version = await self._divide()
@@ -194,7 +200,11 @@ class _Commit:
             if turn is _CommitTurn.OUTDATED:
                 verdict = await self._attempt(parts[:1], map_version, is_outdated=True)
             elif needs_locks:
-                verdict = await self._attempt(parts, map_version)
+                async with self._admission(attempts, client, parts):
+                    began_ms = self._gateway.clock.monotonic_ms()
+                    if not self._ticket and not await self._wait_until_up(parts):
+                        continue
+                    verdict = await self._attempt(parts, map_version)
             else:
                 verdict = await self._confirm(parts)
             if verdict.kind != Verdict.STALE:
@@ -208,6 +218,15 @@ class _Commit:
             elif retries or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
                 await self._gateway.scanner.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
         raise AssertionError("only a verdict or an error ends the retries")
+
+    def _admission(
+        self, attempts: PageQueue, client: str, parts: Sequence[ShardPart]
+    ) -> AbstractAsyncContextManager[None]:
+        """A request that has reserved its keys does not wait again, because others wait for it."""
+        if self._ticket:
+            return nullcontext()
+        groups = frozenset(part.group for part in parts)
+        return attempts.turn(LaneKey(client, groups, ATTEMPTS_MAX), self._deadline_ms)
 
     async def _conclude(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
         """Respond with a commit or a conflict."""

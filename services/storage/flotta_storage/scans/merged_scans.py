@@ -34,6 +34,8 @@ from flotta_storage.scans.scan_cursor import check_scan
 MERGED_SHARDS_MAX: Final = 32  # the first step seeks in all of them
 RUNNING_MAX: Final = 4
 WAITING_MAX: Final = 1_024
+LONG_COUNT_MS: Final = 50
+DECLINE_COUNTS_MS: Final = 1_000
 
 
 @dataclass(slots=True, eq=False)
@@ -61,6 +63,15 @@ class MergedScans:
         self._later = later
         self._queue: deque[_MergedScan] = deque()  # the first `RUNNING_MAX` take turns
         self._is_closed = False
+        self._long_counts: dict[str, int] = {}  # by shard: until when its merged counts are declined
+
+    def note_shard_scan(self, request: Operation, took_ms: int) -> None:
+        """Beside long counts of single shards, a merged count would probably be cut short. The gateway then discards
+        it and asks each shard, which makes the next one slower still. So it is declined at once."""
+        if took_ms > LONG_COUNT_MS and _counts_rows(request):
+            now_ms = self._shards.groups.now_ms()
+            self._long_counts = {shard: until_ms for shard, until_ms in self._long_counts.items() if until_ms > now_ms}
+            self._long_counts[request.shard_id] = now_ms + DECLINE_COUNTS_MS
 
     def take(
         self,
@@ -152,6 +163,8 @@ class MergedScans:
         try:
             if self._is_closed:
                 raise MergeDeclined(replies.NOT_SERVING)
+            if _counts_rows(request) and self._shards.groups.now_ms() < self._long_counts.get(request.shard_id, 0):
+                raise MergeDeclined("a shard is busy with long counts")
             cursor = scan.cursor = scan.cursor or self._open_cursor(scan)
             if not cursor.step(is_last=self._shards.groups.now_ms() >= scan.stop_ms):
                 return True
@@ -183,6 +196,10 @@ class MergedScans:
         cursor = MergedCursor(scan.replicas, epochs, request.scan, guarantee, stamp_ms)
         cursor.part.revisions.extend([replica.applied_revision() for replica in scan.replicas])
         return cursor
+
+
+def _counts_rows(request: Operation) -> bool:
+    return request.scan.count_only and not request.scan.index_id
 
 
 def _behind(replicas: list[Replica], read_indexes: Mapping[int, int]) -> list[Replica]:

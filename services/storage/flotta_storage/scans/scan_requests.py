@@ -182,6 +182,8 @@ class ShardScanner:
         if self._groups.now_ms() >= scan.stop_ms:
             cursor.stop()
         if not cursor.ended:
+            arrived_ms = scan.stop_ms - self._shards.deadlines.of(scan.request) // 2
+            self.merged.note_shard_scan(scan.request, self._groups.now_ms() - arrived_ms)
             return True
         if (locked := _locked_footprint(scan, cursor)) is not None:
             if scan.kept is not None:

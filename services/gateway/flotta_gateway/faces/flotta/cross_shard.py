@@ -52,7 +52,7 @@ class CrossShardService(CrossShardServicer):
                 return await self._commits.reserve(request, self._gateway.deadline_ms(context))
             attempts = router_attempts(context)
             lost = Reply.FromString(attempts[0].reply or b"") if attempts else None
-            return await self._commits.commit(request, self._gateway.deadline_ms(context), lost)
+            return await self._commits.commit(request, self._gateway.deadline_ms(context), lost, context.peer())
         except ServiceError as error:
             return CrossShardResponse(status=status_after(error))
         except RequestFailed as error:

@@ -29,6 +29,7 @@ from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.scans import page
+from flotta_gateway.page_queue import LaneKey
 from flotta_gateway.strict_snapshots import StrictShards, StrictSnapshots
 
 TABLES_MAX: Final = 64
@@ -41,8 +42,11 @@ class SnapshotsService(SnapshotsServicer):
 
     async def Open(self, request: OpenRequest, context: Any) -> OpenResponse:
         table = checked(request.table or DEFAULT_TABLE)
+        deadline_ms = self._gateway.deadline_ms(context)
         try:
-            (snapshot,) = await self._snapshots.open_cut([table], self._gateway.deadline_ms(context))
+            # A request that times out halfway leaves its views to expire, so few may be under way.
+            async with self._gateway.scanner.queue.turn(LaneKey(context.peer(), table), deadline_ms):
+                (snapshot,) = await self._snapshots.open_cut([table], deadline_ms)
         except (ServiceError, RequestFailed) as error:
             return OpenResponse(status=status_after(error))
         return OpenResponse(status=Status(code=Status.OK), snapshot=snapshot)
