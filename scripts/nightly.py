@@ -38,7 +38,7 @@ SHARED_JOBS = (
     "fuzz platforms frameworks counts",
     "bank growth limits network mixed soak",
     "indexes public queues",
-    "bookings models rewrite applications",
+    "bookings models rewrite applications bursts",
 )
 FULL_CAMPAIGN_SEEDS = 200
 STOP_GRACE_S = 10
@@ -115,6 +115,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("endurance", endurance, 60 + 2 * minutes, r"^all invariants hold: .*"),
         Part("counts", counts, 90, r"^compared with .*|^\d+ cases checked.*|^error: .* rose .*"),
         Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),
+        Part("bursts", "make bursts", 60, r"^All rules hold"),  # last, because it installs an optimised build
     ]
 
 

@@ -1,14 +1,16 @@
 """Checks the rules of overload for each kind of call, with the SDK's defaults. It needs an idle machine.
 
 A burst: as many calls as took 2 s at 16 at a time, up to 2,000, are sent at once. All must succeed.
-Overload: calls arrive at three times the peak rate. Two thirds of the peak must succeed, most failures must come within
-half of the timeout, and all calls of another client must succeed.
+Overload: after a burst that fills the timeout, calls arrive at three times the peak rate. In the last third,
+two thirds of the peak must succeed, and most failures must come within half of the timeout. All calls of another client
+must succeed.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import itertools
 import multiprocessing
 import statistics
@@ -37,6 +39,7 @@ OPEN_CALLS_BY_KIND = {
     "take": 500,  # each call is a consumer, which waits instead of failing
 }
 STARTS_PER_TURN = 1_000  # so that the client's own event loop is not what is overloaded
+GC_THRESHOLD = 200_000  # for the same reason: by default, thousands of open calls cost it half of its time
 
 
 class Call(NamedTuple):
@@ -74,7 +77,8 @@ async def check_burst(mix, kind, problems):
     return max(calls / paced_s, outcomes.get("ok", 0) / burst_s)
 
 
-async def offer_load(address, kind, rate, seconds):
+async def offer_load(address, kind, peak, seconds):
+    gc.set_threshold(GC_THRESHOLD)
     calls = []
     open_max = OPEN_CALLS_BY_KIND.get(kind, OPEN_CALLS_MAX)
     zero_s = time.monotonic()
@@ -87,8 +91,12 @@ async def offer_load(address, kind, rate, seconds):
     async with AsyncClient(address) as client, asyncio.TaskGroup() as tasks:
         mix = RequestMix(client, ROWS)
         started = 0
+        missed = 0
         while (now_s := time.monotonic() - zero_s) < seconds:
-            due = min(int(rate * now_s), started + STARTS_PER_TURN, len(calls) + open_max)
+            arrived = int(peak * (TIMEOUT_S + 3 * now_s))
+            if now_s > TIMEOUT_S:  # if this process has fallen behind, catching up would multiply the rate
+                missed = max(missed, arrived - started - STARTS_PER_TURN)
+            due = min(arrived - missed, started + STARTS_PER_TURN, len(calls) + open_max)
             for n in range(started, due):
                 tasks.create_task(call(n))
             started = due
@@ -103,17 +111,19 @@ def run_load_process(*arguments):
 async def check_overload(mix, address, kind, peak, seconds, problems):
     quiet = Counter()
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-        load = pool.submit(run_load_process, address, kind, 3 * peak, seconds)
+        load = pool.submit(run_load_process, address, kind, peak, seconds)
         quiet_kinds = itertools.cycle((kind, "get", "put", "query"))
         while not load.done():
             quiet.update([await mix.outcome(next(quiet_kinds), 0)])
             await asyncio.sleep(0.1)
-    settled_s = seconds * 2 / 3  # the backlog needs two timeouts to exceed one
+    settled_s = seconds * 2 / 3  # overload shows after one timeout, and its backlog can last for another
     calls = [call for call in load.result() if settled_s <= call.ended_s < seconds]
     outcomes = Counter(call.outcome for call in calls)
     share = outcomes["ok"] / (seconds - settled_s) / peak
     failure_s = statistics.median([call.ended_s - call.began_s for call in calls if call.outcome != "ok"] or [0])
     print(f"  overload: {share:.2f} of {peak:.0f}/s, {dict(outcomes)}, median failure after {failure_s:.2f} s")
+    served = Counter(int(call.ended_s) for call in load.result() if call.outcome == "ok")
+    print("  each second:", *(f"{served[second] / peak:.1f}" for second in range(int(seconds))))
     print(f"  other client: {dict(quiet)}", flush=True)
     if set(outcomes) == {"ok"}:
         print("  no call failed, so this load did not test refusals")
@@ -142,8 +152,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--sites", nargs="+", choices=SITES, default=list(SITES))
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
-    parser.add_argument("--seconds", type=float, default=21, help="of each overload; 0 runs only the bursts")
+    parser.add_argument("--seconds", type=float, default=17, help="of each overload; 0 runs only the bursts")
     given = parser.parse_args()
+    gc.set_threshold(GC_THRESHOLD)  # the peak is measured in the same way
     problems = [line for site in given.sites for line in asyncio.run(check_site(site, given.kinds, given.seconds))]
     print("\n".join(problems) or "All rules hold.")
     return 1 if problems else 0
