@@ -7,7 +7,7 @@ from fastapi import FastAPI, HTTPException, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.responses import JSONResponse
-from flotta import DuplicateError, InvalidArgumentError
+from flotta import DuplicateError, InvalidArgumentError, RateLimitedError, UnavailableError
 
 from conduit import articles, comments, db, lists, profiles, users
 
@@ -47,3 +47,9 @@ async def report_invalid_key(request: Request, error: InvalidArgumentError) -> J
 @app.exception_handler(DuplicateError)
 async def report_duplicate(request: Request, error: DuplicateError) -> JSONResponse:
     return error_response(422, f"{error.index} is already taken")
+
+
+@app.exception_handler(RateLimitedError)
+@app.exception_handler(UnavailableError)
+async def report_outage(request: Request, error: Exception) -> JSONResponse:
+    return error_response(503, "the database is busy or unavailable; try again later")
