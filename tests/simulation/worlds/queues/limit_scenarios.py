@@ -57,11 +57,16 @@ class LimitScenarios(QueueScenarios):
         await self._ack(job, grant)
 
     async def _slide_window(self) -> None:
+        """The planner may still move a leader, and the new one counts the window's jobs for another period."""
+        counts = self._cluster.world.transcript.counts
+        elections = counts["elections"]
         await self._operator.limit_rate(2, PERIOD_MS)
         await self._put(5)
         for number in range(5):
             waits_ms = PERIOD_MS if number in (2, 4) else 0
-            await self._finish(take_one(self._workload, self._rival), "the rate allowed it", waits_ms)
+            taking = asyncio.ensure_future(take_one(self._workload, self._rival))
+            await asyncio.wait([taking], timeout=waits_ms / 1_000)
+            await self._finish(taking, "the rate allowed it", PERIOD_MS * (counts["elections"] - elections))
             await self._operator.limit_rate(2, PERIOD_MS)  # as each starting worker might
 
     async def _fail_over(self) -> None:
