@@ -6,12 +6,16 @@ import os
 import re
 import signal
 import time
+from functools import partial
 from pathlib import Path
 from random import Random
 
 import pytest
 from dev_process import dev
 from flotta import Client
+from flotta._workers.options import WorkerError, WorkerOptions
+from flotta._workers.runner.loading import load_handlers
+from flotta._workers.supervisor import main_loop, runner_state
 from flotta._workers.supervisor.main_loop import SAME_SIGNAL_S
 from flotta._workers.supervisor.runner_pool import EXTRAS_MAX
 from two_sites import address_of, two_sites
@@ -209,6 +213,50 @@ def test_process_that_cannot_start_is_retried_with_backoff(site):
     site.put("count", "after")
     (site.folder / "broken").unlink()
     wait_until(lambda: site.count("after"))
+
+
+FRAGILE_MODULE = """
+import os, time
+from flotta import Client
+
+def token():
+    if os.path.exists("hang"):
+        os.remove("hang")
+        time.sleep(300)
+    return ""
+
+assert not os.path.exists("broken")
+queue = Client({address!r}, token=token, timeout_ms=60_000).queue("threads", table={table!r})
+queue.handler()(lambda job: os.mkdir(job.value))
+"""
+
+
+@pytest.fixture
+def burst_here(site, server, monkeypatch):
+    """The supervisor runs in this process, so a test can shorten its time limits."""
+    source = FRAGILE_MODULE.format(address=server.endpoints()["gateway"], table=site.table)
+    (site.folder / "fragile.py").write_text(source)
+    monkeypatch.chdir(site.folder)
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    load = partial(load_handlers, ["fragile"], [])
+    return lambda **options: main_loop.run_worker(WorkerOptions(load, burst=True, **options), print)
+
+
+def test_burst_fails_once_no_process_can_start(site, burst_here, monkeypatch):
+    monkeypatch.setattr(main_loop, "BROKEN_S_MAX", 0.1)
+    _, waiting = site.queue().put_many(["broken", "waiting"])
+    with pytest.raises(WorkerError, match="no process has been able to start"):
+        burst_here(recycle_after=1)
+    assert {job.id: job.attempts for job in site.queue().peek()} == {waiting: 0}
+
+
+def test_process_whose_token_function_hangs_is_replaced(site, burst_here, monkeypatch):
+    monkeypatch.setattr(runner_state, "TOKEN_TIMEOUT_S", 1)
+    monkeypatch.setattr(runner_state, "EXIT_TIMEOUT_S", 1)
+    (site.folder / "hang").touch()
+    site.queue().put("done")
+    burst_here()
+    assert (site.folder / "done").exists()
 
 
 def test_large_jobs_reach_processes_that_are_recycled_after_each(site):

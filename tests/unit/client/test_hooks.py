@@ -92,6 +92,26 @@ def test_hook_can_suppress_an_exception(call, events):
     assert events == ["c", "b", "a"]
 
 
+@pytest.mark.parametrize("cancellations", [1, 3])
+def test_timeouts_of_a_hook_wait_for_a_thread_and_do_not_hide_its_exception(run, cancellations):
+    tasks = []
+
+    @hooks.around_job
+    async def ignore_timeouts(job):
+        tasks.append(asyncio.current_task())
+        with suppress(asyncio.CancelledError):
+            yield
+
+    def handler(job):
+        for _ in range(cancellations):
+            tasks[0].cancel()
+            run(asyncio.sleep(0))
+        raise KeyError(job)
+
+    with pytest.raises(KeyError):
+        call_with_hooks(handler, "job", run)
+
+
 def test_handler_does_not_run_if_a_hook_fails(call, events):
     @hooks.around_job
     async def fail(job):

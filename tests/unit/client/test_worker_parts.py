@@ -1,14 +1,17 @@
 """The parts of `flotta worker` that need no server."""
 
+import asyncio
 import signal
 import subprocess
 import sys
+from queue import SimpleQueue
 
 import pytest
 from flotta import AsyncClient, Client, InvalidArgumentError, cli
 from flotta._core.queues import handlers
 from flotta._workers.options import LoadError
 from flotta._workers.runner.loading import load_handlers
+from flotta._workers.runner.loop_thread import LoopThread
 from flotta._workers.supervisor import health
 from flotta._workers.supervisor.prefetch import AHEAD_MAX, Prefetch
 
@@ -168,3 +171,36 @@ logging.root.handlers[0].setLevel(logging.ERROR)
 LOG.info("line 3")
 """
     assert [line[-1] for line in output_of(program).splitlines()] == ["1", "2", "3"]
+
+
+@pytest.mark.parametrize("fault", ["sys.stderr.close()", "LOG.addFilter(sys.exit)"])
+def test_broken_logging_does_not_end_the_thread_of_a_job(fault):
+    program = f"""
+import logging, sys
+from flotta._workers.logs import LOG, log_safely
+{fault}
+log_safely(logging.ERROR, "failed", None)
+print("reported")
+"""
+    assert output_of(program).endswith("reported\n")
+
+
+def test_job_that_cancels_all_tasks_spares_the_loop_and_jobs_that_have_not_started():
+    finished = SimpleQueue()
+
+    async def cancel_all():
+        for task in asyncio.all_tasks():
+            task.cancel()
+        finished.put("first")
+
+    async def wait():
+        await asyncio.sleep(0.01)
+        finished.put("second")
+
+    loop = LoopThread()
+    try:
+        loop.start([cancel_all, wait])
+        assert [finished.get(timeout=30), finished.get(timeout=30)] == ["first", "second"]
+    finally:
+        loop.stop()
+    assert finished.empty()

@@ -60,10 +60,14 @@ class _AsyncBlock:
         self._entered_or_failed.set()
 
     async def _wait_for_body(self) -> None:
-        try:
-            await self._body_ended.wait()
-        except asyncio.CancelledError:
-            await self._body_ended.wait()
-            raise
+        """The body's error comes first, or a manager that ignores its own timeout would hide a failure."""
+        cancellation = None
+        while not self._body_ended.is_set():
+            try:
+                await self._body_ended.wait()
+            except asyncio.CancelledError as error:  # anyio repeats it, and so do nested timeouts
+                cancellation = error
         if self.body_error is not None:
             raise self.body_error
+        if cancellation is not None:
+            raise cancellation

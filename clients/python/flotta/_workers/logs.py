@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import sys
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from flotta_cluster.queue_rows import ERROR_BYTES_MAX
 from flotta_cluster.queue_txns import FINISHED, NextMarker
@@ -55,12 +57,19 @@ def _is_printed_by_root(record: logging.LogRecord) -> bool:
     )
 
 
-def log_safely(level: int, line: str, error: BaseException | None) -> None:
-    """`logging` lets the errors of the application's filters through, which must not end the caller's thread."""
+@contextmanager
+def guard_logging() -> Iterator[None]:
+    """`logging` lets the errors of filters and handlers through. A job would stay held if one ended its thread."""
     try:
+        yield
+    except BaseException:  # a handler may call `sys.exit`
+        with suppress(OSError, ValueError):  # standard error is closed, so there is nowhere to report it
+            traceback.print_exc()
+
+
+def log_safely(level: int, line: str, error: BaseException | None) -> None:
+    with guard_logging():
         LOG.log(level, "%s", single_line(line.encode(errors="backslashreplace")), exc_info=error)
-    except Exception:
-        traceback.print_exc()
 
 
 def log_job(

@@ -6,7 +6,6 @@ Each kind has a thread of its own, so that a slow hook delays no token.
 from __future__ import annotations
 
 import logging
-import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
@@ -19,7 +18,7 @@ from flotta._core.queues.handlers import JobHandler
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._hooks.async_blocks import RunOnLoop
 from flotta._hooks.django_connections import run_dead_hooks_as_request
-from flotta._workers.logs import log_safely
+from flotta._workers.logs import guard_logging, log_safely
 from flotta._workers.messages import DeadJob, GetToken, LogLine, Notice, NoticeHandled, Report, TokenReply
 from flotta._workers.runner.descriptions import list_clients, plain_text, spec_of
 from flotta._workers.runner.inboxes import ThreadInbox
@@ -77,13 +76,11 @@ class ApplicationCallbacks:
 
 
 def _log(line: LogLine) -> None:
-    try:
+    with guard_logging():
         record = logging.makeLogRecord(line.attributes)
         logger = logging.getLogger(record.name)
         if logger.isEnabledFor(record.levelno):
             logger.handle(record)
-    except Exception:  # of one of the application's filters
-        traceback.print_exc()
 
 
 def _describe(queue: QueueSpec, dead: DeadJob) -> JobInfo[object]:

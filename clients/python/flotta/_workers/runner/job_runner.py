@@ -6,6 +6,7 @@ import logging
 import traceback
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import chain
 from socket import socket
 
@@ -21,7 +22,7 @@ from flotta._workers.runner.callbacks import ApplicationCallbacks
 from flotta._workers.runner.descriptions import describe_application
 from flotta._workers.runner.inboxes import ThreadInbox
 from flotta._workers.runner.job_calls import JobCaller
-from flotta._workers.runner.loop_thread import LoopThread
+from flotta._workers.runner.loop_thread import LoopThread, TaskFunction
 
 
 class JobRunner:
@@ -77,14 +78,14 @@ class JobRunner:
             self._callbacks.put(command)
 
     def _start_jobs(self, deliveries: list[JobDelivery]) -> None:
-        coroutines = []
+        functions: list[TaskFunction] = []
         for delivery in deliveries:
             if (inbox := self._inboxes.get(delivery.handler_index)) is None:
-                coroutines.append(self._run_in_task(delivery))
+                functions.append(partial(self._run_in_task, delivery))
             else:
                 inbox.put(delivery)
-        if coroutines:
-            self._loop.start(coroutines)
+        if functions:
+            self._loop.start(functions)
 
     def _run_in_thread(self, delivery: JobDelivery) -> None:
         self._channel.send(self._callers[delivery.handler_index].call(delivery))

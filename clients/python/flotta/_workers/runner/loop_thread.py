@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from threading import Lock, Thread
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+TaskFunction = Callable[[], Coroutine[Any, Any, None]]
 STOP_TIMEOUT_S = 5.0
 
 
@@ -26,9 +27,9 @@ class LoopThread:
         result: Future[T] = asyncio.run_coroutine_threadsafe(work, self._ensure_loop())
         return result.result()
 
-    def start(self, coroutines: list[Coroutine[Any, Any, None]]) -> None:
+    def start(self, functions: list[TaskFunction]) -> None:
         """Each gets a task, with a copy of the caller's context."""
-        self._ensure_loop().call_soon_threadsafe(self._create_tasks, coroutines)
+        self._ensure_loop().call_soon_threadsafe(self._create_tasks, functions)
 
     def stop(self) -> None:
         """Cancel the remaining tasks."""
@@ -43,15 +44,32 @@ class LoopThread:
                 self._thread.start()
             return self._loop
 
-    def _create_tasks(self, coroutines: list[Coroutine[Any, Any, None]]) -> None:
-        for coroutine in coroutines:
-            task = asyncio.create_task(coroutine)
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+    def _create_tasks(self, functions: list[TaskFunction]) -> None:
+        for function in functions:
+            self._create_task(function)
+
+    def _create_task(self, function: TaskFunction) -> None:
+        """A job may cancel all tasks. One that has not started is created again, or nothing would report on its job."""
+        has_started = False
+
+        async def run() -> None:
+            nonlocal has_started
+            has_started = True
+            await function()
+
+        def on_done(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if not has_started and not self._stopped.is_set():
+                self._create_task(function)
+
+        task = asyncio.create_task(run())
+        self._tasks.add(task)
+        task.add_done_callback(on_done)
 
     def _run(self) -> None:
         with asyncio.Runner(loop_factory=self._ensure_loop) as runner:
             while not self._stopped.is_set():
-                # asyncio stops its loop if any task raises these. They are also raised where that task is awaited.
-                with suppress(SystemExit, KeyboardInterrupt):
+                # asyncio stops its loop if any task raises the first two, which are also raised where it is awaited.
+                # A job that cancels all tasks causes the third.
+                with suppress(SystemExit, KeyboardInterrupt, asyncio.CancelledError):
                     runner.run(self._stopped.wait())

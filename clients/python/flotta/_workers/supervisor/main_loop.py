@@ -11,7 +11,7 @@ from queue import Empty, SimpleQueue
 from flotta._core.lock_lease import now_s
 from flotta._workers.logs import LOG, enable_loggers
 from flotta._workers.messages import DeadJob, Ready, TokenReply
-from flotta._workers.options import WorkerOptions
+from flotta._workers.options import WorkerError, WorkerOptions
 from flotta._workers.signals import FORCING_SIGNALS, catch_stop_signals
 from flotta._workers.supervisor.background_consumer import BackgroundConsumer
 from flotta._workers.supervisor.clients import SupervisorClient
@@ -23,7 +23,9 @@ from flotta._workers.supervisor.runner_pool import RunnerPool
 TICK_S = 0.05  # also bounds the delay of a signal, which does not interrupt every platform's waits
 SAME_SIGNAL_S = 1.0  # a launcher may forward a signal that the whole group has got; `uv run` waits 0.2 s first
 KILL_TIMEOUT_S = 5.0  # for releasing the jobs after they were killed
-BROKEN_S_MAX = 50.0  # without a runner that can start; then the loop stops reporting that it is alive
+BROKEN_S_MAX = (
+    50.0  # without a runner that can start; then the loop stops reporting that it is alive, and a burst fails
+)
 
 
 def run_worker(options: WorkerOptions, on_start: Callable[[list[str]], object]) -> bool:
@@ -133,6 +135,8 @@ class _Supervisor:
         self._pool.poll()
         if time_s < self._pool.broken_since_s + BROKEN_S_MAX:
             self._health.note_alive()
+        elif self._options.burst:
+            self.on_error(WorkerError(f"no process has been able to start for {BROKEN_S_MAX:.0f} s"))
         if time_s >= self._stopped_s + self._options.stop_timeout_s and self._killed_s == math.inf:
             LOG.warning("the stop timeout has passed, so unfinished jobs are killed and released")
             self._kill_jobs("the worker's stop timeout has passed")

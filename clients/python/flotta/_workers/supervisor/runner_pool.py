@@ -102,7 +102,7 @@ class RunnerPool:
         """A runner that has not answered the last request may hold its GIL, so another one is asked."""
         for runner in self._runners:
             if runner.is_live and client_index not in runner.token_requests:
-                runner.token_requests.add(client_index)
+                runner.token_requests[client_index] = now_s()
                 runner.link.send(GetToken(client_index))
                 return
 
@@ -245,7 +245,7 @@ class RunnerPool:
                 case NoticeHandled():
                     self._outbox.note_handled(report.number)
                 case TokenReply():
-                    runner.token_requests.discard(report.client_index)
+                    runner.token_requests.pop(report.client_index, None)
                     self._listener.on_token(report)
                 case StartFailed():
                     runner.failure = report

@@ -19,6 +19,7 @@ from flotta._workers.supervisor.held_jobs import HeldJob
 from flotta._workers.supervisor.runner_links import RunnerLink
 
 START_TIMEOUT_S = 600.0
+TOKEN_TIMEOUT_S = 60.0
 EXIT_TIMEOUT_S = 10.0  # for stop hooks, atexit functions, and threads that a job has left behind
 CANCEL_TIMEOUT_S = 2.0  # a runner cancels a task at its time limit, which spares the other jobs
 LAST_REPORTS_S = 1.0  # a process that has left the tree can keep the connection open
@@ -40,7 +41,7 @@ class RunnerState:
         self.ready_s: float | None = None
         self.failure: StartFailed | None = None
         self.is_leaving = False  # the supervisor has asked it to exit, or killed it
-        self.token_requests: set[int] = set()  # the clients of those without a reply
+        self.token_requests: dict[int, float] = {}  # by client, when each one without a reply was sent
         self._runs: dict[int, _Run] = {}  # by slot
         self._unsent: list[_Run] = []
         self._freed_slots: list[int] = []
@@ -128,6 +129,7 @@ class RunnerState:
         exit_code = self.link.poll_exit_code()
         if exit_code is None:
             self._watch_jobs(time_s)
+            self._watch_token_requests(time_s)
             if time_s >= self._kill_at_s:
                 LOG.warning("process %d hangs while it starts or exits, and is killed", self.link.pid)
                 self._kill_at_s = math.inf
@@ -161,6 +163,12 @@ class RunnerState:
         if first is not None and time_s >= first.kill_at_s:
             first.is_overdue = True
             self.kill(f"job {first.job.hold.id} in the same process reached its time limit")
+
+    def _watch_token_requests(self, time_s: float) -> None:
+        """A call that hangs blocks all later ones in its runner, so the last token would expire."""
+        if self.jobs_left and any(time_s - sent_s >= TOKEN_TIMEOUT_S for sent_s in self.token_requests.values()):
+            LOG.warning("process %d has returned no token for %.0f s, and is replaced", self.link.pid, TOKEN_TIMEOUT_S)
+            self.jobs_left = 0
 
     def _give_back_jobs(self, exit_code: int) -> None:
         self.give_back_unsent_jobs()
