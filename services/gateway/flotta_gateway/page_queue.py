@@ -43,6 +43,7 @@ class LaneKey(NamedTuple):
 class Permit:
     lane: LaneKey
     cost: int
+    continues: bool
 
 
 @dataclass(slots=True)
@@ -69,10 +70,14 @@ class PageQueue:
         self._lanes = OrderedDict[LaneKey, _Lane]()  # none is empty; the first one has the next turn
         self._waiting = 0
 
-    async def acquire(self, key: LaneKey, size: int, shards: int, deadline_ms: float) -> Permit:
-        """Wait for the turn of a page of `size` bytes. Raises RateLimited if it does not come in time."""
+    async def acquire(
+        self, key: LaneKey, size: int, shards: int, deadline_ms: float, *, continues: bool = False
+    ) -> Permit:
+        """Wait for the turn of a page of `size` bytes. Raises RateLimited if it does not come in time.
+
+        A page that `continues` a scan goes first in an overloaded lane: a refusal would waste the earlier pages."""
         cost = max(size, PAGE_COST_MIN, shards * SHARD_COST_MIN)
-        permit = Permit(key, min(cost, self._capacity // 4))
+        permit = Permit(key, min(cost, self._capacity // 4), continues)
         if not self._lanes and self._is_within_share(permit) and self._fits(permit):
             self._start(permit)
         else:
@@ -112,7 +117,8 @@ class PageQueue:
         began_ms = self._clock.monotonic_ms()
         left_ms = deadline_ms - began_ms
         lane = self._lanes.get(permit.lane) or _Lane()
-        needed_ms = 2 * len(lane.waiting) * (lane.interval_ms or 0)
+        ahead = 0 if permit.continues else len(lane.waiting)
+        needed_ms = 2 * ahead * (lane.interval_ms or 0)
         if self._waiting >= WAITING_MAX or (needed_ms > left_ms and lane.is_overloaded_for(left_ms)):
             raise RateLimited(OVERLOADED, retry_after_ms=max(math.ceil(needed_ms), OVERLOAD_RETRY_AFTER_MS))
         started_before = lane.started
@@ -133,6 +139,8 @@ class PageQueue:
         turn: asyncio.Future[bool] = loop.create_future()
         timer = loop.call_later(timeout_ms / 1000, _refuse, turn)
         lane.waiting[turn] = permit
+        if permit.continues and lane.is_overloaded_for(timeout_ms):
+            lane.waiting.move_to_end(turn, last=False)
         self._lanes[permit.lane] = lane
         self._waiting += 1
         self._start_waiting()

@@ -50,7 +50,7 @@ from flotta_gateway.page_queue import LANE_RUNNING_MAX, LaneKey, PageQueue, Perm
 from flotta_gateway.settings import SCAN_BYTES_DEFAULT
 from flotta_gateway.tenant_rates import TenantRates
 
-ROW_COUNTS_MAX: Final = 3  # of one lane; more would queue at the nodes, be cut short there, and have to count again
+ROW_COUNTS_MAX: Final = 2  # of one lane; more would queue at the nodes, be cut short there, and have to count again
 _JITTER: Final = 0.5
 _NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"
 SHARDS_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
@@ -156,16 +156,18 @@ class Scanner:
         *,
         counts_keys: bool = True,
         client: str = "",
+        continues: bool = False,
     ) -> AsyncIterator[ScanPage]:
         """One page, whose memory is reserved until the context ends. `template` is the request to each shard, without
         the range. `source` replaces the shards that the table has now. Without `counts_keys`, the caller charges the
-        rows to the credential. Each `client` gets its turns. Raises a ServiceError, or RequestFailed."""
+        rows to the credential. Each `client` gets its turns. `continues`: it is not the first page of its scan.
+        Raises a ServiceError, or RequestFailed."""
         self.admit(caller)
         if plan.empty:
             yield ScanPage()
             return
         pauses = 0
-        work = _PageWork(self, source or _LiveShards(self, table), template, deadline_ms, table, client)
+        work = _PageWork(self, source or _LiveShards(self, table), template, deadline_ms, table, client, continues)
         try:
             while (found := await work.page(plan)) is None:
                 work.end()
@@ -225,6 +227,7 @@ class _PageWork:
     deadline_ms: float
     table: str
     client: str
+    continues: bool
     _permit: Permit | None = None
     _row_bytes: int = 0  # reserved for one large row
     _bytes: int = 0
@@ -362,7 +365,9 @@ class _PageWork:
         """Wait for a turn to ask these shards, with `size` bytes of memory. It replaces what the page had reserved."""
         self.end()
         lane = LaneKey(self.client, (self.table, len(residues), *residues[:1]), running_max)
-        self._permit = await self.scanner.queue.acquire(lane, size, len(residues), self.deadline_ms)
+        self._permit = await self.scanner.queue.acquire(
+            lane, size, len(residues), self.deadline_ms, continues=self.continues
+        )
         if size:
             self._take(size)
 

@@ -64,7 +64,7 @@ async def test_lane_refuses_at_once_after_a_page_ran_out_of_time():
         queue.release(await task)
 
 
-async def test_overloaded_lane_skips_pages_that_are_nearly_late():
+async def test_overloaded_lane_finishes_scans_first_and_skips_nearly_late_pages():
     clock = SimpleNamespace(monotonic_ms=lambda: 0)
     queue = PageQueue(128 * MIB, clock)
     lane = LaneKey("a", "t", running_max=1)
@@ -74,6 +74,10 @@ async def test_overloaded_lane_skips_pages_that_are_nearly_late():
         clock.monotonic_ms = lambda: 50_000
         with pytest.raises(RateLimited):
             await late
+        continued = asyncio.create_task(queue.acquire(lane, 0, 1, 110_000, continues=True))
+        await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    queue.release(continued.result())
     with pytest.raises(RateLimited):
         await nearly_late
     assert (await patient).lane == lane

@@ -66,7 +66,9 @@ async def page(
             template.kind = SCAN_EXTENDED
         caller = (request.ctx.tenant_id, request.ctx.principal)
         client = context.peer()
-        async with gateway.scanner.page(plan, template, caller, deadline_ms, table, source, client=client) as found:
+        async with gateway.scanner.page(
+            plan, template, caller, deadline_ms, table, source, client=client, continues=bool(request.page_token)
+        ) as found:
             _check_same_table(request, found)
             response = await _response(request, found)
             if wants_position and found.rows:
