@@ -1,7 +1,10 @@
 """Which differences between a class and an index matter, and to which queries."""
 
+import json
 import pickle
 from dataclasses import dataclass
+from datetime import datetime
+from types import SimpleNamespace
 from typing import Annotated
 
 import pytest
@@ -11,8 +14,20 @@ from flotta._core.indexes.index_fields import WantedIndex
 from flotta._core.indexes.index_queries import query_of
 from flotta._core.indexes.missing_fields import rows_under_default
 from flotta._core.indexes.written_fields import find_mismatches
+from flotta._core.rewrite_plan import Converter
 from flotta._core.values import Values
-from pydantic import AliasChoices, AliasPath, BaseModel, Field, create_model, model_serializer
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    AliasPath,
+    BaseModel,
+    Field,
+    PlainSerializer,
+    RootModel,
+    create_model,
+    model_serializer,
+)
+from typing_extensions import TypedDict
 
 
 def model(**fields):
@@ -109,6 +124,68 @@ def test_unknown_fields_follow_an_object_that_is_stored_by_alias():
     values = pickle.loads(pickle.dumps(Values(Team, by_alias=True)))
     _, data = values.update(b"k", b'{"people":[{"email":"a","age":1}],"size":2}', lambda old: Team([], old.members[0]))
     assert data == b'{"people":[],"boss":{"email":"a","age":1},"size":2}'
+
+
+@dataclass
+class Club:
+    members: Annotated[list[Contact], Field(validation_alias=AliasChoices("people", "members"))]
+
+
+class Crew(TypedDict):
+    members: Annotated[list[Contact], Field(alias="people")]
+
+
+def updated(kind, row, function=lambda old: old):
+    _, data = Values(kind, by_alias=True).update(b"k", json.dumps(row).encode(), function)
+    return json.loads(data)
+
+
+@pytest.mark.parametrize(
+    ("kind", "read", "written"),
+    [(Club, "people", "members"), (Crew, "members", "people"), (RootModel[Team], "members", "people")],
+)
+def test_unknown_fields_move_to_the_name_that_is_written(kind, read, written):
+    contacts = [{"email": "a", "age": 1}]
+    assert updated(kind, {read: contacts})[written] == contacts
+
+
+def test_stored_field_that_is_not_read_survives_under_a_known_name():
+    class ByName(BaseModel, validate_by_name=True, validate_by_alias=False):
+        address: str = Field(validation_alias="email")
+
+    row = {"email": "a", "address": "Main Street", "root": 1}
+    for kind in (Contact, model(address=Field(alias="email")), RootModel[Contact], ByName):
+        assert updated(kind, row) == row
+
+
+def by_address(contacts) -> list[Contact]:
+    return sorted(contacts, key=lambda contact: contact.address)
+
+
+@pytest.mark.parametrize("name", ["email", "address"])
+@pytest.mark.parametrize(("sorter", "function"), [(AfterValidator, list), (PlainSerializer, by_address)])
+def test_sorted_items_with_aliases_keep_their_own_unknown_fields(name, sorter, function):
+    kind = Annotated[list[Contact], sorter(by_address)]
+    result = updated(kind, [{name: "b", "age": 2}, {name: "a", "age": 1}], function)
+    assert [(item["email"], item["age"]) for item in result] == [("a", 1), ("b", 2)]
+
+
+def test_unknown_fields_survive_under_a_key_that_decoding_normalises():
+    contacts = [{"email": "a", "age": 1}, {"email": "b", "age": 2}]
+    row = {"2020-01-01T00:00:00+00:00": contacts[0], "2021-01-01T00:00:00Z": contacts[1]}
+    assert list(updated(dict[datetime, Contact], row).values()) == contacts
+
+
+def test_two_fields_with_one_stored_name_are_refused():
+    with pytest.raises(InvalidArgumentError, match="both 'address' and 'email' under 'email'"):
+        Values(model(address=Field(alias="email"), email=Field()), by_alias=True)
+
+
+def test_rewrite_refuses_to_round_a_number_that_an_unknown_field_repeats():
+    converter = Converter(lambda old: old, Values(create_model("Bill", net=float, tax=(int, 0))))
+    row = SimpleNamespace(key=b"k", value=b'{"net":12345678901234567.89,"gross":12345678901234567.89}')
+    with pytest.raises(InvalidArgumentError, match="a float would round"):
+        converter.edit_of(row)
 
 
 @pytest.mark.parametrize(

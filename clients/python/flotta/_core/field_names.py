@@ -51,11 +51,26 @@ def _validation_aliases(attribute: str, field: Schema) -> set[str]:
     return {".".join(map(str, path)) for path in paths}
 
 
+def _class_fields(class_schema: Schema) -> Mapping[str, Schema]:
+    return fields_of(next(filter(has_fields, schemas_in(class_schema)), class_schema))
+
+
+def _renames(class_schema: Schema, by_alias: bool) -> dict[str, str]:
+    """The stored name for each other name that the class reads."""
+    reads_aliases = class_schema.get("config", {}).get("validate_by_alias", True)
+    names: dict[str, str] = {}
+    for attribute, field in _class_fields(class_schema).items():
+        aliases = _validation_aliases(attribute, field) if reads_aliases else set()
+        names |= dict.fromkeys([attribute, *aliases], stored_name(attribute, field, by_alias))
+    stored = set(names.values())
+    return {name: names[name] for name in names if name not in stored}
+
+
 def _attributes_by_alias(class_schema: Schema) -> dict[str, str]:
     """Refuses an alias that the class does not read: an update would replace the stored value with the default."""
     reads_aliases = class_schema.get("config", {}).get("validate_by_alias", True)
-    fields = fields_of(next(filter(has_fields, schemas_in(class_schema)), class_schema))
-    attributes = {}
+    fields = _class_fields(class_schema)
+    attributes: dict[str, str] = {}
     for attribute, field in fields.items():
         name = stored_name(attribute, field, by_alias=True)
         if name != attribute and not (reads_aliases and name in _validation_aliases(attribute, field)):
@@ -68,6 +83,10 @@ def _attributes_by_alias(class_schema: Schema) -> dict[str, str]:
                 f"by_alias would store field {attribute!r} under {name!r}, which field {name!r} would read too; "
                 f"rename the attribute {name!r}"
             )
+        if name in attributes:
+            raise InvalidArgumentError(
+                f"by_alias would store both {attributes[name]!r} and {attribute!r} under {name!r}"
+            )
         attributes[name] = attribute
     return attributes
 
@@ -79,11 +98,19 @@ class FieldNames:
         self.stored: set[str] = set()
         self.has_aliases = False
         self.attributes: dict[type, dict[str, str]] = {}  # by class and stored name; empty without `by_alias`
+        self.renames: dict[type, dict[str, str]] = {}  # by the type of a value, so all TypedDicts share `dict`
+        self.all_renames: dict[str, str] = {}  # for JSON whose class is not known
         for schema in schemas_in(root):
             for attribute, field in fields_of(schema).items():
                 self.stored.add(stored_name(attribute, field, by_alias))
                 self.has_aliases |= len(all_names(attribute, field)) > 1
-            if by_alias and schema["type"] in ("model", "dataclass", "typed-dict") and not schema.get("root_model"):
+            if schema["type"] not in ("model", "dataclass", "typed-dict") or schema.get("root_model"):
+                continue
+            if renames := _renames(schema, by_alias):
+                kind = dict if schema["type"] == "typed-dict" else schema["cls"]
+                self.renames.setdefault(kind, {}).update(renames)
+                self.all_renames |= renames
+            if by_alias:
                 attributes = _attributes_by_alias(schema)
                 if "cls" in schema:
                     self.attributes[schema["cls"]] = attributes

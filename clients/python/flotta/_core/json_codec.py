@@ -52,5 +52,5 @@ class JsonCodec:
             return self.encode
         if stored.endswith(b"}") and known.startswith(stored[:-1] + b","):  # the type has only appended fields
             return self.encode
-        unknown = UnknownFields(stored, known, value, self._typed_dicts, self.names.attributes)
+        unknown = UnknownFields(stored, known, value, self._typed_dicts, self.names)
         return lambda new: unknown.add_to(self.encode(new), new, partial(matches, new))

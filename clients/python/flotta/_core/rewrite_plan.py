@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from decimal import Context, Decimal
 from typing import Any, NamedTuple
@@ -92,10 +92,10 @@ def _refuse_rounding(old: bytes, new: bytes) -> None:
         raise InvalidArgumentError("the row has a number that a float would round; rewrite it as bytes (--raw)")
 
 
-def _non_integers(data: bytes) -> set[str]:
-    numbers: set[str] = set()
-    json.loads(data.decode(), parse_float=numbers.add)
-    return numbers
+def _non_integers(data: bytes) -> Counter[str]:
+    numbers: list[str] = []
+    json.loads(data.decode(), parse_float=numbers.append)
+    return Counter(numbers)
 
 
 def _fits_float(number: str) -> bool:

@@ -15,11 +15,10 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
-from flotta._core.field_names import schemas_in
+from flotta._core.field_names import FieldNames, schemas_in
 from flotta._core.round_trips import class_of
 
 _Shape = tuple[frozenset[str], frozenset[str]]  # a TypedDict's required keys, and all its keys
-_Attributes = Mapping[type, Mapping[str, str]]  # by class and stored name, where the two may differ
 _Leaves = dict[tuple[str | int, ...], Any]
 _Row = tuple[tuple[Any, Any], ...]  # the paths and values of an item's leaves, in order
 _CONTAINERS = (dict, list)
@@ -48,10 +47,8 @@ class _ValueNode:
 class UnknownFields:
     """Must be created before the update, which may change `value` in place. `known` is the encoding of `value`."""
 
-    def __init__(
-        self, stored: bytes, known: bytes, value: Any, typed_dicts: Set[_Shape], attributes: _Attributes
-    ) -> None:
-        self._attributes = attributes
+    def __init__(self, stored: bytes, known: bytes, value: Any, typed_dicts: Set[_Shape], names: FieldNames) -> None:
+        self._names = names
         self._typed_dicts = typed_dicts
         self._by_id: dict[int, _ValueNode] = {}
         self._root = self._record(_parse(stored.decode()), _parse(known.decode()), value)
@@ -81,48 +78,70 @@ class UnknownFields:
         is_ambiguous = False
         if value is not None:
             self._by_id[id(value)] = node
-        children = _children(known, value, self._attributes)
+        children = _children(known, value, self._names)
         if type(stored) is type(known) is dict:
-            if (names := stored.keys() - known.keys()) and self._has_fields(value):
-                aliases = self._written_names(value.__class__)
-                node.unknown = {name: stored[name] for name in stored if name in names and name not in aliases}
-                stored = {aliases[name]: stored[name] for name in stored if name in aliases} | stored
+            names = stored.keys() - known.keys()
+            if names and self._has_fields(value):
+                names -= self._superseded_names(value.__class__, stored)
+                node.unknown = {name: stored[name] for name in stored if name in names}
+                renames = self._names.renames.get(type(_without_root(value)), {})
+                stored = {renames[name]: stored[name] for name in stored if name in renames} | stored
+            elif names:
+                stored = stored | self._under_normalised_keys(stored, known, children)
         elif type(stored) is not list or type(known) is not list or not children:
             stored = {}
         elif len(stored) == len(known) and all(map(_extends, stored, known)):
             stored = dict(enumerate(stored))
         else:
-            # Sets and validators reorder items, so find them by the fields that decoding has left unchanged.
-            old = list(map(_leaves, stored))
-            new = list(map(_leaves, known))
-            changed = {path for path, _ in _count(new) - _count(old)}
-            paths = set(new[0]).intersection(*new, *old) - changed
-            old_keys, new_keys = ([tuple(map(item.get, paths)) for item in items] for items in (old, new))
-            pairs = _pair(enumerate(old_keys), enumerate(new_keys))
-            is_ambiguous = isinstance(value, Set) and len(set(old_keys)) < len(old)
-            stored = {index: stored[source] for index, source in pairs.items()}
+            stored, has_twins = self._find_stored_items(stored, known)
+            is_ambiguous = isinstance(value, Set) and has_twins
         node.children = {name: self._record(stored.get(name), known[name], child) for name, child in children.items()}
         if is_ambiguous and node.has_unknown():
             raise TypeError(_AMBIGUOUS)
         return node
 
-    def _written_names(self, kind: type) -> dict[str, str]:
-        """For each name that the class knows, the one under which it writes that field."""
-        if kind not in self._attributes:
-            return _aliases(kind)
-        written = {attribute: name for name, attribute in self._attributes[kind].items()}
-        return written | {alias: written.get(attribute, attribute) for alias, attribute in _aliases(kind).items()}
+    def _find_stored_items(self, stored: list[Any], known: list[Any]) -> tuple[dict[int, Any], bool]:
+        """The stored items by their index in `known`, and whether some are told apart only by their order.
+
+        Sets and validators reorder items, so this compares the fields that decoding has left unchanged.
+        """
+        old = list(map(_leaves, stored))
+        if renames := self._names.all_renames:
+            old = [_rename_paths(leaves, renames) | leaves for leaves in old]
+        new = list(map(_leaves, known))
+        changed = {path for path, _ in _count(new) - _count(old)}
+        paths = set(new[0]).intersection(*new, *old) - changed
+        old_keys = [tuple(map(item.get, paths)) for item in old]
+        new_keys = [tuple(map(item.get, paths)) for item in new]
+        pairs = _pair(enumerate(old_keys), enumerate(new_keys))
+        return {index: stored[source] for index, source in pairs.items()}, len(set(old_keys)) < len(old)
+
+    def _under_normalised_keys(
+        self, stored: dict[str, Any], known: dict[str, Any], keys: Iterable[str]
+    ) -> dict[str, Any]:
+        """The stored entries of a dict whose keys are written differently, as a time's `+00:00` is written `Z`."""
+        old = [entry for key, entry in stored.items() if key not in known and type(entry) in _CONTAINERS]
+        new_keys = [key for key in keys if key not in stored]
+        if not old or len(old) != len(new_keys):
+            return {}
+        entries, _ = self._find_stored_items(old, [known[key] for key in new_keys])
+        return {new_keys[index]: entry for index, entry in entries.items()}
+
+    def _superseded_names(self, kind: type, stored: dict[str, Any]) -> set[str]:
+        """The names that the class knows. Next to its alias, an attribute's name is not read: it is another field."""
+        attributes = self._names.attributes.get(kind, {})
+        unread = {attribute for name, attribute in attributes.items() if name in stored}
+        return {*attributes.values(), *_known_names(kind)} - unread
 
     def _has_fields(self, value: Any) -> bool:
         """False for a dict that is no TypedDict. It takes any key, so a validator has removed those that it lacks."""
-        if getattr(type(value), "__pydantic_root_model__", False):
-            return self._has_fields(value.root)
+        value = _without_root(value)
         return not isinstance(value, dict) or any(low <= value.keys() <= high for low, high in self._typed_dicts)
 
     def _plan(self, node: _ValueNode | None, tree: Any, value: Any) -> None:
         """Fill `_additions`. `node` is what was at this place before."""
         node = self._by_id.get(id(value), node)
-        children = _children(tree, value, self._attributes)
+        children = _children(tree, value, self._names)
         sources: Mapping[Any, _ValueNode] = {}
         if node is not None and type(node.known) is type(tree) is list and node.has_unknown():
             is_named_tuple = hasattr(value, "_fields") and type(value) is type(node.value)
@@ -200,35 +219,43 @@ def _extends(stored: Any, known: Any) -> bool:
     return bool(stored.items() >= known.items() if type(stored) is type(known) is dict else stored == known)
 
 
-def _children(tree: Any, value: Any, attributes: _Attributes) -> dict[Any, Any]:
+def _without_root(value: Any) -> Any:
+    """The value inside any root models."""
+    while getattr(type(value), "__pydantic_root_model__", False):
+        value = value.root
+    return value
+
+
+def _children(tree: Any, value: Any, field_names: FieldNames) -> dict[Any, Any]:
     """The Python object for each object or array within `tree`, which is the JSON of `value`."""
     if type(tree) not in _CONTAINERS:
         return {}
     members = tree.items() if type(tree) is dict else enumerate(tree)
     if not (names := [name for name, member in members if type(member) in _CONTAINERS]):
         return {}
-    if getattr(type(value), "__pydantic_root_model__", False):
-        return _children(tree, value.root, attributes)
+    value = _without_root(value)
     parts: Mapping[Any, Any] = {}
     if type(tree) is list:
         parts = dict(enumerate(value)) if isinstance(value, list | tuple | deque) else {}
-        if len(parts) != len(tree) or not all(_may_be(tree[name], parts[name]) for name in names):
+        if len(parts) != len(tree) or not all(_may_be(tree[name], parts[name], field_names) for name in names):
             parts = {}
     elif not isinstance(value, Mapping):
-        renamed = attributes.get(type(value), {})
+        renamed = field_names.attributes.get(type(value), {})
         parts = {name: getattr(value, renamed.get(name, name), None) for name in map(str, names)}
     elif len(value) == len(tree):
         parts = value if value.keys() == tree.keys() else dict(zip(tree, value.values(), strict=True))
     return {name: parts.get(name) for name in names}
 
 
-def _may_be(tree: Any, item: Any) -> bool:
+def _may_be(tree: Any, item: Any, field_names: FieldNames) -> bool:
     """False if `tree` is the JSON of another item, as when a serializer sorts a list."""
     if type(tree) is not dict:
         return True
-    for name in tree:
+    renames = field_names.renames.get(type(item), {})
+    for name in (*tree, *renames):
         part = item.get(name) if type(item) is dict else getattr(item, name, None)
-        if type(part) is type(tree[name]) and type(part) in (str, int) and part != tree[name]:
+        member = tree[name] if name in tree else tree.get(renames[name])
+        if type(part) is type(member) and type(part) in (str, int) and part != member:
             return False
     return True
 
@@ -240,12 +267,22 @@ def _changes_class(old: Any, new: Any) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def _aliases(kind: Any) -> dict[str, str]:
-    """The field for each name that a model knows but may not write: fields, computed fields and their aliases."""
-    names = {name: [field.alias] for name, field in getattr(kind, "model_computed_fields", {}).items()}
+def _known_names(kind: Any) -> frozenset[str]:
+    """The names that a model knows but may not write: fields, computed fields and their aliases."""
+    if getattr(kind, "__pydantic_root_model__", False):
+        return frozenset()
+    names = []
+    for name, field in getattr(kind, "model_computed_fields", {}).items():
+        names += [name, field.alias]
     for name, field in getattr(kind, "__pydantic_fields__", {}).items():
-        names[name] = getattr(field.validation_alias, "choices", [field.validation_alias])
-    return {alias: name for name in names for alias in (name, *names[name]) if isinstance(alias, str)}
+        names.append(name)
+        if getattr(kind, "model_config", {}).get("validate_by_alias", True):
+            names += getattr(field.validation_alias, "choices", [field.validation_alias])
+    return frozenset(name for name in names if isinstance(name, str))
+
+
+def _rename_paths(leaves: _Leaves, renames: Mapping[Any, str]) -> _Leaves:
+    return {tuple(renames.get(name, name) for name in path): leaf for path, leaf in leaves.items()}
 
 
 def _leaves(tree: Any, path: tuple[str | int, ...] = ()) -> _Leaves:
