@@ -58,8 +58,8 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         options = params.get("OPTIONS", {})
         warn_of_unknown_options("the cache's OPTIONS", options, "IGNORE_EXCEPTIONS")
         self._ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
-        self._url = urls[0]
-        self._table = shared_table(self._url, timeout_ms=TIMEOUT_MS)
+        self._table = shared_table(urls[0], timeout_ms=TIMEOUT_MS)
+        self._lock_table = shared_table(urls[0], timeout_ms=LOCK_TIMEOUT_MS)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         name = self._key(key, version)
@@ -221,7 +221,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     ) -> CacheLock:
         """A lock that expires `timeout` seconds after it is acquired. IGNORE_EXCEPTIONS does not apply."""
         return CacheLock(
-            shared_table(self._url, timeout_ms=LOCK_TIMEOUT_MS),
+            self._lock_table,
             self._key(key, version),
             timeout=timeout,
             sleep=sleep,
