@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from flotta_replica.engine.garbage import Contents, Deletes, GarbageCheck, Schedule, step_ranges
+from flotta_replica.engine.garbage import CompactionSchedule, Contents, Deletes, GarbageCheck, step_ranges
 
 MIB = 1 << 20
 
 
-def check_times_s(schedule: Schedule, deletes_at: Callable[[int], int], end_s: int, *, full: bool = False) -> list[int]:
+def check_times_s(
+    schedule: CompactionSchedule, deletes_at: Callable[[int], int], end_s: int, *, full: bool = False
+) -> list[int]:
     times_s = []
     for now_s in range(0, end_s, 5):
         if check := schedule.poll(Deletes(deletes_at(now_s)), now_s * 1000, is_disk_full=full):
@@ -20,23 +22,23 @@ def check_times_s(schedule: Schedule, deletes_at: Callable[[int], int], end_s: i
 
 
 def test_quiet_family_is_checked_after_the_start_and_once_when_idle() -> None:
-    assert check_times_s(Schedule(0, 0), lambda _: 0, 10_000) == [30, 3600]
+    assert check_times_s(CompactionSchedule(0, 0), lambda _: 0, 10_000) == [30, 3600]
 
 
 def test_check_waits_out_a_bulk_delete_but_not_a_trickle() -> None:
-    assert check_times_s(Schedule(0, 0), lambda now_s: min(now_s, 100) * 1000 + now_s, 200) == [105]
+    assert check_times_s(CompactionSchedule(0, 0), lambda now_s: min(now_s, 100) * 1000 + now_s, 200) == [105]
 
 
 def test_steady_deletes_are_checked_rarely_unless_the_disk_is_full() -> None:
-    assert check_times_s(Schedule(0, 0), lambda now_s: now_s, 1100) == [500, 1000]
-    assert check_times_s(Schedule(0, 0), lambda now_s: now_s, 100, full=True) == [30, 60, 90]
+    assert check_times_s(CompactionSchedule(0, 0), lambda now_s: now_s, 1100) == [500, 1000]
+    assert check_times_s(CompactionSchedule(0, 0), lambda now_s: now_s, 100, full=True) == [30, 60, 90]
 
 
 @pytest.mark.parametrize(
     ("after_mib", "full", "times_s"), [(990, False, [990]), (990, True, [30, 990]), (500, False, [30])]
 )
 def test_futile_compaction_causes_a_backoff(after_mib: int, full: bool, times_s: list[int]) -> None:
-    schedule = Schedule(0, 0)
+    schedule = CompactionSchedule(0, 0)
     schedule.compacted(1000 * MIB, after_mib * MIB, 0)
     assert check_times_s(schedule, lambda _: 1, 1000, full=full) == times_s
 
@@ -58,12 +60,12 @@ def test_gain_must_justify_the_rewrite(file_mib: int, tombstones: int, circumsta
     check = GarbageCheck(
         Deletes(tombstones, int(circumstance == "range")), circumstance == "idle", circumstance == "full"
     )
-    assert bool(Schedule(0, 0).gain_bytes(check, Contents(file_mib * MIB, 1000, tombstones))) == is_worthwhile
+    assert bool(CompactionSchedule(0, 0).gain_bytes(check, Contents(file_mib * MIB, 1000, tombstones))) == is_worthwhile
 
 
 @pytest.mark.parametrize(("tombstones", "expected_s"), [(1, [30, 150]), (30, [30, 60, 90, 120, 150])])
 def test_full_disk_repeats_a_futile_compaction_only_for_counted_garbage(tombstones: int, expected_s: list[int]) -> None:
-    schedule, times_s = Schedule(0, 0), []
+    schedule, times_s = CompactionSchedule(0, 0), []
     for now_s in range(0, 160, 5):
         if check := schedule.poll(Deletes(now_s), now_s * 1000, is_disk_full=True):
             if schedule.gain_bytes(check, Contents(100 * MIB, 1000, tombstones)):
@@ -74,7 +76,7 @@ def test_full_disk_repeats_a_futile_compaction_only_for_counted_garbage(tombston
 
 
 def test_backoff_doubles_up_to_a_limit_until_a_compaction_frees_space() -> None:
-    schedule, waits_s = Schedule(0, 0), []
+    schedule, waits_s = CompactionSchedule(0, 0), []
     for after_mib in (*[10] * 6, 5, 10):
         schedule.compacted(10 * MIB, after_mib * MIB, 0)
         waits_s.append(schedule.backoff_until_ms // 1000)

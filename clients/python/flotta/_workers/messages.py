@@ -102,7 +102,7 @@ class DeadJob(NamedTuple):
     body: bytes
 
 
-class Notice(NamedTuple):
+class RunnerNotice(NamedTuple):
     """An event in the supervisor, for the application's logging or hooks. The runner answers with `NoticeHandled`."""
 
     number: int
@@ -118,5 +118,5 @@ class Shutdown(Enum):
     EXIT = auto()  # the last command
 
 
-Command = RunJobs | GetToken | Notice | Shutdown
+Command = RunJobs | GetToken | RunnerNotice | Shutdown
 Report = Ready | StartFailed | Finished | TokenReply | NoticeHandled

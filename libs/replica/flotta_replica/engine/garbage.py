@@ -57,7 +57,7 @@ class GarbageCheck(NamedTuple):
 
 
 @dataclass(slots=True)
-class Schedule:
+class CompactionSchedule:
     """When to examine one family. The first check needs no deletes, because an earlier process may have left some."""
 
     checked_ms: int

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from flotta_consensus.api import StateCorrupt
-from flotta_replica.engine.garbage import Contents, Schedule
+from flotta_replica.engine.garbage import CompactionSchedule, Contents
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
@@ -31,7 +31,7 @@ class AutoCompactor:
         self._engine = engine
         self._now_ms = clock.monotonic_ms
         self._is_disk_full = is_disk_full
-        self._schedules: dict[str, Schedule] = {}  # by column family
+        self._schedules: dict[str, CompactionSchedule] = {}  # by column family
         self._log = get_logger("storage.compaction")
 
     async def run(self) -> None:
@@ -43,7 +43,9 @@ class AutoCompactor:
         """Compact the families that are due, those with the most to free first."""
         deletes = self._engine.deletes()
         now_ms = self._now_ms()
-        self._schedules = {family: self._schedules.get(family) or Schedule(now_ms, now_ms) for family in deletes}
+        self._schedules = {
+            family: self._schedules.get(family) or CompactionSchedule(now_ms, now_ms) for family in deletes
+        }
         due = []
         for family, schedule in self._schedules.items():
             if check := schedule.poll(deletes[family], now_ms, is_disk_full=self._is_disk_full()):

@@ -21,13 +21,13 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.queues.queue_spec import QueueSpec
-from flotta._core.queues.schedule_spec import Declaration, describe_schedule, plan_changes, row_to_store
+from flotta._core.queues.schedule_spec import ScheduleDeclaration, describe_schedule, plan_changes, row_to_store
 from flotta._core.retries import nothing_written
 from flotta.errors import NoTableError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, ScheduleInfo
 
 
-async def declare_schedule(calls: AsyncCalls, declared: Declaration, timeout_ms: Duration | None) -> bool:
+async def declare_schedule(calls: AsyncCalls, declared: ScheduleDeclaration, timeout_ms: Duration | None) -> bool:
     """An unchanged schedule is only read, so that a worker can start while the disk is full."""
     attempts = calls.attempts(timeout_ms)
     await ensure_table(calls, attempts)
@@ -48,7 +48,7 @@ async def declare_schedule(calls: AsyncCalls, declared: Declaration, timeout_ms:
 async def replace_schedules(
     calls: AsyncCalls,
     queues: Sequence[str],
-    declarations: Sequence[Declaration],
+    declarations: Sequence[ScheduleDeclaration],
     timeout_ms: Duration | None,
     is_replaced: Callable[[Entry], bool] = lambda row: True,
 ) -> bool:

@@ -24,7 +24,7 @@ SET_SCHEDULES_MAX: Final = 1_000
 _T = TypeVar("_T")
 
 
-class Declaration(NamedTuple):
+class ScheduleDeclaration(NamedTuple):
     queue: str
     key: bytes
     row: ScheduleRow
@@ -35,7 +35,7 @@ class Declaration(NamedTuple):
 
 
 class ScheduleChanges(NamedTuple):
-    written: list[Declaration]  # with the rows to store
+    written: list[ScheduleDeclaration]  # with the rows to store
     removed: list[bytes]
 
 
@@ -46,7 +46,7 @@ def schedule_key(spec: QueueSpec, name: str) -> bytes:
     return spec.keys.schedule(name)
 
 
-def new_declaration(spec: QueueSpec, schedule: Schedule[Any]) -> Declaration:
+def new_declaration(spec: QueueSpec, schedule: Schedule[Any]) -> ScheduleDeclaration:
     key = schedule_key(spec, schedule.name)
     cron = normalize_cron(arguments.name("cron", schedule.cron))
     zone = _zone_name(schedule.zone)
@@ -63,7 +63,7 @@ def new_declaration(spec: QueueSpec, schedule: Schedule[Any]) -> Declaration:
         catch_up_ms=arguments.delay_ms("catch_up_ms", schedule.catch_up_ms, CATCH_UP_MS_MAX),
         no_overlap=not arguments.flag("overlap", schedule.overlap),
     )
-    return Declaration(spec.name, key, row)
+    return ScheduleDeclaration(spec.name, key, row)
 
 
 def checked_set(schedules: object, item_type: type[_T]) -> list[_T]:
@@ -80,8 +80,8 @@ def checked_set(schedules: object, item_type: type[_T]) -> list[_T]:
     return listed
 
 
-def new_declarations(schedules: Iterable[tuple[QueueSpec, Schedule[Any]]]) -> list[Declaration]:
-    by_name: dict[str, Declaration] = {}
+def new_declarations(schedules: Iterable[tuple[QueueSpec, Schedule[Any]]]) -> list[ScheduleDeclaration]:
+    by_name: dict[str, ScheduleDeclaration] = {}
     for spec, schedule in schedules:
         try:
             declared = new_declaration(spec, schedule)
@@ -93,14 +93,14 @@ def new_declarations(schedules: Iterable[tuple[QueueSpec, Schedule[Any]]]) -> li
     return list(by_name.values())
 
 
-def warn_of_long_steps(declarations: Iterable[Declaration], *, stacklevel: int) -> None:
+def warn_of_long_steps(declarations: Iterable[ScheduleDeclaration], *, stacklevel: int) -> None:
     """`stacklevel` counts from the caller."""
     for declared in declarations:
         if warning := long_step_warning(declared.row.cron):
             warnings.warn(warning, stacklevel=stacklevel + 1)
 
 
-def plan_changes(declarations: Sequence[Declaration], replaced: Iterable[Entry]) -> ScheduleChanges:
+def plan_changes(declarations: Sequence[ScheduleDeclaration], replaced: Iterable[Entry]) -> ScheduleChanges:
     """A schedule that keeps its name in another queue keeps its times, because two shards' clocks can differ."""
     stored = {row.key: row for row in replaced}
     removed = sorted(stored.keys() - {declared.key for declared in declarations})

@@ -18,7 +18,7 @@ from flotta_proto.flotta.txn_pb2 import IndexRead
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
 from flotta._core.transactions.txn_accesses import RunAccesses, WrittenRow
-from flotta._core.transactions.txn_scans import KeyRange
+from flotta._core.transactions.txn_scans import ScannedRange
 from flotta.errors import InvalidArgumentError
 from flotta.models import Entry
 
@@ -43,7 +43,7 @@ class ReadRange(NamedTuple):
             return own == other
         if other.start < own.start or (own.end and not b"" < other.end <= own.end):
             return False
-        bounds = KeyRange(other.start, other.end)
+        bounds = ScannedRange(other.start, other.end)
         rows = zip(self.positions, own.keys, own.versions, strict=True)
         shared = [(key, version) for position, key, version in rows if bounds.has(position)]
         return shared == list(zip(other.keys, other.versions, strict=True))
@@ -85,7 +85,7 @@ def merged_result(
     if 0 < needed <= len(matches):
         del matches[needed:]
         ranges = _up_to(ranges, matches[-1].tail, query)
-    tail_bounds = KeyRange(ranges.start, ranges.end)
+    tail_bounds = ScannedRange(ranges.start, ranges.end)
     covered = [match for match in stored_matches if tail_bounds.has(match.tail)]
     return QueryResult(
         entries=[match.entry for match in matches],
@@ -126,7 +126,7 @@ def _stored_matches(ranges: QueryRanges, stored: StoredRows) -> list[_Match]:
 
 
 def _up_to(ranges: QueryRanges, last_tail: bytes, query: QueryRequest) -> QueryRanges:
-    start, end = KeyRange(ranges.start, ranges.end).up_to(last_tail, reverse=query.scan.reverse)
+    start, end = ScannedRange(ranges.start, ranges.end).up_to(last_tail, reverse=query.scan.reverse)
     return ranges._replace(start=start, end=end)
 
 

@@ -12,7 +12,7 @@ from flotta._core.transactions.txn_accesses import written_entry
 from flotta.models import Entry
 
 
-class KeyRange(NamedTuple):
+class ScannedRange(NamedTuple):
     start: bytes
     end: bytes  # not included; empty: no end
 
@@ -22,16 +22,16 @@ class KeyRange(NamedTuple):
     def is_empty(self) -> bool:
         return not self.has(self.start)
 
-    def up_to(self, last: bytes, *, reverse: bool) -> KeyRange:
+    def up_to(self, last: bytes, *, reverse: bool) -> ScannedRange:
         """The part that a scan has covered if it stops at `last`. Rows beyond it cannot change its result."""
         if reverse:
-            return KeyRange(last, self.end)
-        return KeyRange(self.start, last + b"\x00")
+            return ScannedRange(last, self.end)
+        return ScannedRange(self.start, last + b"\x00")
 
 
 class MergedScan(NamedTuple):
     entries: list[Entry]
-    covered: KeyRange
+    covered: ScannedRange
     stored: list[Entry]  # all in `covered`, including those that a write hides
 
 
@@ -43,7 +43,7 @@ def rows_needed(limit: int, offset: int) -> int:
 
 
 def merge_scan(
-    bounds: KeyRange, stored: Sequence[Entry], written: Mapping[bytes, Step], needed: int, *, reverse: bool
+    bounds: ScannedRange, stored: Sequence[Entry], written: Mapping[bytes, Step], needed: int, *, reverse: bool
 ) -> MergedScan:
     """`stored` has all rows of the range, or enough that `needed` are left after the writes."""
     merged: dict[bytes, Entry | None] = {entry.key: entry for entry in stored}

@@ -16,7 +16,7 @@ from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, Step, Txn
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.queues.queue_spec import QueueSpec
-from flotta._core.queues.schedule_spec import Declaration, describe_schedule, plan_changes, row_to_store
+from flotta._core.queues.schedule_spec import ScheduleDeclaration, describe_schedule, plan_changes, row_to_store
 from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
 from flotta._sync.commits import cross_shard
@@ -28,7 +28,7 @@ from flotta.errors import NoTableError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, ScheduleInfo
 
 
-def declare_schedule(calls: Calls, declared: Declaration, timeout_ms: Duration | None) -> bool:
+def declare_schedule(calls: Calls, declared: ScheduleDeclaration, timeout_ms: Duration | None) -> bool:
     """An unchanged schedule is only read, so that a worker can start while the disk is full."""
     attempts = calls.attempts(timeout_ms)
     ensure_table(calls, attempts)
@@ -49,7 +49,7 @@ def declare_schedule(calls: Calls, declared: Declaration, timeout_ms: Duration |
 def replace_schedules(
     calls: Calls,
     queues: Sequence[str],
-    declarations: Sequence[Declaration],
+    declarations: Sequence[ScheduleDeclaration],
     timeout_ms: Duration | None,
     is_replaced: Callable[[Entry], bool] = lambda row: True,
 ) -> bool:

@@ -24,7 +24,7 @@ from flotta._core.transactions.kept_results import encode_result
 from flotta._core.transactions.running_functions import RunningFunction
 from flotta._core.transactions.txn_accesses import TableAccesses, put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
-from flotta._core.transactions.txn_scans import KeyRange, merge_scan, rows_needed
+from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
 from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import check_class, is_check_due
@@ -176,7 +176,7 @@ class Transaction(Generic[V]):
         transaction's earlier writes. The rows that `offset` skips count as read."""
         needed = rows_needed(limit, offset)
         request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
-        bounds = KeyRange(*bounds_of(request.prefix, request.start, request.end))
+        bounds = ScannedRange(*bounds_of(request.prefix, request.start, request.end))
         with self._lock:
             self._run.check_open()
             written = {key: step for key, step in self._written.items() if bounds.has(key)}

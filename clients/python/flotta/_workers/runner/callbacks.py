@@ -19,7 +19,7 @@ from flotta._core.queues.queue_spec import QueueSpec
 from flotta._hooks.async_blocks import RunOnLoop
 from flotta._hooks.django_connections import run_dead_hooks_as_request
 from flotta._workers.logs import guard_logging, log_safely
-from flotta._workers.messages import DeadJob, GetToken, LogLine, Notice, NoticeHandled, Report, TokenReply
+from flotta._workers.messages import DeadJob, GetToken, LogLine, NoticeHandled, Report, RunnerNotice, TokenReply
 from flotta._workers.runner.descriptions import list_clients, plain_text, spec_of
 from flotta._workers.runner.inboxes import ThreadInbox
 from flotta.errors import DecodeError
@@ -39,7 +39,7 @@ class ApplicationCallbacks:
         for inbox in (self._tokens, self._log_lines, self._dead_jobs):
             inbox.start()
 
-    def put(self, command: GetToken | Notice) -> None:
+    def put(self, command: GetToken | RunnerNotice) -> None:
         if isinstance(command, GetToken):
             self._tokens.put(command)
         elif isinstance(command.event, LogLine):
@@ -60,7 +60,7 @@ class ApplicationCallbacks:
             log_safely(logging.ERROR, "the client's token function failed, and will be called again", error)
         self._report(TokenReply(request.client_index, token))
 
-    def _handle_notice(self, notice: Notice) -> None:
+    def _handle_notice(self, notice: RunnerNotice) -> None:
         if isinstance(notice.event, LogLine):
             _log(notice.event)
         else:

@@ -14,7 +14,7 @@ from itertools import count
 
 from flotta._core.lock_lease import now_s
 from flotta._workers.logs import LOG, new_stderr_handler
-from flotta._workers.messages import DeadJob, LogLine, Notice
+from flotta._workers.messages import DeadJob, LogLine, RunnerNotice
 from flotta._workers.supervisor.runner_state import RunnerState
 
 RECORDS_MAX = 10_000
@@ -121,7 +121,7 @@ class NoticeOutbox:
         number = next(self._numbers)
         pending.deliveries += 1
         self._sent[number] = _SentNotice(pending, runner, now_s())
-        runner.link.send(Notice(number, pending.event))
+        runner.link.send(RunnerNotice(number, pending.event))
         return number
 
     def _give_up(self, pending: _PendingNotice) -> None:

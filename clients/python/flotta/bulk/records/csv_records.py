@@ -16,7 +16,7 @@ from flotta.bulk.mangled_cells import is_mangled
 from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, ZoneError, json_encoder
 from flotta.bulk.records.chunks import Chunk, ScannedFile
 from flotta.bulk.records.csv_layout import CsvHeader, field_name, field_names, find_header, titles_above
-from flotta.bulk.records.csv_rows import RowReader, without_last
+from flotta.bulk.records.csv_rows import CsvRowReader, without_last
 from flotta.bulk.records.csv_warnings import warn_about_escapes, warn_about_header
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, RecordOptions
@@ -50,7 +50,7 @@ def scan_csv(
         for line in titles_above(header, sample):
             text = f"skipped, because the header is line {header.line}; --header-line overrides that"
             warnings.add(line, ("title", text))
-    reader = RowReader(sample, lines, header, options, warnings)
+    reader = CsvRowReader(sample, lines, header, options, warnings)
     profiles = [ColumnProfile(name, options) for name in names]
     for places, rows in reader.chunks():
         cells = list(zip(*rows, strict=True))

@@ -31,7 +31,7 @@ def without_last(lines: Lines, number: int) -> Lines:
         yield held.popleft()
 
 
-class RowReader:
+class CsvRowReader:
     """The rows below the header, all as wide as the header."""
 
     def __init__(
