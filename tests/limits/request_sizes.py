@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import grpc
 from flotta import (
+    AnyOf,
     CompactedError,
     FlottaError,
     IndexField,
@@ -346,6 +347,20 @@ async def transaction_queries(target, queries, row_count):
     with refused(row_count):
         await table.transact(lambda txn: txn.index("by_number").count(start=0), timeout_ms=60_000)
     return "as stated, both at once, with a longer timeout"
+
+
+@check("distinct values in an AnyOf, or combinations if a query has several")
+async def any_of(target, count):
+    table = await target.new_table(2)
+    index = await table.create_index("by_name", [IndexField("name", str)])
+    names = [f"{number:0500}" for number in range(count + 1)]
+    await table.put_many({name[-5:]: json.dumps({"name": name}) for name in names})
+    keys = [entry.key.decode() async for entry in index.scan(AnyOf(names[:count]))]
+    assert keys == [name[-5:] for name in names[:count]]
+    assert await index.count(AnyOf(names[:count])) == count
+    with refused(count):
+        await index.count(AnyOf(names))
+    return "as stated, with values of 500 bytes"
 
 
 @check("keys per put_many")
