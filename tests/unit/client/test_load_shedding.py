@@ -88,6 +88,16 @@ def test_overload_sheds_only_old_calls_that_have_not_begun():
     assert [request.is_shed for request in limiter.open] == [True, False, False, False]
 
 
+@pytest.mark.parametrize(
+    ("others", "age_s", "page_s", "ends"), [(99, 6, 2, True), (9, 6, 2, False), (99, 4, 2, False), (99, 60, 1, False)]
+)
+def test_count_ends_only_if_it_is_late_in_a_slow_crowd(others, age_s, page_s, ends):
+    limiter = Limiter()
+    limiter.open = {request_at(0): False for _ in range(others)}
+    limiter.record(page_s, TIMEOUT_S, age_s, is_served=True)
+    assert limiter.ends_count(age_s, page_s, TIMEOUT_S, age_s) == limiter.is_shedding == ends
+
+
 def test_shed_request_fails_only_if_it_was_not_sent():
     wired = Wired()
     sent = wired.submit(b"sent")

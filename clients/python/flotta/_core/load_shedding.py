@@ -7,7 +7,7 @@ too. Only the client knows where a call begins, so it refuses the excess there.
 Invariants:
 - Nothing is refused until one call has run out of time while others succeeded slowly. A burst that fits in its timeout
   lacks the first sign, and an outage the second.
-- Only the first request of a call is refused, and only before it is sent.
+- Only the first request of a call is refused, and only before it is sent. `ends_count` is the exception.
 - Threads share this without a lock: a race can only blur a measurement.
 """
 
@@ -72,6 +72,14 @@ class Limiter:
             self._limit = OPEN_MIN
             self.is_shedding = True
             self._shed_backlog(now_s + timeout_s * (1 - _FAST))
+
+    def ends_count(self, age_s: float, page_s: float, timeout_s: float, now_s: float) -> bool:
+        """Whether an unfinished count, whose last page took `page_s`, has run out of time. Each page has its own
+        timeout, and busy nodes make pages smaller. So without this, ever more counts would run, and none would end."""
+        is_late = age_s > timeout_s and page_s > timeout_s * _SLOW and len(self.open) > OPEN_MIN
+        if is_late:
+            self.record(age_s, timeout_s, now_s, is_served=False)
+        return is_late
 
     def _shed_backlog(self, due_s: float) -> None:
         """Otherwise, for one more timeout, each request would be sent just before its deadline."""
