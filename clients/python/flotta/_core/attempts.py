@@ -8,7 +8,7 @@ from random import SystemRandom
 from flotta_cluster.backoff import backoff
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
-from flotta._core.load_shedding import Admission
+from flotta._core.load_shedding import CallAdmission
 
 PAUSE_MS = 25
 PAUSE_MS_MAX = 1_000
@@ -30,7 +30,7 @@ class Attempts:
     def __init__(self, timeout_ms: float, clock: Clock = SYSTEM_CLOCK) -> None:
         self.timeout_s = timeout_ms / 1000
         self.deadline_s = time.monotonic() + self.timeout_s
-        self.admission = Admission()
+        self.admission = CallAdmission()
         self._pause_ms: float = PAUSE_MS
         self._least_ms = 0  # the shortest next pause
         self._clock = clock

@@ -106,7 +106,7 @@ class Limiters(dict[Hashable, Limiter]):
         return self.setdefault(kind, Limiter())
 
 
-class Admission:
+class CallAdmission:
     """Shared by all requests of one call."""
 
     limiter: Limiter | None = None  # set by the first request

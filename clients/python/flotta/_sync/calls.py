@@ -13,7 +13,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.isolation import salt_request_id
-from flotta._core.load_shedding import Admission
+from flotta._core.load_shedding import CallAdmission
 from flotta._core.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import raise_in_doubt, renewed_id
@@ -31,7 +31,7 @@ class Calls:
     """The requests of a client or a session to one table. `ids` is None if the client gives writes no request ids,
     `session` if there is no session, `values` if the values are bytes."""
 
-    _admission: Admission | None = None  # None: each request is a call of its own
+    _admission: CallAdmission | None = None  # None: each request is a call of its own
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Calls:
         """Requests to another table, outside of the session."""
         return Calls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
 
-    def part_of(self, admission: Admission) -> Calls:
+    def part_of(self, admission: CallAdmission) -> Calls:
         """The same requests as parts of one call, so that load shedding can refuse only the first."""
         calls = Calls(self.connections, self.timeout_ms, self.ids, self._session, self.table, self.values)
         calls._admission = admission
@@ -70,7 +70,7 @@ class Calls:
 
     def never_shed(self) -> Calls:
         """The same requests, for keeping or returning what the client holds."""
-        admission = Admission()
+        admission = CallAdmission()
         admission.continues = True
         return self.part_of(admission)
 
@@ -151,7 +151,7 @@ class Calls:
         """The results of any number of gets or deletes, in several batches. The first error is raised."""
         results: list[Any] = []
         size = BATCH_ITEMS
-        calls = self.part_of(self._admission or Admission())
+        calls = self.part_of(self._admission or CallAdmission())
         while len(results) < len(operations):
             answered = calls.batch(operations[len(results) : len(results) + size], timeout_ms())
             count = next((at for at, result in enumerate(answered) if isinstance(result, FlottaError)), len(answered))
