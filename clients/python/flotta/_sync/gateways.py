@@ -87,7 +87,8 @@ class Gateways:
         self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf
         self._limiters = Limiters()
-        self.queues: dict[Any, Any] = {}  # of `turns`
+        self.queues: dict[Any, Any] = {}  # of `turn_queues`
+        self.query_queues: dict[Any, Any] = {}  # of `query_turns`
         self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}  # of `update`
         self.hot_keys: dict[object, int] = {}  # of `reservations`: how long to reserve each

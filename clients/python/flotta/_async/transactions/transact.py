@@ -18,6 +18,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.commits.reservations import AsyncReservation
 from flotta._async.primitives import cancellations
 from flotta._async.transactions.function_runs import AsyncFunctionRun
+from flotta._async.transactions.query_turns import AsyncQueryTurn
 from flotta._async.transactions.snapshot_reads import AsyncSnapshotReads
 from flotta._async.transactions.transaction import AsyncTransaction
 from flotta._async.transactions.turn_queues import AsyncTurn
@@ -40,6 +41,13 @@ def _needs_reservation(lost: AsyncFunctionRun, conflicts: int) -> bool:
     return conflicts >= CONFLICTS_TO_RESERVE or (lost.reservation.has_queued and not lost.queries())
 
 
+async def _may_commit(run: AsyncFunctionRun, query_turn: AsyncQueryTurn) -> bool:
+    """A run with a reservation or a turn at a key does not wait again, because others wait for it."""
+    if run.committed is not None or run.reservation.ticket or run.turn.place is not None:
+        return True
+    return await query_turn.admits(run, run.attempts.deadline_s)
+
+
 async def transact(
     calls: AsyncCalls,
     function: Callable[[AsyncTransaction[Any]], Awaitable[R]],
@@ -53,6 +61,7 @@ async def transact(
     attempts = calls.attempts(timeout_ms)
     handled = sys.exception()
     turn = AsyncTurn(calls.cluster.queues, function)
+    query_turn = AsyncQueryTurn(calls.cluster.query_queues)
     snapshot = AsyncSnapshotReads(calls, attempts)
     reservation = AsyncReservation(calls, attempts, turn.code)
     run = AsyncFunctionRun(calls, attempts, request_id, turn, snapshot, reservation)
@@ -74,7 +83,7 @@ async def transact(
                 if must_stop or await run.confirm_error(error):
                     raise
             else:
-                if await run.confirm_result():
+                if await _may_commit(run, query_turn) and await run.confirm_result():
                     if conflicts:
                         reservation.remember(run.contended(before))
                     return result
@@ -100,6 +109,7 @@ async def transact(
         raise
     finally:
         turn.leave(run.passed_on, run.written_in(turn.place))
+        query_turn.leave(run)
         await reservation.release()
         await snapshot.close()
         await run.merge_duplicates(attempts)

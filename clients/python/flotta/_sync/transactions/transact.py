@@ -23,6 +23,7 @@ from flotta._sync.calls import Calls
 from flotta._sync.commits.reservations import Reservation
 from flotta._sync.primitives import cancellations
 from flotta._sync.transactions.function_runs import FunctionRun
+from flotta._sync.transactions.query_turns import QueryTurn
 from flotta._sync.transactions.snapshot_reads import SnapshotReads
 from flotta._sync.transactions.transaction import Transaction
 from flotta._sync.transactions.turn_queues import Turn
@@ -41,6 +42,13 @@ def _needs_reservation(lost: FunctionRun, conflicts: int) -> bool:
     return conflicts >= CONFLICTS_TO_RESERVE or (lost.reservation.has_queued and not lost.queries())
 
 
+def _may_commit(run: FunctionRun, query_turn: QueryTurn) -> bool:
+    """A run with a reservation or a turn at a key does not wait again, because others wait for it."""
+    if run.committed is not None or run.reservation.ticket or run.turn.place is not None:
+        return True
+    return query_turn.admits(run, run.attempts.deadline_s)
+
+
 def transact(
     calls: Calls,
     function: Callable[[Transaction[Any]], R],
@@ -54,6 +62,7 @@ def transact(
     attempts = calls.attempts(timeout_ms)
     handled = sys.exception()
     turn = Turn(calls.cluster.queues, function)
+    query_turn = QueryTurn(calls.cluster.query_queues)
     snapshot = SnapshotReads(calls, attempts)
     reservation = Reservation(calls, attempts, turn.code)
     run = FunctionRun(calls, attempts, request_id, turn, snapshot, reservation)
@@ -75,7 +84,7 @@ def transact(
                 if must_stop or run.confirm_error(error):
                     raise
             else:
-                if run.confirm_result():
+                if _may_commit(run, query_turn) and run.confirm_result():
                     if conflicts:
                         reservation.remember(run.contended(before))
                     return result
@@ -101,6 +110,7 @@ def transact(
         raise
     finally:
         turn.leave(run.passed_on, run.written_in(turn.place))
+        query_turn.leave(run)
         reservation.release()
         snapshot.close()
         run.merge_duplicates(attempts)
