@@ -93,6 +93,7 @@ class _Connection:
         self._send = send
         self.rest = rest
         self.queues: dict[Any, Any] = {}
+        self.query_queues: dict[Any, Any] = {}
         self.hot_keys: dict[object, int] = {}
         self.job_queues = SharedQueueState()
         self.layouts: dict[str, tuple[str, int]] = {}

@@ -100,11 +100,12 @@ def test_writers_outside_the_range_run_once_and_commit_together(world):
 
 def test_reruns_may_wait_for_the_callers_behind_them(world):
     runs = Counter()
+    losers = asyncio.Barrier(RACERS - 1)
 
     async def book_together(t, key):
         runs[key] += 1
-        while runs[key] > 1 and runs.total() < 2 * RACERS - 1:
-            await asyncio.sleep(0.1)
+        if runs[key] == 2:
+            await losers.wait()
         return await book(t, key, quota=1)
 
     assert race(world, book_together) == {True: 1, False: RACERS - 1}

@@ -3,6 +3,7 @@
 import flotta
 import pytest
 from flotta._core.load_shedding import Limiter, Limiters
+from flotta._sync.commits.reservations import Reservation
 from whole_cluster import running_in_thread
 
 
@@ -48,6 +49,25 @@ def test_transaction_is_refused_only_at_its_first_request(client, admit_only):
     assert client.transact(count) == 2
     with pytest.raises(flotta.RateLimitedError):
         client.transact(count)
+
+
+def test_release_of_a_reservation_is_not_refused(client, admit_only, monkeypatch):
+    cluster = client._calls.cluster
+    exchange = cluster.exchange
+    answered_holds_ms = []
+
+    def recording(method, request, attempts):
+        response = exchange(method, request, attempts)
+        answered_holds_ms.append(request.hold_ms)
+        return response
+
+    monkeypatch.setattr(cluster, "exchange", recording)
+    cluster.hot_keys["function", "default", b"hot"] = 1_000
+    reservation = Reservation(client._calls, client._calls.attempts(None), "function")
+    admit_only(1)
+    reservation.take_if_hot("default", [b"hot"])
+    reservation.release()
+    assert answered_holds_ms == [1_000, 0]
 
 
 KEYS = [f"row{number}" for number in range(1_001)]

@@ -163,6 +163,7 @@ class AsyncLeaders:
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
+        self.query_queues: dict[Any, Any] = {}
         self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}
         self.hot_keys: dict[object, int] = {}

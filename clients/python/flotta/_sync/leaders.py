@@ -164,6 +164,7 @@ class Leaders:
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
+        self.query_queues: dict[Any, Any] = {}
         self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}
         self.hot_keys: dict[object, int] = {}

@@ -119,8 +119,10 @@ class AsyncReservation:
         if (request := self._held) is not None:
             self._held = None
             request.hold_ms = 0
+            attempts = Attempts(RELEASE_MS)
+            attempts.admission.continues = True
             with suppress(FlottaError):  # it expires by itself, and the outcome of the call must not be hidden
-                await self._cluster.exchange(_RESERVE, request, Attempts(RELEASE_MS))
+                await self._cluster.exchange(_RESERVE, request, attempts)
 
 
 def _has_ranges(request: pb.CrossShardRequest) -> bool:

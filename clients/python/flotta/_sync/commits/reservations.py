@@ -120,8 +120,10 @@ class Reservation:
         if (request := self._held) is not None:
             self._held = None
             request.hold_ms = 0
+            attempts = Attempts(RELEASE_MS)
+            attempts.admission.continues = True
             with suppress(FlottaError):  # it expires by itself, and the outcome of the call must not be hidden
-                self._cluster.exchange(_RESERVE, request, Attempts(RELEASE_MS))
+                self._cluster.exchange(_RESERVE, request, attempts)
 
 
 def _has_ranges(request: pb.CrossShardRequest) -> bool:
