@@ -5,7 +5,7 @@ from collections import Counter, deque
 import flotta
 import pytest
 from flotta._async.channels import AsyncChannels
-from flotta._core.load_shedding import Limiter
+from flotta._core.load_shedding import Limiter, Limiters
 from flotta.transport.calls import SHORT, Rpc
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, Status
@@ -91,11 +91,19 @@ def test_overload_sheds_only_old_calls_that_have_not_begun():
 @pytest.mark.parametrize(
     ("others", "age_s", "page_s", "ends"), [(99, 6, 2, True), (9, 6, 2, False), (99, 4, 2, False), (99, 60, 1, False)]
 )
-def test_count_ends_only_if_it_is_late_in_a_slow_crowd(others, age_s, page_s, ends):
+def test_count_ends_only_if_it_is_late_in_a_slow_crowd_that_keeps_growing(others, age_s, page_s, ends):
     limiter = Limiter()
     limiter.open = {request_at(0): False for _ in range(others)}
     limiter.record(page_s, TIMEOUT_S, age_s, is_served=True)
-    assert limiter.ends_count(age_s, page_s, TIMEOUT_S, age_s) == limiter.is_shedding == ends
+    assert not limiter.ends_count(age_s, page_s, TIMEOUT_S, age_s)
+    assert limiter.admits(TIMEOUT_S, age_s) != ends
+    assert limiter.ends_count(age_s, page_s, TIMEOUT_S, age_s) == ends
+
+
+def test_short_timeouts_do_not_shed_calls_with_long_ones():
+    limiters = Limiters()
+    assert limiters.of("Get", "a", 0.3) is not limiters.of("Get", "a", 5)
+    assert limiters.of("Get", "a", 4.9) is limiters.of("Get", "a", 5)
 
 
 def test_shed_request_fails_only_if_it_was_not_sent():

@@ -75,11 +75,12 @@ class Limiter:
 
     def ends_count(self, age_s: float, page_s: float, timeout_s: float, now_s: float) -> bool:
         """Whether an unfinished count, whose last page took `page_s`, has run out of time. Each page has its own
-        timeout, and busy nodes make pages smaller. So without this, ever more counts would run, and none would end."""
+        timeout, and busy nodes make pages smaller. So without this, ever more counts would run, and none would end.
+        A single burst of long counts may finish, so one ends only while new ones arrive and are refused."""
         is_late = age_s > timeout_s and page_s > timeout_s * _SLOW and len(self.open) > OPEN_MIN
         if is_late:
             self.record(age_s, timeout_s, now_s, is_served=False)
-        return is_late
+        return is_late and now_s - self._refused_s < timeout_s
 
     def _shed_backlog(self, due_s: float) -> None:
         """Otherwise, for one more timeout, each request would be sent just before its deadline."""
@@ -98,7 +99,12 @@ class Limiter:
 
 
 class Limiters(dict[Hashable, Limiter]):
-    """By kind of call: the method and table of its first request. So a flood of one kind refuses no other."""
+    """By kind of call, so that a flood of one kind refuses no other."""
+
+    def of(self, method: str, table: str, timeout_s: float) -> Limiter:
+        """For a call's first request. Timeouts count by powers of two: a short one can expire without any overload."""
+        _, magnitude = math.frexp(timeout_s)
+        return self[method, table, magnitude]
 
     def __missing__(self, kind: Hashable) -> Limiter:
         if len(self) >= LIMITERS_MAX:

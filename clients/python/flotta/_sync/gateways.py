@@ -213,7 +213,8 @@ class Gateways:
 
     def _admit(self, method: Method, table: str, attempts: Attempts, waits: bool, may_refuse: bool) -> Limiter:
         """The limiter of a call that begins with this request. Raises RateLimitedError if the call is shed."""
-        limiter = Limiter() if waits else self._limiters[method.path, table]  # a long poll is slow without any load
+        # A long poll is slow without any load.
+        limiter = Limiter() if waits else self._limiters.of(method.path, table, attempts.timeout_s)
         if may_refuse and limiter.is_shedding and not limiter.admits(attempts.timeout_s, time.monotonic()):
             raise _shed_error(limiter)
         attempts.admission.limiter = limiter
