@@ -111,7 +111,7 @@ def test_form_explains_bad_input(signed_in, address, status, message):
 
 def test_invalid_rows_are_reported(signed_in, index):
     assert "which searches can miss" in signed_in.get(f"{PAGE}&value0=Rome").text
-    warning = "warning: index city of citizens has 1 invalid row, such as b'wrong'."
+    warning = "warning: index city of citizens has 1 invalid row, such as b'wrong' (field 'city' "
     for line in ("scan city Oslo", "scan city --count", "create city city:str age:int"):
         assert index(line).stderr.count(warning) == 1
     assert index("scan city --invalid").stderr == ""

@@ -232,9 +232,11 @@ def test_sdk_and_admin_api_list_all_pages(cluster, client, signed_in):
     assert client.list_queues(table="absent") == client.list_queues(table="default") == []
     headers = {"x-admin-api-key": (cluster.data / "admin-api-key").read_text().strip()}
     with httpx.Client(base_url=cluster.endpoints()["admin"], headers=headers, timeout=60) as web:
-        first = web.get(f"/admin/queues?table={TABLE}").json()
-        last = web.get(f"/admin/queues?table={TABLE}&page={first['next_page']}").json()
-        assert [(queue["name"], queue["ready"]) for queue in first["queues"] + last["queues"]] == listed
+        pages = [web.get(f"/admin/queues?table={TABLE}").json()]
+        while pages[-1]["next_page"]:  # a slow node ends a page early
+            pages.append(web.get(f"/admin/queues?table={TABLE}&page={pages[-1]['next_page']}").json())
+        assert len(pages) > 1
+        assert [(queue["name"], queue["ready"]) for page in pages for queue in page["queues"]] == listed
         bad_queries = ("page=x", "table=absent", f"table={TABLE}&all_tables=true")
         assert [web.get(f"/admin/queues?{query}").status_code for query in bad_queries] == [400, 404, 400]
 

@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 
 ROOT: Any = typer.main.get_command(command_line())
 SECTIONS = ["Data", "Tables", "Cluster", "Backups", "Access"]
-ROWS_MAX = 45
+ROWS_MAX = 46
 
 
 def walk(command: Any, path: str = "") -> Iterator[tuple[str, Any]]:

@@ -35,6 +35,7 @@ SAMPLES = {
     "move": ("shard-0", "node-1", "node-2"),
     "recover": ("shard-0", "--unsafe", "--yes"),
     "reshard": ("8",),
+    "rewrite": ("copy:copy",),
     "table drop": ("orders", "--yes"),
     "mirror promote": ("orders",),
     "mirror rejoin": ("orders",),

@@ -57,9 +57,11 @@ def test_default_retries_outlast_an_hour_with_the_worst_jitter():
     assert sum(spec.retry_delay_ms(attempt, 1.0) for attempt in range(1, attempts_of(spec))) > 3_600_000
 
 
-@pytest.mark.parametrize(("options", "attempts"), [((7, None, None), 7), ((None, 0, None), 5), ((None, None, 9), 5)])
-def test_handle_with_retry_arguments_keeps_its_attempts(options, attempts):
-    assert attempts_of(QueueSpec("mail", bytes, *options)) == attempts
+@pytest.mark.parametrize("backoff", [(0, None), (None, 9)])
+def test_handle_with_retry_arguments_keeps_its_attempts(backoff):
+    assert attempts_of(QueueSpec("mail", bytes, 7, *backoff)) == 7
+    with pytest.warns(UserWarning, match="only 5 attempts"):
+        assert attempts_of(QueueSpec("mail", bytes, None, *backoff)) == 5
 
 
 def test_extended_lease_grows_up_to_a_limit():

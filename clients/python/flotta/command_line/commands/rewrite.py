@@ -44,8 +44,8 @@ def rewrite(
     standard error and stay as they are; the exit code is then 6. --timeout applies to each request.
 
     Examples:
-        flotta rewrite migrations:add_plan --table users --dry-run
-        flotta rewrite migrations:add_plan --table users --rate 5000
+        flotta rewrite fixes:add_plan --table users --dry-run
+        flotta rewrite fixes:add_plan --table users --rate 5000
     """
     start = token_bytes(resume, "--resume")
     where = find(gateway=gateway)
