@@ -24,7 +24,7 @@ from scripts.suite_table import PATH, SuiteTable, existing_files
 
 REQUIRED = ROOT / "tests" / "required.toml"
 COVERAGE = ROOT / "build" / "line-coverage"
-BUDGET_S = 185
+BUDGET_S = 190
 """CPU seconds of the tests in `make test`."""
 HEADROOM_S = 15
 """A new selection leaves this much of the budget for the tests that are added later."""

@@ -233,7 +233,7 @@ def test_sdk_and_admin_api_list_all_pages(cluster, client, signed_in):
     headers = {"x-admin-api-key": (cluster.data / "admin-api-key").read_text().strip()}
     with httpx.Client(base_url=cluster.endpoints()["admin"], headers=headers, timeout=60) as web:
         pages = [web.get(f"/admin/queues?table={TABLE}").json()]
-        while pages[-1]["next_page"]:  # a slow node ends a page early
+        while pages[-1]["next_page"]:  # a page is bounded by work and time, not by its queues
             pages.append(web.get(f"/admin/queues?table={TABLE}&page={pages[-1]['next_page']}").json())
         assert len(pages) > 1
         assert [(queue["name"], queue["ready"]) for page in pages for queue in page["queues"]] == listed

@@ -148,7 +148,7 @@ def scan(
 
     Examples:
         flotta index scan recent ann --reverse --limit 20
-        flotta index scan recent --any-of ann --any-of bob --count
+        flotta index scan recent --any-of ann --any-of bob
     """
     texts = values or []
     has_range = start is not None or end is not None or prefix is not None
