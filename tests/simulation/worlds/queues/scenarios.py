@@ -105,7 +105,8 @@ class QueueScenarios:
         polling = asyncio.ensure_future(self._holder.take(timeout_ms=0))
         await asyncio.sleep(0.02)
         self._faults.withhold = b""
-        await polling
+        for job in await polling:  # if a withheld renewal has ended the lease, the running job comes again
+            await self._workload.settle(self._workload.receive(QUIET_QUEUE, job), ACK, job.ack())
         for _ in range(2):
             await self._workload.put(self._client, QUIET_QUEUE)
             for deliver in self._faults.withheld:
