@@ -24,6 +24,8 @@ from scripts.go_tools import go_tool
 FIRST = [ROOT / "README.md", ROOT / "docs" / "quickstart.md"]
 """They show a new cluster."""
 PAGES = [*FIRST, *sorted({*(ROOT / "docs").rglob("*.md")} - {*FIRST})]
+NEEDS_MODULE = ROOT / "docs" / "rewriting.md"
+"""test_rewrites.py runs its commands, with the page's module."""
 BLOCK = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
@@ -66,7 +68,7 @@ def translated(command: str, cluster: ProcessCluster) -> str:
 @pytest.mark.timeout(240)
 @pytest.mark.system
 async def test_every_documented_command_works(tmp_path: Path) -> None:
-    commands = [(page, *entry) for page in PAGES for entry in documented_commands(page)]
+    commands = [(page, *entry) for page in PAGES if page != NEEDS_MODULE for entry in documented_commands(page)]
     assert len(commands) >= 5, "the pages show hardly any command"
     async with running(tmp_path, shards=8, gateways=2, regatta=True) as cluster:
         environ = environment(cluster)
