@@ -73,8 +73,8 @@ def of_postgres(result: Result) -> dict[str, str]:
     return {"postgres": f"{table}\n\n{measured}", "readme-postgres": summary}
 
 
-def of_queue(result: Result) -> dict[str, str]:
-    return {"queue": "\n\n".join([*_untitled(result), _measured([result])])}
+def of_part(result: Result) -> dict[str, str]:
+    return {result.part: "\n\n".join([*_untitled(result), _measured([result])])}
 
 
 def of_soak(result: Result) -> dict[str, str]:

@@ -4,7 +4,7 @@
     python -m bench publish --only queue      one section that states its own date and machine
 
 It replaces the text between `<!-- results: NAME -->` and `<!-- end of results -->`. It needs a record of every part of
-`make bench`, all from one machine. Without a record of `make soak`, that section stays as it is.
+`make bench`, all from one machine. The sections of `make soak` and of the part `worker` change only with a record.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from pathlib import Path
 
 from bench import ROOT
 from bench.commands import command_parser
-from bench.reporting.blocks import of_postgres, of_queue, of_soak, of_suite
+from bench.reporting.blocks import of_part, of_postgres, of_soak, of_suite
 from bench.reporting.charts import CHART, everyday_chart
 from bench.reporting.records import RESULTS, Result, load_all
 from bench.suite import BENCH
 
 PAGES = ("docs/performance.md", "README.md", "bench/README.md")
-DATED_BLOCKS = {"postgres": of_postgres, "queue": of_queue, "soak": of_soak}
+DATED_BLOCKS = {"postgres": of_postgres, "queue": of_part, "worker": of_part, "soak": of_soak}
 MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 
 

@@ -65,6 +65,7 @@ def results(monkeypatch):
         replace(scale_out.compare(scale_out.make_parser().parse_args([])), **STAMP),
         Result("failover", [kills], {}, **STAMP),
         Result("cross-shard", [Table("Across shards", ["", "median"], [["latency", "1.70"]])], {}, **STAMP),
+        Result("worker", [Table("Workers", ["", "jobs a second"], [["Procrastinate", "500"]])], {}, **STAMP),
         Result("soak", [Table("", HEADER, [[]] * 30)], dict.fromkeys(OF_SOAK, once(0.97)), **STAMP),
     ]
     return {result.part: result for result in parts}
@@ -113,6 +114,7 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
         "| 9 | 2,700 | 2,700 to 2,700 | 1.80 | 30.0 | 900 | 100% |",
         "| 10 | 0.81 | 0.95 |",
         "| latency | 1.70 |",
+        "| Procrastinate | 500 |",
         "| 64 | 500 | 730 | 7.30 |",
         "| put, 50 | 1,100 | 1.10 | 999 | 999 |",
         "| SDK | delete | 1.00 | 1.20 |",
