@@ -25,6 +25,7 @@ class PagedConnections:
     def __init__(self) -> None:
         self.deadlines_s: list[float] = []
         self.queues = {}
+        self.query_queues = {}
         self.layouts = {}
         self.job_queues = SharedQueueState()
 
