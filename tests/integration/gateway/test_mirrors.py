@@ -27,10 +27,12 @@ from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, MirrorRequest, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
-from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation
+from flotta_proto.flotta.storage_pb2 import DELETE, PUT, DigestRequest, Operation
+from flotta_proto.flotta.storage_pb2_grpc import ShardsStub
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
+from flotta_storage.requests import shards_service
 from mirror_pairs import Sites, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
 from waiting import until
 from whole_cluster import ANY, SHARED, WholeCluster, running
@@ -174,6 +176,26 @@ async def test_mirror_handles_splits_and_drops_at_the_source(sites: Sites, monke
         return await rows_of(paris, "left") == {}
 
     await until(is_dropped)
+
+
+async def test_node_digests_its_replicas_while_one_is_dropped(rome, monkeypatch):
+    await rome.client.create_table("orders", replicas=1)
+    await rome.client.table("orders").put("k", b"v")
+    digest = shards_service.digest
+
+    async def is_dropped():
+        async with grpc.aio.insecure_channel(rome.nodes["node-1"].address) as channel:
+            answer = await ShardsStub(channel).Digest(DigestRequest(), metadata=token_metadata("token"))
+        return len(answer.replicas) == 1
+
+    async def digest_after_the_drop(replica):
+        monkeypatch.setattr(shards_service, "digest", digest)
+        await rome.client.drop_table("orders")
+        await until(is_dropped)
+        return await digest(replica)
+
+    monkeypatch.setattr(shards_service, "digest", digest_after_the_drop)
+    assert await is_dropped()
 
 
 async def test_mirror_resumes_after_source_restart(sites: Sites) -> None:

@@ -150,8 +150,12 @@ class ShardsService(ShardsServicer):
         chosen.sort(key=lambda one: one.group)
         for replica in chosen:
             host.catch_up(replica.group)  # the digest of a leader has every write that was answered
+        response = pb.DigestResponse()
         try:
-            return pb.DigestResponse(replicas=[await digest(replica) for replica in chosen])
+            for replica in chosen:
+                if self._replicas.of_group(replica.group) is replica:  # it can be removed while others are read
+                    response.replicas.append(await digest(replica))
+            return response
         except StateCorrupt as corruption:
             raise Unavailable(f"rows cannot be read: {corruption.strerror}", shard_id=request.shard_id) from corruption
 
