@@ -71,6 +71,19 @@ def test_close_releases_a_watching_thread(tmp_path: Path) -> None:
     assert len(events) == 1
 
 
+async def test_watch_that_is_behind_learns_of_the_close(tmp_path: Path) -> None:
+    async with AsyncDatabase(tmp_path) as db:
+        changes = db.watch(b"k")
+        first = asyncio.ensure_future(anext(changes))
+        while not first.done():  # until it has begun
+            await db.put(b"k", b"v")
+        await first
+        await db.put(b"k", b"unread")
+    with pytest.raises(DatabaseClosed):
+        async for change in changes:
+            assert change.rows == [(b"k", b"v")]
+
+
 def test_close_stops_the_database_threads(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     with Database(tmp_path, registry=registry) as db:

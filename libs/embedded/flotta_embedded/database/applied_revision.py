@@ -37,12 +37,15 @@ class AppliedRevision:
             if not future.done():
                 future.set_exception(DatabaseClosed(CLOSED))
 
+    def check_open(self) -> None:
+        if self._is_closed:
+            raise DatabaseClosed(CLOSED)
+
     async def wait_for(self, revision: int, timeout_ms: int) -> bool:
         """Wait until the state has this revision. False if that takes longer than `timeout_ms`."""
         if self.revision >= revision:
             return True
-        if self._is_closed:
-            raise DatabaseClosed(CLOSED)
+        self.check_open()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         heapq.heappush(self._waiting, (revision, next(self._numbers), future))
         try:

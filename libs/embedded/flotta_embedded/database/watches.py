@@ -106,6 +106,7 @@ class HistoryReader:
             self._next = self._next or (max(since, revision) if self._after is None else self._after) + 1
 
     def _read(self) -> None:
+        self._progress.check_open()
         wanted = range(self._next, min(self._progress.revision + 1, self._next + READ_AT_ONCE))
         rows = self._machine.view().multi_get([history_key(revision) for revision in wanted])
         for revision, row in zip(wanted, rows, strict=True):
