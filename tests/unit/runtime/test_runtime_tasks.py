@@ -34,6 +34,39 @@ async def test_a_failing_critical_task_stops_the_others_and_is_named() -> None:
     assert supervisor.failure is caught.value
 
 
+@pytest.mark.parametrize("has_failure", [False, True])
+async def test_task_that_loses_its_cancellation_still_ends(has_failure, monkeypatch) -> None:
+    monkeypatch.setattr("flotta_runtime.process.tasks.CANCEL_AGAIN_S", 0.01)
+    supervisor = Supervisor("unit")
+    await supervisor.start()
+    running = asyncio.Event()
+
+    async def fails_when_cancelled() -> None:
+        try:
+            running.set()
+            await asyncio.Event().wait()
+        finally:
+            raise OSError("closed")
+
+    async def survives_errors() -> None:
+        with pytest.raises(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fails_when_cancelled())
+        await asyncio.Event().wait()
+
+    async def fails() -> None:
+        raise ValueError("disk on fire")
+
+    task = supervisor.spawn("loop", survives_errors())
+    await running.wait()
+    if has_failure:
+        supervisor.spawn("fails", fails())
+        with pytest.raises(TaskFailed, match="disk on fire"):
+            await supervisor.wait()
+    await supervisor.stop()
+    assert task.cancelled()
+
+
 async def test_stop_cancels_everything_and_wait_returns() -> None:
     supervisor = Supervisor("unit")
     await supervisor.start()

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, Final
 
 from flotta_runtime.errors import InvariantError, StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process import fatal
+
+CANCEL_AGAIN_S: Final = 10  # long, because a second cancellation interrupts a task's cleanup
 
 
 class TaskFailed(Exception):
@@ -54,15 +56,30 @@ class Supervisor:
             async with asyncio.TaskGroup() as group:
                 self._group = group
                 opened.set()
-                await self._stopping.wait()
+                try:
+                    await self._stopping.wait()
+                except asyncio.CancelledError:  # by the group, which cancels its tasks too
+                    if self.failure is not None:
+                        await self._cancel_survivors()
+                    raise
                 for task in tuple(self._tasks):
                     task.cancel()
+                await self._cancel_survivors()
         except* Exception:
             # `failure` already has the first reason, and its task was logged by name.
             if self.failure is None:
                 raise
         finally:
             self._group = None
+
+    async def _cancel_survivors(self) -> None:
+        """A cancellation can be lost. Before Python 3.13, a task group drops one if a child fails at the same time, and
+        a loop that logs errors then continues."""
+        while self._tasks:
+            _, survivors = await asyncio.wait(self._tasks, timeout=CANCEL_AGAIN_S)
+            for task in survivors:
+                self._log.warning("a cancelled task is still running; cancelling it again", task=task.get_name())
+                task.cancel()
 
     def spawn(self, name: str, work: Coroutine[Any, Any, object], *, critical: bool = True) -> asyncio.Task[None]:
         """Run `work`. If it raises, a critical task ends the service, any other is logged."""
