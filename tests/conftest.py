@@ -15,7 +15,8 @@ from flotta_runtime.logging import configure
 from tests.harness.plugins.worker_scheduling import WorkerScheduling, start_long_groups_first
 
 pytest_plugins = [
-    f"tests.harness.plugins.{name}" for name in ("cpu_times", "property_profiles", "suite_markers", "system_marker")
+    f"tests.harness.plugins.{name}"
+    for name in ("cpu_times", "property_profiles", "repeated_timeout", "suite_markers", "system_marker")
 ]
 collect_ignore = ["campaigns"]  # each has its own make target
 MEMORY = "/dev/shm"

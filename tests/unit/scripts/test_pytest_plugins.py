@@ -51,6 +51,16 @@ def serve():
 if os.fork() == 0:
     serve()
 """
+HANGING_TEST = """
+import asyncio, time
+async def wait_forever():
+    asyncio.get_running_loop().call_soon(time.sleep, 600)
+    await asyncio.Event().wait()
+async def main():
+    await wait_forever()
+def test_hangs():
+    asyncio.run(main())
+"""
 SERVER_TEST = """
 import os, subprocess, sys
 def test_server():
@@ -82,6 +92,13 @@ def test_only_system_tests_can_run_system_programs(tmp_path):
     assert "PASSED test_helm.py::test_marked" in output
     assert "FAILED test_helm.py::test_unmarked" in output
     assert "a test that runs helm needs @pytest.mark.system" in output
+
+
+def test_timeout_that_interrupts_a_callback_still_ends_the_test(tmp_path):
+    write(tmp_path, {"test_a.py": HANGING_TEST})
+    output = run_pytest(tmp_path, "-p", "pytest_timeout", "-p", "tests.harness.plugins.repeated_timeout", "--timeout=2")
+    assert "FAILED test_a.py::test_hangs - Failed: Timeout" in output
+    assert "test_a.py:5 in wait_forever" in output
 
 
 def test_each_test_runs_in_exactly_one_suite(tmp_path):
