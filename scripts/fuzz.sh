@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs every fuzz target for a number of seconds: scripts/fuzz.sh [seconds] [target...]
+# Runs every fuzz target for a number of seconds, one on each core: scripts/fuzz.sh [seconds] [target...]
 # New inputs go to native/fuzz/work, which is not committed. Inputs that reach new code are also added to
 # native/fuzz/corpus, which is. FUZZ_KEEP=0 skips that, and leaves the git tree clean.
 # An input that fails stays in native/fuzz/artifacts. The other targets still run, and the exit status is 1.
@@ -17,15 +17,13 @@ if [ "$keep" = 0 ] && ! cargo fetch --quiet --locked; then
 fi
 targets=("$@")
 [ ${#targets[@]} -gt 0 ] || mapfile -t targets < <(ls corpus)
-log=$(mktemp)
-trap 'rm -f "$log"' EXIT
-# libFuzzer turns Ctrl-C into an exit status, which would only skip to the next target.
-trap 'exit 130' INT
+results=$(mktemp -d)
+trap 'rm -rf "$results"' EXIT
 run() {
     cargo fuzz run --sanitizer none --fuzz-dir . "$@" >"$log" 2>&1 || { cat "$log"; return 1; }
 }
 fuzz() {
-    local target=$1 before runs
+    local target=$1 log=$results/$1.log before runs
     [ -f "fuzz_targets/$target.rs" ] || { echo "$target: no such target" >&2; return 1; }
     mkdir -p "work/$target" "corpus/$target"
     before=$(find "corpus/$target" -type f | wc -l)
@@ -36,9 +34,14 @@ fuzz() {
     [ "$keep" = 0 ] || run "$target" "corpus/$target" "work/$target" -- -merge=1 -use_counters=0 || return
     echo "$target: $runs runs, nothing failed; $(find "corpus/$target" -type f | wc -l) inputs kept, $before before"
 }
+export -f run fuzz
+export seconds keep results
+# shellcheck disable=SC2016  # the inner shell expands the variables
+printf '%s\n' "${targets[@]}" |
+    xargs -n 1 -P "$(getconf _NPROCESSORS_ONLN)" bash -c 'if fuzz "$0"; then touch "$results/$0.passed"; fi'
 failed=()
 for target in "${targets[@]}"; do
-    fuzz "$target" || failed+=("$target")
+    [ -e "$results/$target.passed" ] || failed+=("$target")
 done
 if [ ${#failed[@]} -gt 0 ]; then
     echo "Failed: ${failed[*]}. Failing inputs are in native/fuzz/artifacts." >&2

@@ -9,8 +9,9 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from itertools import count as numbers
 from itertools import islice
@@ -121,15 +122,32 @@ class Campaign:
         return "\n".join(lines)
 
 
+def _run_timed(simulator: Simulator, seed: int) -> tuple[RunResult, float]:
+    began = time.monotonic()
+    result = simulator.run(seed, None)
+    return result, time.monotonic() - began
+
+
+def _run_in_worker(world: str, seed: int) -> tuple[RunResult, float]:
+    """Takes the world's name, because a simulator cannot be pickled."""
+    return _run_timed(load_simulator(world), seed)
+
+
 def run_campaign(
-    simulator: Simulator, seeds: Iterable[int], log: Callable[[str], None] = lambda line: None, failures_max: int = 5
+    simulator: Simulator,
+    seeds: Iterable[int],
+    log: Callable[[str], None] = lambda line: None,
+    failures_max: int = 5,
+    pool: Executor | None = None,
 ) -> Campaign:
-    """Run seeds one after the other; give up after some failures."""
+    """Gives up after some failures. Results are in the order of the seeds, also with a pool of processes."""
     campaign = Campaign(simulator)
-    for seed in seeds:
-        began = time.monotonic()
-        result = simulator.run(seed, None)
-        took = time.monotonic() - began
+    if pool is None:
+        runs = map(partial(_run_timed, simulator), seeds)
+    else:
+        runs = pool.map(partial(_run_in_worker, simulator.world), seeds)
+    for result, took in runs:
+        seed = result.seed
         campaign.seconds += took
         campaign.add(result)
         log(f"seed {seed}: {result.violation or 'ok'} ({took:.1f} s, {result.digest[:12]})")

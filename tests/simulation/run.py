@@ -7,8 +7,13 @@ from __future__ import annotations
 
 import argparse
 import gc
+import multiprocessing
+import os
 import sys
 import time
+from collections.abc import Iterator
+from concurrent.futures import Executor, ProcessPoolExecutor
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -48,6 +53,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("--no-corpus", action="store_true", help="fresh seeds only")
     parser.add_argument("--allow-vacuous", action="store_true", help="pass even if a required event never occurs")
     parser.add_argument("--first-failure", action="store_true", help="stop at the first seed that fails")
+    parser.add_argument("--processes", type=non_negative, default=os.cpu_count() or 1, help="default: one per core")
     group = parser.add_argument_group("replay")
     group.add_argument("--seed", type=non_negative, help="print this seed's transcript, and compare a second run")
     group.add_argument("--quiet", action="store_true", help="print only the transcript's hash and counts")
@@ -82,6 +88,19 @@ def plant_bugs(options: argparse.Namespace, base: int) -> int:
     return 1 if missed else 0
 
 
+@contextmanager
+def seed_pool(processes: int) -> Iterator[Executor | None]:
+    """Forked, so that the world is imported once."""
+    if processes < 2:
+        yield None
+        return
+    pool = ProcessPoolExecutor(processes, multiprocessing.get_context("fork"))
+    try:
+        yield pool
+    finally:
+        pool.shutdown(cancel_futures=True)
+
+
 def run_seeds(simulator: Simulator, options: argparse.Namespace, base: int) -> int:
     count = DEFAULT_SEEDS if options.seeds is None else options.seeds
     corpus = [] if options.no_corpus else [seed for seed, _ in read_corpus(simulator.corpus)]
@@ -90,7 +109,8 @@ def run_seeds(simulator: Simulator, options: argparse.Namespace, base: int) -> i
     simulator = simulator.without(impossible)
     seeds = [*corpus, *fresh_seeds(count, base, is_wanted)]
     failures_max = 1 if options.first_failure else 5
-    campaign = run_campaign(simulator, seeds, lambda line: print(line, flush=True), failures_max)
+    with seed_pool(min(options.processes, len(seeds))) as pool:
+        campaign = run_campaign(simulator, seeds, lambda line: print(line, flush=True), failures_max, pool)
     print(campaign.summary())
     if campaign.missing():
         print(f"{len(campaign.missing())} of {len(simulator.demanded)} required events never occurred")
