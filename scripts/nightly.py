@@ -37,9 +37,10 @@ SHARED_JOBS = (
     "planted",
     "fuzz platforms frameworks counts",
     "bank growth limits network mixed soak",
-    "indexes public queues marked",
+    "indexes public queues marked alerts",
     "bookings models rewrite applications bursts",
 )
+SIZES = ("seeds", "planted", "minutes", "races", "fuzz_seconds")
 FULL_CAMPAIGN_SEEDS = 200
 STOP_GRACE_S = 10
 POLL_S = 0.05
@@ -66,7 +67,10 @@ class Row:
 
 
 def list_parts(options: argparse.Namespace) -> list[Part]:
-    seeds, minutes, base, bugs = options.seeds, options.minutes, options.base, options.planted
+    seeds = options.seeds
+    minutes = options.minutes
+    base = options.base
+    bugs = options.planted
     flags = {name: f" --world {name}" for name in WORLDS}
     sim = f"{PYTHON} tests/simulation/run.py --base {base} --seeds {seeds}"
     if seeds < FULL_CAMPAIGN_SEEDS:  # too few to demand every rare event
@@ -110,9 +114,12 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
         Part("network", "make network-test", 45, r"^\d+ faults, .*"),
+        Part("alerts", "make alerts-test", 60, r"^\d+ of \d+ scenarios passed"),
+        Part("dist", "make dist test-dist ARCH=x86_64 && make test-dist ARCH=aarch64", 90, r"^Flotta .*|^\d+ passed"),
         Part("frameworks", frameworks, 120 + seeds, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
         Part("applications", "make applications-test", 60, r"^\w+ passed: .*"),
         Part("mixed-releases", mixed, 60, r"^other release: .*|^a live copy has all \d+ rows"),
+        Part("mixed-full-disk", f"{build_other}make mixed-full-disk {other}", 45, r"^coordinator of .*: passed"),
         Part("endurance", endurance, 60 + 2 * minutes, r"^all invariants hold: .*"),
         Part("counts", counts, 90, r"^compared with .*|^\d+ cases checked.*|^error: .* rose .*"),
         Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),
@@ -271,7 +278,14 @@ def format_table(rows: Sequence[Row]) -> str:
     return "\n".join(lines)
 
 
-def run_parts(parts: Sequence[Part], logs: Path) -> int:
+def describe_run(options: argparse.Namespace) -> str:
+    """The commit and the sizes, so that a saved table says what it proves."""
+    commit = git("describe", "--always", "--dirty") if Path(".git").exists() else "unknown"
+    sizes = [f"{name.upper()}={getattr(options, name)}" for name in SIZES]
+    return f"commit {commit}, {' '.join(sizes)} SIM_BASE={options.base}"
+
+
+def run_parts(parts: Sequence[Part], logs: Path, title: str) -> int:
     """Returns the exit status."""
     logs.mkdir(parents=True, exist_ok=True)
     print(f"logs are in {logs}", flush=True)
@@ -280,7 +294,7 @@ def run_parts(parts: Sequence[Part], logs: Path) -> int:
         Row(part.name, "not run") if supervisor.interrupted else run_part(part, logs / f"{part.name}.log", supervisor)
         for part in parts
     ]
-    table = format_table(rows)
+    table = f"{title}\n{format_table(rows)}"
     (logs / "table.txt").write_text(table + "\n")
     print(f"\n{table}")
     return int(any(row.result != "passed" for row in rows))
@@ -334,7 +348,7 @@ def main() -> int:
     # Not a prerequisite in the Makefile, so that a wrong option is reported before minutes of compiling.
     if subprocess.run([sys.executable, "scripts/build.py"], check=False).returncode:
         return 1
-    return run_parts(parts, OUTPUT / "logs" / time.strftime("%Y%m%d-%H%M%S"))
+    return run_parts(parts, OUTPUT / "logs" / time.strftime("%Y%m%d-%H%M%S"), describe_run(options))
 
 
 if __name__ == "__main__":

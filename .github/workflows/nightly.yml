@@ -39,7 +39,11 @@ jobs:
       - uses: actions/setup-python@a309ff8b426b58ec0e2a45f0f869d46889d02405 # v6.2.0
         with:
           python-version: "3.11"
-      - run: sudo apt-get update && sudo apt-get install --yes faketime redis-server valgrind
+      - run: sudo apt-get update && sudo apt-get install --yes faketime prometheus qemu-user redis-server strace valgrind
+      - name: Install micromamba
+        run: |
+          "$CONDA/bin/conda" create --yes --quiet --prefix /opt/test-tools --override-channels --channel conda-forge micromamba
+          sudo ln --symbolic /opt/test-tools/bin/micromamba /usr/local/bin
       - name: make nightly, as root for the network faults
         run: sudo env "PATH=$PATH" "HOME=$HOME" make nightly "ONLY=$ONLY"
         env:

@@ -25,13 +25,13 @@ def parts(*arguments):
 def run_parts(folder, commands, deadline_minutes=10, **variables):
     """Returns the exit status and the table without times. A supervisor needs a process of its own."""
     toy_parts = f"[Part(*part, {deadline_minutes}, '[0-9]+ seeds') for part in {commands!r}.items()]"
-    program = f"from scripts.nightly import *; sys.exit(run_parts({toy_parts}, Path('logs')))"
+    program = f"from scripts.nightly import *; sys.exit(run_parts({toy_parts}, Path('logs'), 'title'))"
     environment = {**os.environ, "PYTHONPATH": str(nightly.ROOT), **variables}
     done = subprocess.run([sys.executable, "-c", program], cwd=folder, env=environment, capture_output=True, text=True)
     assert done.stderr == ""
     table = (folder / "logs/table.txt").read_text()
     assert done.stdout.endswith(table)
-    return done.returncode, [" ".join(re.sub(r"\d+:\d\d", "", line).split()) for line in table.splitlines()[1:]]
+    return done.returncode, [" ".join(re.sub(r"\d+:\d\d", "", line).split()) for line in table.splitlines()[2:]]
 
 
 def test_every_simulator_and_folder_of_patches_has_a_part():
@@ -65,6 +65,12 @@ def test_some_workflow_runs(command):
 def test_only_selects_each_named_part_once():
     assert [part.name for part in nightly.select_parts(parts(), "soak,growth soak")] == ["growth", "soak"]
     assert len(nightly.select_parts(parts(), "")) == len(parts())
+
+
+def test_title_names_the_sizes(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    title = nightly.describe_run(nightly.argument_parser().parse_args(["--seeds=3", "--base=7"]))
+    assert title == "commit unknown, SEEDS=3 PLANTED=5 MINUTES=20 RACES=100000 FUZZ_SECONDS=60 SIM_BASE=7"
 
 
 def test_only_short_campaigns_may_be_vacuous():
