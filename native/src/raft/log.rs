@@ -362,13 +362,19 @@ impl Log {
             self.spare = std::thread::Builder::new().name("flotta-log".into()).spawn(make).ok();
         }
     }
+
+    /// Wait for the thread that creates the next segment, so that another log can open the directory.
+    pub fn join_spare(&mut self) {
+        if let Some(spare) = self.spare.take() {
+            // A failure loses nothing: the segment has no frame, and is created again when it is needed.
+            let _ = spare.join();
+        }
+    }
 }
 
 impl Drop for Log {
     fn drop(&mut self) {
-        if let Some(spare) = self.spare.take() {
-            let _ = spare.join();
-        }
+        self.join_spare();
     }
 }
 

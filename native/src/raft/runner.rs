@@ -68,6 +68,9 @@ impl<R: Responder> Runner<R> {
             }
             let whole = reason == Fatal::Stopped;
             mailbox.fail(reason);
+            if let Some(host) = &mut host {
+                host.log.join_spare();
+            }
             // After an error the host must not be used.
             let _ = sender.send(host.filter(|_| whole));
         };
@@ -80,10 +83,16 @@ impl<R: Responder> Runner<R> {
     }
 
     /// End the thread after its current round. Commands that still wait in the inbox are dropped. False if the thread
-    /// does not end in time.
+    /// does not end in time. Otherwise no thread changes the log's directory any more.
     pub fn stop(&self, timeout: Duration) -> bool {
         let mut thread = lock(&self.thread);
-        let Some((handle, receiver)) = thread.take() else { return true };
+        let Some((handle, receiver)) = thread.take() else {
+            // Opening a log can already begin its next segment.
+            if let Some(host) = lock(&self.host).as_mut() {
+                host.log.join_spare();
+            }
+            return true;
+        };
         self.mailbox.stop();
         match receiver.recv_timeout(timeout) {
             Err(mpsc::RecvTimeoutError::Timeout) => {

@@ -121,9 +121,27 @@ def test_log_with_large_and_small_entries_survives_restarts(tmp_path: Path) -> N
                 wait_readable(host)
                 applied += [payload for *_, kind, payload in host.poll().applies if kind == native.APPLY_NORMAL]
         host.stop()
-        del host  # until it is dropped, a thread of its log may still be creating the next segment
         assert applied == written
     assert {file.stat().st_size for file in tmp_path.glob("*.log")} == {2 << 20}
+
+
+@pytest.mark.parametrize("is_started", [True, False])
+def test_stop_waits_for_the_next_segment(tmp_path: Path, is_started: bool) -> None:
+    """A log that opens with its segment more than half full begins to create the next one."""
+    writer = native.RaftHost(1, str(tmp_path), applied={}, mode="manual")
+    writer.create_group(GROUP, replica(1), [replica(1)])
+    writer.drive(0)
+    writer.campaign(GROUP)
+    writer.drive(0)
+    writer.propose_many([(GROUP, 1, bytes(3 << 20))])
+    writer.drive(0)
+    assert [file.suffix for file in tmp_path.iterdir()] == [".log"]
+
+    host = native.RaftHost(1, str(tmp_path), applied={})
+    if is_started:
+        host.start()
+    host.stop()
+    assert [file.suffix for file in tmp_path.iterdir()] == [".log", ".log"]
 
 
 def test_failed_sync_is_signalled_through_the_eventfd_without_hanging() -> None:
