@@ -31,14 +31,18 @@ def new_token(user: db.User) -> str:
     return jwt.encode({"sub": user.id, "exp": datetime.now(UTC) + TOKEN_LIFETIME}, SECRET, "HS256")
 
 
-async def optional_user(authorization: Annotated[str, Header()] = "") -> db.User | None:
-    if not authorization:
-        return None
+def token_subject(authorization: str) -> str:
     try:
         claims = jwt.decode(authorization.removeprefix("Token "), SECRET, ["HS256"])
     except jwt.InvalidTokenError:
         raise HTTPException(401, "the token is invalid or has expired") from None
-    entry = await db.users.get(claims["sub"])
+    return str(claims["sub"])
+
+
+async def optional_user(authorization: Annotated[str, Header()] = "") -> db.User | None:
+    if not authorization:
+        return None
+    entry = await db.users.get(token_subject(authorization))
     if entry is None:
         raise HTTPException(401, "the token's user does not exist")
     return entry.value

@@ -17,8 +17,18 @@ T = TypeVar("T")
 
 @dataclass
 class Page:
-    limit: Annotated[int, Query(ge=1, le=100)] = 20
-    offset: Annotated[int, Query(ge=0, le=COUNT_MAX)] = 0
+    limit: int
+    offset: int
+
+
+async def requested_page(
+    limit: Annotated[int, Query(ge=1, le=100)] = 20, offset: Annotated[int, Query(ge=0, le=COUNT_MAX)] = 0
+) -> Page:
+    """A coroutine, because FastAPI runs any other dependency in a thread."""
+    return Page(limit, offset)
+
+
+RequestedPage = Annotated[Page, Depends(requested_page)]
 
 
 async def newest(index: AsyncIndex[T], page: Page, *values: object) -> tuple[list[T], int]:
@@ -46,7 +56,7 @@ async def favorited_by(username: str, page: Page) -> tuple[list[db.Article], int
 
 @router.get("/articles")
 async def list_articles(
-    page: Annotated[Page, Depends()], viewer: Viewer, tag: str = "", author: str = "", favorited: str = ""
+    page: RequestedPage, viewer: Viewer, tag: str = "", author: str = "", favorited: str = ""
 ) -> Json:
     if sum(map(bool, (tag, author, favorited))) > 1:
         raise HTTPException(422, "give only one of tag, author and favorited")
@@ -62,7 +72,7 @@ async def list_articles(
 
 
 @router.get("/articles/feed")
-async def feed(page: Annotated[Page, Depends()], me: CurrentUser) -> Json:
+async def feed(page: RequestedPage, me: CurrentUser) -> Json:
     authors = [entry.value async for entry in db.follows.scan(key(tag=me.id))]
     articles, count = await newest(db.articles.index("by_author"), page, AnyOf(authors))
     return {"articles": await views.previews(articles, me), "articlesCount": count}
