@@ -1,6 +1,7 @@
 """Flotta versus PostgreSQL, etcd and Redis: same machine, same run. Each part can run alone.
 
-    python -m bench run                                     what `make bench` runs: the Performance page
+    python -m bench run                                     what `make bench` runs: all published results
+    python -m bench run --page                              what `make bench-page` runs: the Performance page
     python -m bench run --brief                             the same records from shorter, noisier rounds
     python -m bench run --full                              what `make bench-full` runs: all parts
     python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
@@ -29,6 +30,7 @@ from pathlib import Path
 from bench.clients import everyday, locks, sdk, sharded, watches
 from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
+from bench.conduit import run as conduit
 from bench.embedded import comparison
 from bench.postgres import run as postgres
 from bench.queues import groups, workers
@@ -36,6 +38,7 @@ from bench.queues import run as queues
 from bench.reporting import headline
 from bench.reporting.charts import draw
 from bench.reporting.goals import GOALS, goal_table
+from bench.reporting.provenance import peer_versions, start_run
 from bench.reporting.records import EARLIER_NAMES, QUICK, RESULTS, Result, load_all, merged_facts, save
 from bench.request_path import links
 from bench.storage import deletions
@@ -44,6 +47,7 @@ from bench.throughput import batches, core, cross_shard, kvdb, regatta, request_
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
     "postgres": postgres.run,
+    "conduit": conduit.run,
     "sharded": sharded.run,
     "gets": kvdb.gets,
     "requests": request_costs.writes,
@@ -74,18 +78,9 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "watches": watches.run,
     "mirrors": mirrors.run,
 }
-BENCH = (
-    "everyday",
-    "postgres",
-    "sharded",
-    "gets",
-    "requests",
-    "sizes",
-    "cross-shard",
-    "queue",
-    "scale-out",
-    "failover",
-)
+PAGE_PARTS = ("conduit", "postgres", "everyday", "queue", "worker", "failover")  # docs/reference/performance.md
+MORE_PARTS = ("sharded", "gets", "requests", "sizes", "cross-shard", "scale-out")  # bench/README.md
+BENCH = (*PAGE_PARTS, *MORE_PARTS)
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -94,6 +89,9 @@ def make_parser() -> argparse.ArgumentParser:
         "--parts", default=",".join(BENCH), help=f"parts to run, with commas between them: {', '.join(PARTS)}"
     )
     parser.add_argument("--full", action="store_true", help="all parts")
+    parser.add_argument(
+        "--page", action="store_true", help="the Performance page's parts: 2 s for a workload, 100,000 waiting jobs"
+    )
     parser.add_argument("--brief", action="store_true", help="1 s for a workload, 5 kills, and 3 and 9 nodes only")
     parser.add_argument("--smoke", action="store_true", help="tiny counts, only to see that everything runs")
     parser.add_argument("--results", type=Path, default=RESULTS, help="directory of the JSON files")
@@ -132,11 +130,14 @@ CORE_ONLY = ("only", "systems", "conc", "conn", "tools", "value_bytes", "keys", 
 def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     """The arguments, and `quick`: whether they differ from the parts' own settings."""
     parser = make_parser()
+    if parser.parse_args(words).page:
+        parser.set_defaults(parts=",".join(PAGE_PARTS), seconds=2.0, backlog=100_000)
     if parser.parse_args(words).brief:
         parser.set_defaults(seconds=1.0, kills=5)
     given = parser.parse_args(words)
     changed = {name for name, value in vars(given).items() if value != parser.get_default(name)}
-    given.quick = bool(changed - {"parts", "full", "brief", "results", "backlog"})  # a record states its backlog
+    # A record states its backlog.
+    given.quick = bool(changed - {"parts", "full", "page", "brief", "results", "backlog"})
     if given.full:
         given.parts = ",".join(PARTS)
     elif changed & set(CORE_ONLY):
@@ -154,7 +155,8 @@ def run_part(part: str, given: argparse.Namespace) -> Result:
     """A part that fails returns only its error, so that the others still run and its earlier record is replaced."""
     try:
         with tempfile.TemporaryDirectory(prefix="flotta-bench-") as folder:
-            return PARTS[part](given, Path(folder))
+            peers = peer_versions(part)
+            return replace(PARTS[part](given, Path(folder)), peers=peers)
     except SystemExit as exited:
         if not isinstance(exited.code, str):  # SIGTERM
             raise
@@ -168,10 +170,12 @@ def run_part(part: str, given: argparse.Namespace) -> Result:
 
 def main(words: Sequence[str]) -> int:
     given = arguments(words)
+    run = start_run()
     results: dict[str, Result] = {}
     for part in given.parts.split(","):
         print(f"part {part}", file=sys.stderr, flush=True)
-        began_s, result = time.monotonic(), run_part(part, given)
+        began_s = time.monotonic()
+        result = replace(run_part(part, given), run=run)
         results[part] = result = save(replace(result, part=QUICK) if given.quick else result, given.results)
         print(f"\n{result.text()}\n\npart {part} took {time.monotonic() - began_s:.0f} s", flush=True)
         if result.tables and (chart := draw(result, given.results)):

@@ -7,9 +7,13 @@ bench-tools:
 tool-%:
 	@scripts/go_tools.sh $*
 
-bench: bench-tools build-release ## compare with PostgreSQL and etcd, and measure scale-out and failover (about 35 minutes); PARTS=a,b selects parts
+bench: bench-tools build-release ## compare with PostgreSQL and etcd, and measure scale-out and failover (about 45 minutes); PARTS=a,b selects parts
 	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS))
+
+bench-page: build-release ## measure only what the Performance page shows (about 25 minutes); PARTS=a,b selects parts
+	scripts/setup_bench.sh --page
+	$(PYTHON) -m bench run --page $(if $(PARTS),--parts $(PARTS))
 
 bench-full: bench-tools build-release ## run all benchmark parts (over an hour); PARTS=sdk,core selects parts
 	scripts/setup_bench.sh  # PySyncObj is installed into the built environment

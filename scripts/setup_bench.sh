@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the benchmark compares with: PostgreSQL, etcd and Redis (Debian), and asyncpg, Procrastinate, redis-py
 # and PySyncObj; its load generators: h2load (Debian) and ghz (go install); and its profilers: perf (Debian) and py-spy.
-# Python packages go into the virtual environment.
+# Python packages go into the virtual environment. --page omits ghz, which `make bench-page` does not need.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 packages=()
@@ -19,7 +19,7 @@ if [ ${#packages[@]} -gt 0 ]; then
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
 fi
-scripts/go_tools.sh ghz
+[ "${1:-}" = --page ] || scripts/go_tools.sh ghz
 if [ -x .venv/bin/python ]; then
     .venv/bin/python -m pip install --quiet --disable-pip-version-check asyncpg==0.32.0 py-spy==0.4.3 pysyncobj==0.3.17 redis==8.2.1 \
         procrastinate==3.10.0 'psycopg[binary]==3.3.11'

@@ -39,7 +39,7 @@ class Cell:
     connections: int
     tool: str = "ghz"
     value_bytes: int = 256
-    keys: int = 10_000
+    keys: int = 10_000  # put before each round
     rate: int = 0  # calls to start per second, whether or not answers come; 0: each client waits for its answer
     batch: int = 1  # keys in one call; rates and CPU times are then for each key, latencies for the call
     shape: str = ""  # see `Work`
@@ -96,7 +96,7 @@ class Bench:
 
     def _fill(self, target: Target, cells: Sequence[Cell]) -> None:
         """Put every key, so that all keys exist and everything is warm before the measurement."""
-        for value_bytes, keys, tool in {(cell.value_bytes, cell.keys, cell.tool) for cell in cells}:
+        for value_bytes, keys, tool in {(cell.value_bytes, cell.keys, cell.tool) for cell in cells if cell.keys}:
             answered, value = target.answered("put"), secrets.token_bytes(value_bytes)
             if tool == "h2load":
                 self._fill_by_batches(target, keys, value)

@@ -92,7 +92,7 @@ def postgres(folder: Path, *, standbys: int = 2) -> Iterator[Postgres]:
 
 @contextlib.contextmanager
 def _server(data: Path, port: int, logs: Path) -> Iterator[int]:
-    command = [_program("postgres"), "-D", str(data), "-p", str(port)]
+    command = [program_path("postgres"), "-D", str(data), "-p", str(port)]
     with (logs / f"{data.name}.log").open("wb") as log:
         server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **_as_server())
     try:
@@ -104,7 +104,7 @@ def _server(data: Path, port: int, logs: Path) -> Iterator[int]:
 
 
 def _wait_for_answer(port: int, query: str, wanted: str) -> None:
-    command = [_program("psql"), *_login(port), "--no-psqlrc", "--tuples-only", "--no-align", "--command", query]
+    command = [program_path("psql"), *_login(port), "--no-psqlrc", "--tuples-only", "--no-align", "--command", query]
     deadline = time.monotonic() + START_S_MAX
     while True:
         done = subprocess.run(command, capture_output=True, text=True, timeout=START_S_MAX, check=False)
@@ -116,7 +116,7 @@ def _wait_for_answer(port: int, query: str, wanted: str) -> None:
 
 
 def _run(name: str, *arguments: str) -> None:
-    command = [_program(name), *arguments]
+    command = [program_path(name), *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=START_S_MAX, check=False, **_as_server())
     if done.returncode != 0:
         raise SystemExit(f"error: {name}: {done.stdout}{done.stderr}")
@@ -133,7 +133,7 @@ def _as_server() -> dict[str, Any]:
     return {"user": USER, "group": USER, "extra_groups": [], "cwd": "/"}
 
 
-def _program(name: str) -> str:
+def program_path(name: str) -> str:
     """Debian keeps the server's programs in a directory for each major version, outside PATH."""
     installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"), key=lambda path: float(path.parts[-3]))
     if installed:

@@ -8,10 +8,11 @@ from dataclasses import replace
 from statistics import median
 
 from bench.clients.everyday import ROWS
+from bench.conduit import run as conduit
 from bench.harness.rounds import Cell
 from bench.harness.stats import Measure, ratios
 from bench.postgres import run as postgres
-from bench.reporting.charts import CHART
+from bench.queues import run as queues
 from bench.reporting.records import Result, Table
 from bench.reporting.tables import by_cell, quietness
 from bench.soak.minutes import GETS, HEADER, IDS, QUEUE, RATE
@@ -25,12 +26,22 @@ OF_SOAK = {
 }
 
 
-def of_suite(results: Mapping[str, Result]) -> dict[str, str]:
-    """The blocks by name. `results` has the parts of `make bench`."""
-    measures = [measure for result in results.values() for measure in result.measures]
-    errors = [error for result in results.values() for error in result.errors]
-    everyday, measured = results["everyday"], _measured([*results.values()])
-    programs = [(f"{row.label}, {row.cell.concurrency}", everyday, row.cell) for row in ROWS]
+def of_page(results: Mapping[str, Result]) -> dict[str, str]:
+    """The blocks by name. `results` has the parts of `make bench-page`."""
+    (failover,) = results["failover"].tables
+    return {
+        "run": describe_run([*results.values()]),
+        **of_postgres(results["postgres"]),
+        **of_conduit(results["conduit"]),
+        **_of_etcd(results["everyday"]),
+        **of_queue(results["queue"]),
+        **of_worker(results["worker"]),
+        "fail-over": _failover(failover),
+    }
+
+
+def of_more(results: Mapping[str, Result]) -> dict[str, str]:
+    """`results` has the other parts of `make bench`."""
     by_ghz = [
         (f"{cell.operation}, {label}, {cell.concurrency}", results[part], cell)
         for part, label, cells in (
@@ -40,13 +51,11 @@ def of_suite(results: Mapping[str, Result]) -> dict[str, str]:
         )
         for cell in cells
     ]
-    (scale_out,), (failover,), (requests,) = (results[part].tables for part in ("scale-out", "failover", "requests"))
-    plot = f"![Operations per second of one Python program, with Flotta and with etcd](../../bench/{CHART})"
+    (scale_out,) = results["scale-out"].tables
+    (requests,) = results["requests"].tables
     return {
-        "run": " ".join([measured, quietness(measures), *(f"Error: {error}." for error in errors)]),
-        "programs": f"{plot}\n\n{_versus(programs, 'etcd', 'etcd')}",
+        "more-run": describe_run([*results.values()]),
         "scale-out": replace(scale_out, note="").markdown() if scale_out.rows else scale_out.note,
-        "fail-over": _failover(failover),
         "requests": _columns(requests, "client", "request", "rate ÷ plain", "CPU ÷ plain"),
         "ghz": _versus(by_ghz, "etcd", "etcd"),
         "cross-shard": "\n\n".join(_untitled(results["cross-shard"])),
@@ -58,23 +67,69 @@ def _untitled(result: Result) -> list[str]:
     return [replace(table, title="").markdown() for table in result.tables]
 
 
+def describe_run(results: Sequence[Result]) -> str:
+    """Counts the runs, since a part can be repeated alone. A record of an earlier release names no run."""
+    starts = {result.run.began or result.when for result in results}
+    runs = "One run" if len(starts) == 1 else f"{len(starts)} separate runs"
+    commits = sorted({f"`{result.run.commit or 'unknown'}`" for result in results})
+    lines = [f"{runs} of commit {' and '.join(commits)}. {_measured(results)}"]
+    if peers := dict.fromkeys(peer for result in results for peer in result.peers):
+        lines.append(f"Versions: {', '.join(peers)}.")
+    if measures := [measure for result in results for measure in result.measures]:
+        lines.append(quietness(measures))
+    lines += [f"Error: {error}." for result in results for error in result.errors]
+    return "\n".join(lines)
+
+
 def of_postgres(result: Result) -> dict[str, str]:
     table = _versus([(row.label, result, row.cell) for row in postgres.ROWS], "postgres", "PostgreSQL")
-    measured = f"{_measured([result])} {quietness(result.measures)}"
-    ranges = {}
-    for callers in (1, 32):
-        rates = [result.facts[row.fact].middle for row in postgres.ROWS if row.cell.concurrency == callers]
-        ranges[callers] = f"{min(rates):.1f} to {max(rates):.1f}"
+    cells = [row.cell for row in postgres.ROWS]
     summary = (
-        f"On rows, index queries and jobs, Flotta reaches {ranges[32]} times the rate of a replicated PostgreSQL "
-        f"with 32 concurrent requests,\nand {ranges[1]} times with one request at a time.\n"
+        f"On rows, index queries and jobs, Flotta reaches {_ratio_range(result, cells, 32)} times the rate of a "
+        f"replicated PostgreSQL with 32 concurrent requests,\n"
+        f"and {_ratio_range(result, cells, 1)} times with one request at a time.\n"
         f"{_concurrent_rates(result)} {_measured([result])}"
     )
-    return {"postgres": f"{table}\n\n{measured}", "readme-postgres": summary}
+    return {"postgres": table, "readme-postgres": summary}
 
 
-def of_part(result: Result) -> dict[str, str]:
-    return {result.part: "\n\n".join([*_untitled(result), _measured([result])])}
+def of_conduit(result: Result) -> dict[str, str]:
+    table = _versus([(label, result, cell) for label, cell in conduit.CELLS.items()], "postgres", "PostgreSQL")
+    summary = (
+        f"The main endpoints of the example blog reach {_ratio_range(result, [*conduit.CELLS.values()], 32)} times "
+        "their rate on PostgreSQL, with 32 concurrent requests."
+    )
+    return {"conduit": table, "readme-conduit": summary}
+
+
+def _ratio_range(result: Result, cells: Sequence[Cell], callers: int) -> str:
+    """The min and max of the table's ratios to PostgreSQL."""
+    texts = [_rate_ratio(result, cell, "postgres") for cell in cells if cell.concurrency == callers]
+    return f"{min(texts, key=float)} to {max(texts, key=float)}"
+
+
+def _of_etcd(result: Result) -> dict[str, str]:
+    """The summary has only the ratio of an operation whose rate is in PostgreSQL's table."""
+    shown = [row.cell for row in postgres.ROWS]
+    workloads = [(f"{row.label}, {row.cell.concurrency}", result, row.cell) for row in ROWS]
+    return {
+        "programs": _versus(workloads, "etcd", "etcd"),
+        "etcd-summary": _versus(workloads, "etcd", "etcd", ratios_only=shown),
+    }
+
+
+def of_queue(result: Result) -> dict[str, str]:
+    """The summary omits puts and single jobs, whose rates are in PostgreSQL's table."""
+    table = result.tables[0]
+    rows = {row[0]: row for row in table.rows}
+    kept = [rows[label] for label in (queues.CELERY, queues.WAITING, queues.FINISHED, queues.IDLE)]
+    delivery = rows[queues.DELIVERY][table.header.index("measured")]
+    summary = Table("", table.header, kept, f"{table.note} A job reaches a waiting consumer in {delivery}.")
+    return {"queue": "\n\n".join(_untitled(result)), "queue-summary": summary.markdown()}
+
+
+def of_worker(result: Result) -> dict[str, str]:
+    return {"worker": "\n\n".join(_untitled(result))}
 
 
 def of_soak(result: Result) -> dict[str, str]:
@@ -96,30 +151,28 @@ def _concurrent_rates(result: Result) -> str:
     return f"With 32, one Python program writes {put_rate} values per second and reads {get_rate}."
 
 
-def _rate_ratio(ours: Sequence[Measure], theirs: Sequence[Measure]) -> str:
+def _rate_ratio(result: Result, cell: Cell, peer: str) -> str:
     """The median of the rounds' ratios, which can differ from the ratio of the median rates."""
-    ratio = ratios(ours, theirs, "rate")
+    systems = by_cell(result.measures)[cell.name]
+    ratio = ratios(systems["flotta"], systems[peer], "rate")
     return f"{ratio.middle:.2f}" if ratio else "–"
 
 
-def _versus(workloads: Sequence[tuple[str, Result, Cell]], peer: str, title: str) -> str:
+def _versus(
+    workloads: Sequence[tuple[str, Result, Cell]], peer: str, title: str, ratios_only: Sequence[Cell] = ()
+) -> str:
     rows = []
     for label, result, cell in workloads:
         systems = by_cell(result.measures)[cell.name]
         ours = systems["flotta"]
         theirs = systems[peer]
         cpu = ratios(ours, theirs, "servers_cpu_us")
-        rows.append(
-            [
-                label,
-                rounded(_median(ours, "rate")),
-                _rate_ratio(ours, theirs),
-                _latency(ours),
-                _latency(theirs),
-                rounded(_median(ours, "servers_cpu_us")),
-                f"{cpu.middle:.2f}" if cpu else "–",
-            ]
-        )
+        rate = rounded(_median(ours, "rate"))
+        details = [_latency(ours), _latency(theirs), rounded(_median(ours, "servers_cpu_us"))]
+        if cell in ratios_only:
+            rate = ""
+            details = [""] * len(details)
+        rows.append([label, rate, _rate_ratio(result, cell, peer), *details, f"{cpu.middle:.2f}" if cpu else "–"])
     header = ["per second", f"rate ÷ {title}", "latency, ms", f"{title}'s latency", "server CPU, µs", f"CPU ÷ {title}"]
     return Table("", ["operation, callers", *header], rows).markdown()
 

@@ -4,7 +4,8 @@
     python -m bench publish --only queue      one section that states its own date and machine
 
 It replaces the text between `<!-- results: NAME -->` and `<!-- end of results -->`. It needs a record of every part of
-`make bench`, all from one machine. The sections of `make soak` and of the part `worker` change only with a record.
+`make bench-page`, all from one machine. The other results of `make bench` change only if all of them have records, and
+those of `make soak` only if it has one.
 """
 
 from __future__ import annotations
@@ -15,35 +16,53 @@ from pathlib import Path
 
 from bench import ROOT
 from bench.commands import command_parser
-from bench.reporting.blocks import of_part, of_postgres, of_soak, of_suite
+from bench.reporting.blocks import describe_run, of_conduit, of_more, of_page, of_postgres, of_queue, of_soak, of_worker
 from bench.reporting.charts import CHART, everyday_chart
 from bench.reporting.records import RESULTS, Result, load_all
-from bench.suite import BENCH
+from bench.suite import MORE_PARTS, PAGE_PARTS
 
 PAGES = ("docs/reference/performance.md", "README.md", "bench/README.md")
-DATED_BLOCKS = {"postgres": of_postgres, "queue": of_part, "worker": of_part, "soak": of_soak}
+SECTIONS = {"postgres": of_postgres, "conduit": of_conduit, "queue": of_queue, "worker": of_worker, "soak": of_soak}
 MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 
 
 def publish(results: Mapping[str, Result], root: Path) -> list[str]:
     """Returns the paths that it wrote, relative to `root`."""
-    if missing := [part for part in BENCH if part not in results or not results[part].tables]:
-        raise SystemExit(f"error: some parts have no results; run `make bench PARTS={','.join(missing)}`")
-    suite = {part: results[part] for part in BENCH}
-    if len({(result.machine["cores"], result.machine["model"]) for result in suite.values()}) > 1:
-        raise SystemExit("error: the records come from different machines; run `make bench`")
-    blocks = of_suite(suite)
-    for part, blocks_of in DATED_BLOCKS.items():
-        if part in results:
-            blocks |= blocks_of(results[part])
+    if missing := _missing(PAGE_PARTS, results):
+        raise SystemExit(f"error: some parts have no results; run `make bench-page PARTS={missing}`")
+    blocks = of_page(_from_one_machine(PAGE_PARTS, results))
+    if missing := _missing(MORE_PARTS, results):
+        print(f"no record of `make bench PARTS={missing}`: the further results in bench/README.md are unchanged")
+    else:
+        blocks |= of_more(_from_one_machine(MORE_PARTS, results))
+    if "soak" in results:
+        blocks |= of_soak(results["soak"])
+    else:
+        print("no record of `make soak`: its section is unchanged")
     (root / "bench" / CHART).write_text(everyday_chart(results["everyday"]), "utf-8")
     return [*_fill_pages(blocks, root), f"bench/{CHART}"]
 
 
 def publish_part(part: str, results: Mapping[str, Result], root: Path) -> list[str]:
-    if part not in results or not results[part].tables:
+    if _missing([part], results):
         raise SystemExit(f"error: part {part} has no results")
-    return _fill_pages(DATED_BLOCKS[part](results[part]), root)
+    blocks = SECTIONS[part](results[part])
+    if part in PAGE_PARTS:
+        for name in blocks:
+            if not name.startswith("readme-"):
+                blocks[name] += f"\n\nThis section was measured separately. {describe_run([results[part]])}"
+    return _fill_pages(blocks, root)
+
+
+def _missing(parts: Sequence[str], results: Mapping[str, Result]) -> str:
+    return ",".join(part for part in parts if part not in results or not results[part].tables)
+
+
+def _from_one_machine(parts: Sequence[str], results: Mapping[str, Result]) -> dict[str, Result]:
+    selected = {part: results[part] for part in parts}
+    if len({(result.machine["cores"], result.machine["model"]) for result in selected.values()}) > 1:
+        raise SystemExit(f"error: the records come from different machines; run `make bench PARTS={','.join(parts)}`")
+    return selected
 
 
 def _fill_pages(blocks: Mapping[str, str], root: Path) -> list[str]:
@@ -59,9 +78,7 @@ def _fill_pages(blocks: Mapping[str, str], root: Path) -> list[str]:
 def main(words: Sequence[str]) -> None:
     parser = command_parser(__name__, __doc__)
     parser.add_argument("--results", type=Path, default=RESULTS, help="directory of the records")
-    parser.add_argument("--only", choices=DATED_BLOCKS, help="leave all other sections unchanged")
+    parser.add_argument("--only", choices=SECTIONS, help="leave all other sections unchanged")
     given = parser.parse_args(words)
     results = load_all(given.results)
     print("\n".join(publish_part(given.only, results, ROOT) if given.only else publish(results, ROOT)))
-    if "soak" not in results and not given.only:
-        print("no record of `make soak`: its section is unchanged")

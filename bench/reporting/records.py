@@ -52,6 +52,14 @@ class Table:
 
 
 @dataclass(frozen=True)
+class Run:
+    """One execution of `python -m bench run`."""
+
+    began: str = ""
+    commit: str = ""
+
+
+@dataclass(frozen=True)
 class Result:
     """The result of one part."""
 
@@ -62,6 +70,8 @@ class Result:
     errors: list[str] = field(default_factory=list)
     when: str = ""
     machine: dict[str, Any] = field(default_factory=dict)
+    run: Run = Run()
+    peers: list[str] = field(default_factory=list)  # names with versions
 
     def text(self) -> str:
         return "\n\n".join(table.text() for table in self.tables)
@@ -91,6 +101,8 @@ def load(path: Path) -> Result:
         errors=content["errors"],
         when=content["when"],
         machine=content["machine"],
+        run=Run(**content.get("run", {})),
+        peers=content.get("peers", []),
     )
 
 

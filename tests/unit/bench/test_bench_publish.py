@@ -8,19 +8,20 @@ from bench import ROOT, suite
 from bench.clients import sharded
 from bench.clients.everyday import ROWS
 from bench.cluster import failover, scale_out
+from bench.conduit import run as conduit
 from bench.harness.stats import Measure
 from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.queues.workloads import Round
-from bench.reporting.blocks import OF_SOAK, milliseconds, rounded
+from bench.reporting.blocks import OF_SOAK, milliseconds, of_page, rounded
 from bench.reporting.goals import GOALS
 from bench.reporting.headline import headline_table
 from bench.reporting.publish import MARKED, PAGES, publish, publish_part
-from bench.reporting.records import Result, Table, load_all, once
+from bench.reporting.records import Result, Run, Table, load_all, once
 from bench.soak.minutes import HEADER
 from bench.throughput import kvdb, request_costs
 
-STAMP = {"when": "2026-01-02T03:04:05", "machine": {"cores": 2, "model": "m"}}
+STAMP = {"when": "2026-01-02T03:04:05", "machine": {"cores": 2, "model": "m"}, "run": Run("03:00", "abc")}
 
 
 def measure(system, cell, rate, servers_us):
@@ -54,8 +55,11 @@ def results(monkeypatch):
     jobs |= {base: [Round(5000, 2, 100, 50)] for _, base, _ in queues.RATIOS.values()}
     shop = [measure("flotta", row.cell, 400.0 + 50 * row.cell.concurrency, 300.0) for row in postgres.ROWS]
     shop += [measure("postgres", row.cell, 1500.0, 100.0) for row in postgres.ROWS]
+    blog = [measure("flotta", cell, 40.0 * number, 900.0) for number, cell in enumerate(conduit.CELLS.values(), 1)]
+    blog += [measure("postgres", cell, 2000.0, 300.0) for cell in conduit.CELLS.values()]
     parts = [
-        replace(postgres.result_of(shop), **STAMP),
+        replace(conduit.result_of(blog), peers=["PostgreSQL 15.1", "FastAPI 1.0"], **STAMP),
+        replace(postgres.result_of(shop), peers=["PostgreSQL 15.1"], **STAMP),
         replace(queues.result_of(jobs, 1, 1000, 900), **STAMP),
         replace(sharded.result_of(programs), **STAMP),
         versus_etcd("everyday", [row.cell for row in ROWS]),
@@ -120,7 +124,6 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
         "| SDK | delete | 1.00 | 1.20 |",
         "| put, 8 shards, 256 KiB, 50 | 2,500 |",
         "| keys/s at the end ÷ in minute 2 | 0.97 |",
-        "(../../bench/performance.svg)",
     ):
         assert expected in text
     assert (root / "bench" / "performance.svg").read_text().count(">2.47k<") == len(ROWS)
@@ -129,13 +132,54 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
     assert pages(root) == text
 
 
+def test_the_page_needs_only_its_own_parts_and_names_its_run_once(results, root):
+    given = suite.arguments(["--page"])
+    assert not given.quick
+    publish({part: results[part] for part in given.parts.split(",")}, root)
+    page, readme, more = ((root / name).read_text() for name in PAGES)
+    assert "EMPTY" not in page + readme
+    assert "<!-- results: ghz -->\nEMPTY" in more
+    for expected in ("One run of commit `abc`", "2026-01-02", "PostgreSQL 15.1", "FastAPI 1.0"):
+        assert page.count(expected) == 1
+
+
+def test_a_repeated_part_counts_as_another_run(results):
+    results["queue"] = replace(results["queue"], run=Run("04:00", "def"))
+    assert of_page(results)["run"].startswith("2 separate runs of commit `abc` and `def`.")
+
+
+def test_summaries_repeat_no_rate_of_the_postgresql_table(results):
+    blocks = of_page(results)
+    assert "| put, 32 |  | 2.00 |  |  |  | 0.70 |" in blocks["etcd-summary"]
+    assert "| compare-and-swap, 32 | 2,500 | 2.00 |" in blocks["etcd-summary"]
+    assert queues.CELERY in blocks["queue-summary"]
+    assert "put" not in blocks["queue-summary"]
+
+
+def test_losses_of_conduit_are_published(results):
+    blocks = of_page(results)
+    assert "| feed, 32 | 160 | 0.08 |" in blocks["conduit"]
+    assert "0.04 to 0.12 times" in blocks["readme-conduit"]
+
+
+def test_different_responses_fail_the_conduit_part():
+    with pytest.raises(SystemExit, match="responses to GET /b differ"):
+        conduit.require_equal({"GET /a": "1", "GET /b": "2"}, {"GET /a": "1", "GET /b": "3"})
+
+
 def test_the_queue_is_judged_and_published_alone(results, root):
     facts = results["queue"].facts
     verdicts = [goal.verdict(facts[goal.fact].middle) for goal in GOALS if goal.fact in facts]
     assert verdicts == ["met", "NOT MET", "aim met", "met", "met", "NOT MET"]
     (root / PAGES[0]).write_text("<!-- results: queue -->\n<!-- end of results -->")
     publish_part("queue", {"queue": results["queue"]}, root)
-    for expected in ("| 0.30 (0.30–0.30) | 1,500/s | 5,000/s |", "of which 900", "on 2026-01-02", "EMPTY"):
+    for expected in (
+        "| 0.30 (0.30–0.30) | 1,500/s | 5,000/s |",
+        "of which 900",
+        "separately",
+        "on 2026-01-02",
+        "EMPTY",
+    ):
         assert expected in pages(root)
     with pytest.raises(SystemExit, match="no results"):
         publish_part("queue", {}, root)
@@ -151,9 +195,9 @@ def test_losses_to_postgresql_are_judged_and_published(results, root):
     (root / PAGES[1]).write_text("<!-- results: readme-postgres -->\n<!-- end of results -->")
     publish_part("postgres", results, root)
     assert "| put, 1 | 450 | 0.30 | 0.9 / 13 | 0.9 / 13 | 300 | 3.00 |" in pages(root)
-    assert "1.3 to 1.3 times the rate of a replicated PostgreSQL" in pages(root)
+    assert "1.33 to 1.33 times the rate of a replicated PostgreSQL" in pages(root)
     assert "writes 2,000 values per second and reads 2,000. Measured on 2026-01-02" in pages(root)
-    assert "0.3 to 0.3 times with one request at a time" in pages(root)
+    assert "0.30 to 0.30 times with one request at a time" in pages(root)
 
 
 def test_errors_of_a_run_are_published(results, root):
@@ -169,8 +213,8 @@ def test_incomplete_or_mixed_machine_runs_are_not_published(results, root):
     with pytest.raises(SystemExit, match="different machines"):
         publish({**results, "gets": replace(results["gets"], machine={"cores": 4, "model": "m"})}, root)
     del results["failover"]
-    with pytest.raises(SystemExit, match="PARTS=gets,failover"):
-        publish({**results, "gets": Result("gets", [], {}, errors=["part gets failed"])}, root)
+    with pytest.raises(SystemExit, match="PARTS=queue,failover"):
+        publish({**results, "queue": Result("queue", [], {}, errors=["part queue failed"])}, root)
     assert pages(root) == before
 
 
@@ -191,11 +235,15 @@ def test_a_failed_part_fails_the_run_but_the_others_are_saved(results, tmp_path,
     def fail(given, folder):
         raise failure
 
+    monkeypatch.setattr(suite, "start_run", iter([Run("05:00"), Run("06:00")]).__next__)
+    monkeypatch.setattr(suite, "peer_versions", lambda part: ["etcd 3.4"])
     monkeypatch.setitem(suite.PARTS, "everyday", fail)
     monkeypatch.setitem(suite.PARTS, "gets", lambda given, folder: results["gets"])
     assert suite.main(["--parts", "everyday,gets", "--results", str(tmp_path)]) == 1
     saved, printed = load_all(tmp_path), capsys.readouterr()
     assert saved["gets"].measures == results["gets"].measures and not saved["everyday"].tables
+    assert saved["gets"].run == saved["everyday"].run == Run("05:00")
+    assert saved["gets"].peers == ["etcd 3.4"]
     assert "error: part everyday failed" in printed.err
     assert printed.out.count("not measured") == 14
 

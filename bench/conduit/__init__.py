@@ -1,0 +1,1 @@
+"""The example application Conduit, compared with the same endpoints on PostgreSQL."""

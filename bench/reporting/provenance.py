@@ -1,0 +1,47 @@
+"""Which run a record is from: its start, its commit, and the versions of the systems that Flotta is compared with."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from importlib import metadata
+
+from bench import ROOT
+from bench.postgres.cluster import program_path
+from bench.reporting.records import Run
+
+PEERS = {
+    "postgres": ("PostgreSQL", "asyncpg"),
+    "conduit": ("PostgreSQL", "asyncpg", "FastAPI", "uvicorn"),
+    "everyday": ("etcd", "grpcio"),
+    "queue": ("Redis", "Celery"),
+    "worker": ("PostgreSQL", "Procrastinate"),
+    "sharded": ("Redis",),
+    "gets": ("etcd",),
+    "sizes": ("etcd",),
+}
+SERVERS = {"etcd": "etcd", "Redis": "redis-server"}
+
+
+def start_run() -> Run:
+    began = datetime.now(UTC).isoformat(timespec="seconds")
+    if not (ROOT / ".git").exists():
+        return Run(began)
+    return Run(began, _output(["git", "describe", "--always", "--dirty", "--abbrev=9", "--exclude=*"]))
+
+
+def peer_versions(part: str) -> list[str]:
+    return [f"{name} {_version(name)}" for name in PEERS.get(part, ())]
+
+
+def _version(name: str) -> str:
+    program = program_path("postgres") if name == "PostgreSQL" else SERVERS.get(name)
+    if program is None:
+        return metadata.version(name)
+    return str(re.findall(r"\d[\w.]*", _output([program, "--version"]))[0])
+
+
+def _output(command: Sequence[str]) -> str:
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True).stdout.strip()
