@@ -1,4 +1,4 @@
-"""A worker process of `queues_under_faults.py`, with a thread for each queue: `queue_worker.py ADDRESSES QUEUE...`.
+"""A worker process of `test_queues_under_faults.py`, with a thread per queue: `queue_worker.py ADDRESSES QUEUE...`.
 
 It prints a line for each event that the test counts. An unexpected error ends the process.
 """

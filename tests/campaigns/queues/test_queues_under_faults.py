@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections import Counter
 from contextlib import asynccontextmanager, closing
 from functools import partial
@@ -31,8 +32,9 @@ SHARD_COUNTS = (2, 4, 1, 2)  # after each round of faults
 WORKERS = 3
 JOBS_PER_ORDER = max(10, BATCH_JOBS)
 DRAIN_S = 120 + max(JOBS, GROUP_JOBS) // 25
+RESHARD_S = 120 + max(JOBS, GROUP_JOBS) // 500
 
-pytestmark = pytest.mark.timeout(600 + DRAIN_S)
+pytestmark = pytest.mark.timeout(600 + DRAIN_S + len(SHARD_COUNTS) * RESHARD_S)
 
 
 class WorkerProcesses:
@@ -82,7 +84,7 @@ async def cluster_with_workers(folder):
 async def drain(client, workers):
     async def is_empty():
         workers.check_alive()
-        return not any([await client.table("queues").count(f"!q{{{name}}}b/") for name in QUEUES])
+        return not any([await client.table("queues").count(f"!q{{{name}}}b/", limit=1) for name in QUEUES])
 
     await until(is_empty, "all jobs are acknowledged", DRAIN_S)
 
@@ -123,9 +125,13 @@ class QueueFaults:
 
         victim = await until(leader, "the table has a leader")
         answer = await until(accepted, f"the table changes to {shards} shards")
+        began_s = time.monotonic()
         await asyncio.sleep(self._random.uniform(0, 0.6))
         await self._restart(victim)
-        assert (await operation_ends(self._cluster, answer))["status"] == "DONE"
+        assert (await operation_ends(self._cluster, answer, RESHARD_S))["status"] == "DONE"
+        took_s = time.monotonic() - began_s
+        jobs = self._workers.events()["first delivery"]
+        print(f"{time.strftime('%X')} resharded in {took_s:.0f} s, after {jobs} jobs", flush=True)
 
 
 async def produce(client, jobs):

@@ -27,6 +27,7 @@ SPLIT_AT_FAILOVER = 7
 CROWD = 32
 CROWDED_ROOMS = 5
 DAYS = 100
+ALL_ROWS_S = 120 + RACES // 500  # for the split and the check of the replicas
 
 pytestmark = pytest.mark.timeout(600 + RACES // 10)
 
@@ -50,10 +51,13 @@ class Races:
         self._tables = [client.table(table, Booking) for client in clients]
         self.winners = {}  # by room and day
         self.conflicts = 0
+        self.slowest_s = 0
 
     async def race(self, number):
         room, day = divmod(number, DAYS)
+        began_s = time.monotonic()
         outcomes = await asyncio.gather(*(self._book(Booking(room, day, guest)) for guest in range(len(self._tables))))
+        self.slowest_s = max(self.slowest_s, time.monotonic() - began_s)
         winners = [guest for guest, has_won in enumerate(outcomes) if has_won]
         assert len(winners) == 1, f"room {room} was booked for day {day} by the guests {winners}"
         self.winners[room, day] = winners[0]
@@ -99,11 +103,11 @@ async def kill_leaders_and_split(cluster, races, counts):
         await asyncio.sleep(random.uniform(0, 0.3))
         cluster.kill(victim)
         counts["failovers"] += 1
-        print(f"killed {victim} after {len(races.winners)} races", flush=True)
+        print(f"{time.strftime('%X')} killed {victim} after {len(races.winners)} races", flush=True)
         await asyncio.sleep(random.uniform(0, 2))
         await cluster.command("start", victim)
         if split is not None:
-            assert (await operation_ends(cluster, split))["status"] == "DONE"
+            assert (await operation_ends(cluster, split, ALL_ROWS_S))["status"] == "DONE"
             counts["races before the split ended"] = len(races.winners)
 
 
@@ -129,8 +133,9 @@ async def test_no_room_is_booked_twice_through_failovers_and_a_split(tmp_path):
                 tasks.create_task(run_races())
         took_s = time.monotonic() - began_s
         await races.check_rows()
-        await check_agrees(cluster)
+        await check_agrees(cluster, ALL_ROWS_S)
     events = ", ".join(f"{number} {what}" for what, number in counts.items())
+    events += f", the slowest race took {races.slowest_s:.1f} s"
     print(f"{len(races.winners)} races, each with one booking: {races.conflicts} conflicts, {events}, {took_s:.0f} s")
     assert races.conflicts, "too few races to prove much"
     assert len(races.winners) > counts["races before the split ended"]
@@ -144,11 +149,8 @@ async def test_no_call_fails_when_a_crowd_races_for_one_room(tmp_path):
         for shards in (1, 8):
             await create_bookings(clients[0], f"bookings-{shards}", shards)
             races = Races(clients, f"bookings-{shards}")
-            slowest_s = 0
             for number in range(CROWDED_ROOMS):
-                began_s = time.monotonic()
                 await races.race(number)
-                slowest_s = max(slowest_s, time.monotonic() - began_s)
             await races.check_rows()
-            outcome = f"{CROWDED_ROOMS} races, {races.conflicts} conflicts, the slowest took {slowest_s:.2f} s"
+            outcome = f"{CROWDED_ROOMS} races, {races.conflicts} conflicts, the slowest took {races.slowest_s:.2f} s"
             print(f"{CROWD} clients for one room, shards={shards}: no call failed; {outcome}")

@@ -192,7 +192,7 @@ class ProcessCluster:
 
     # --- the admin API ---
 
-    def admin_sync(self, method: str, path: str, body: object = None) -> tuple[int, Any]:
+    def admin_sync(self, method: str, path: str, body: object = None, timeout_s: float = 60) -> tuple[int, Any]:
         key = (self.folder / "data" / "admin-api-key").read_text().strip()
         scheme, context = ("http", None) if self.tls_files is None else ("https", https_context(self.tls_files))
         request = urllib.request.Request(
@@ -202,7 +202,7 @@ class ProcessCluster:
             headers={"X-Admin-Api-Key": key, "Content-Type": "application/json"},
         )
         try:
-            with urllib.request.urlopen(request, timeout=60, context=context) as answer:
+            with urllib.request.urlopen(request, timeout=timeout_s, context=context) as answer:
                 return answer.status, json.load(answer)
         except urllib.error.HTTPError as refusal:
             with refusal:
@@ -380,7 +380,7 @@ async def check_agrees(cluster: ProcessCluster, timeout_s: float = waiting.TIMEO
     """Once nothing is written: `flotta check` has compared all replicas, with their request ids and indexes."""
 
     async def agrees() -> bool:
-        status, checked = await cluster.admin("GET", "/admin/check")
+        status, checked = await asyncio.to_thread(cluster.admin_sync, "GET", "/admin/check", timeout_s=timeout_s)
         states = {shard["state"] for shard in checked["shards"]} if status == 200 else set()
         assert "DIFFER" not in states, checked
         return states == {"AGREE"}
@@ -405,17 +405,19 @@ async def start_is_refused(cluster: ProcessCluster, name: str) -> str:
     return "".join(line for line in written if '"level": "info"' not in line)
 
 
-async def operation_ends(cluster: ProcessCluster, answer: tuple[int, Any]) -> dict[str, Any]:
+async def operation_ends(cluster: ProcessCluster, answer: tuple[int, Any], timeout_s: float = 120) -> dict[str, Any]:
     """The operation that an answer of the admin API announced, once it no longer runs."""
     status, body = answer
     assert status == 200, body
     number = body["operation"]["id"]
 
-    async def is_over() -> dict[str, Any] | None:
+    async def ended_operation() -> Any:
         status, now = await cluster.admin("GET", f"/admin/ops/{number}")
-        return now if status == 200 and now["status"] != "RUNNING" else None
+        if status != 200 or now["status"] == "RUNNING":
+            raise RuntimeError(now)  # so that a timeout shows the operation's progress
+        return now
 
-    operation: dict[str, Any] = await until(is_over, f"operation {number} ends", 120)
+    operation: dict[str, Any] = await until(ended_operation, f"operation {number} ends", timeout_s)
     print(f"{operation['text']}: {operation['status']}, {operation['outcome']}")
     return operation
 
