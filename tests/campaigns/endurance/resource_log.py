@@ -17,7 +17,7 @@ SAMPLE_S = 5
 SAMPLES_PER_POINT = 12  # of the chart
 JUDGED_S_MIN = 600  # in a shorter period, caches and request ids are still filling
 RATE_WINDOW_S = 1_200
-RATE_RATIO_MIN = 0.8
+RATE_RATIO_MIN = 0.85
 DISK_PER_DATA_BYTE_MAX = 2  # compactions need a second copy
 DISK_SLACK_BYTES = 512 << 20  # for the Raft log and the history files, until they reach their limits
 
@@ -74,6 +74,12 @@ class ResourceLog:
         return growths(late)
 
     def problems_during(self, moments):
+        problems = self.leaks_during(moments)
+        if (ratio := rate_ratio(moments)) < RATE_RATIO_MIN:
+            problems.append(f"the rate fell to {ratio:.3f}")
+        return problems
+
+    def leaks_during(self, moments):
         found = [growth.description for growth in self.growths_during(moments) if growth.too_much]
         quarter = len(moments) // 4
         early = moments[:quarter]
@@ -82,8 +88,6 @@ class ResourceLog:
         data_growth = mean(one.data_bytes for one in late) - mean(one.data_bytes for one in early)
         if disk_growth > DISK_PER_DATA_BYTE_MAX * data_growth + DISK_SLACK_BYTES:
             found.append(f"the disk grew by {disk_growth / 1e6:.0f} MB, and the data by {data_growth / 1e6:.0f} MB")
-        if (ratio := rate_ratio(moments)) < RATE_RATIO_MIN:
-            found.append(f"the rate fell to {ratio:.2f}")
         return found
 
     def chart(self, note):
@@ -99,11 +103,16 @@ class ResourceLog:
 
 
 def rate_ratio(moments):
-    """The rate in the last 20 minutes ÷ in the first 20, or in halves of a shorter period."""
+    early, late = rate_windows(moments)
+    return _rate(*late) / _rate(*early)
+
+
+def rate_windows(moments):
+    """The first and last moment of the first 20 minutes, and of the last 20; or of the halves of a shorter period."""
     window_s = min(RATE_WINDOW_S, (moments[-1].seconds - moments[0].seconds) / 2)
     early = [moment for moment in moments if moment.seconds <= moments[0].seconds + window_s]
     late = [moment for moment in moments if moment.seconds >= moments[-1].seconds - window_s]
-    return _rate(late[0], late[-1]) / _rate(early[0], early[-1])
+    return (early[0], early[-1]), (late[0], late[-1])
 
 
 def _rate(earlier, later):

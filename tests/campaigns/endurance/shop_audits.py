@@ -5,16 +5,20 @@ import time
 from bisect import bisect_left
 from datetime import UTC, datetime
 
+from flotta import AsyncClient
 from flotta_backup.pitr.as_of import ENDS_EARLIER
 from flotta_backup.pitr.plan import NEAR_MS
 
+from tests.campaigns.endurance.profile_rewrites import PROFILES
 from tests.campaigns.endurance.shop_rows import (
+    FREIGHT,
     IMPORTED,
     LEDGER,
     ORDERS,
     PLACED,
     QUEUES,
     SHIPMENT,
+    SHIPPING,
     TICK,
     Order,
     check_complete,
@@ -23,11 +27,11 @@ from tests.campaigns.endurance.shop_rows import (
     check_ticks,
 )
 from tests.campaigns.transactions.appending_bank import TABLES
-from tests.campaigns.transactions.bank_copies import CLOCK_MARGIN_S, rows_of
+from tests.campaigns.transactions.bank_copies import CLOCK_MARGIN_S
 from tests.harness.cluster.process_cluster import until
 
 RESTORED = "restored-"
-ALL_TABLES = (*TABLES, ORDERS, LEDGER, QUEUES)
+ALL_TABLES = (*TABLES, ORDERS, LEDGER, QUEUES, PROFILES)
 PAGE_MS = 60_000
 LONG_S = 1_800  # for work that grows with the data
 
@@ -45,7 +49,7 @@ async def check_shop(client, shop, before_s, prefix=""):
         required = {name: bisect_left(times_s, before_s) for name, times_s in shop.acknowledged_s[kind].items()}
         check_complete(keys[kind], required)
     indexed = await orders.index("by_customer").count(timeout_ms=PAGE_MS)
-    assert indexed == len(keys[PLACED]) + len(keys[IMPORTED])
+    assert indexed == len(keys[PLACED]) + len(keys[IMPORTED]), f"the index has {indexed} orders"
 
     shipments = {entry.key.decode(): entry.value async for entry in ledger.scan(SHIPMENT, timeout_ms=PAGE_MS)}
     check_shipments(keys[PLACED], shipments, await jobs_left(client, prefix))
@@ -55,12 +59,15 @@ async def check_shop(client, shop, before_s, prefix=""):
 
 
 async def jobs_left(client, prefix=""):
-    stats = await client.queue("shipping", table=prefix + QUEUES).stats(timeout_ms=PAGE_MS)
-    assert not stats.partial and not stats.dead, stats
-    return stats.ready + stats.delayed + stats.running + stats.blocked
+    jobs = 0
+    for name in (SHIPPING, FREIGHT):
+        stats = await client.queue(name, table=prefix + QUEUES).stats(timeout_ms=PAGE_MS)
+        assert not stats.partial and not stats.dead, stats
+        jobs += stats.ready + stats.delayed + stats.running + stats.blocked
+    return jobs
 
 
-async def check_mirror(client, remote):
+async def check_mirror(client, mirror_address):
     async def digest_of(table):
         digest = hashlib.sha256()
         async for entry in table.scan(timeout_ms=PAGE_MS):
@@ -72,11 +79,12 @@ async def check_mirror(client, remote):
     async def is_equal():
         return await digest_of(remote.table(ORDERS)) == expected
 
-    await until(is_equal, "the mirror has all orders", LONG_S)
+    async with AsyncClient(mirror_address) as remote:
+        await until(is_equal, "the mirror has all orders", LONG_S)
 
 
-async def check_restore(cluster, client, shop, history, time_s):
-    """Restores all tables to a time at which the programs were running."""
+async def restore_tables(cluster, time_s):
+    """Restores all tables to that time. Returns the time before which they must have every acknowledged write."""
     ended_ms = time.time() * 1000
 
     async def is_archived():
@@ -102,5 +110,4 @@ async def check_restore(cluster, client, shop, history, time_s):
     before_s = time_s - CLOCK_MARGIN_S
     if ENDS_EARLIER in operation["outcome"]:
         before_s -= NEAR_MS / 1000
-    history.check_copy(await rows_of(client, RESTORED), before_s)
-    await check_shop(client, shop, before_s, RESTORED)
+    return before_s

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 ORDERS = "orders"  # indexed, growing, watched and mirrored
 LEDGER = "ledger"  # the effects of jobs
 QUEUES = "queues"
+SHIPPING = "shipping"  # a queue of consumers in the application
+FREIGHT = "freight"  # a queue of `flotta worker`
 PLACED = "placed/"
 IMPORTED = "imported/"
 SHIPMENT = "shipment/"
@@ -53,6 +55,14 @@ def check_complete(keys, required):
         present[customer] += 1
     lost = Counter(required) - present
     assert not lost, f"acknowledged orders are lost: {dict(lost)}"
+
+
+def check_merged_page(orders, customers, end, limit):
+    """`orders`: the result of a reverse query for these customers' numbers below `end`, which all exist."""
+    newest = [(number, customer) for number in range(end)[-limit:] for customer in customers]
+    expected = [order_of(PLACED, customer, number) for number, customer in sorted(newest, reverse=True)[:limit]]
+    returned = [(order.customer, order.number) for order in orders]
+    assert orders == expected, f"the newest orders of {customers} below {end} are not {returned}"
 
 
 def check_shipments(placed_keys, shipments, jobs):

@@ -4,10 +4,11 @@ import asyncio
 import json
 import os
 import signal
-import sys
-import time
+from collections import Counter
 from itertools import cycle
 
+from scripts.free_ports import HTTP_OFFSET
+from tests.campaigns.endurance.call_log import LOG
 from tests.harness.client.command_line import Operator
 from tests.harness.cluster.process_cluster import ProcessCluster, until
 
@@ -26,7 +27,7 @@ NEVER_KILLED = ("gateway-2", "coordinator-3", "node-3")  # a restart would hide 
 DOWN_S_MAX = 10
 PAUSE_S_MAX = 3
 CALM_S = (5, 25)  # between two faults
-UPGRADE_CALM_S = 2
+RECOVERY_S = 2
 
 
 class UpgradedCluster:
@@ -35,6 +36,7 @@ class UpgradedCluster:
     def __init__(self, folder, other, settings):
         self.processes = ProcessCluster(folder, shards=1, settings=settings)
         self.earlier = list(UPGRADE_ORDER) if other else []
+        self.faults = Counter()
         self._other = other
         self._operator = Operator(self.processes, folder / "flotta.toml")
 
@@ -42,21 +44,44 @@ class UpgradedCluster:
         await self._start(*UPGRADE_ORDER)
         await self.processes.bootstrap()
 
-    async def disturb(self, random, counts, stop):
-        """Until `stop` is set, and all processes are upgraded."""
+    async def disturb(self, random, workers, stop):
+        """Until `stop` is set, and all processes are upgraded. A fault of a worker follows each one of a server."""
         faults = [(self._pause, name) for name in UPGRADE_ORDER]
         faults += [(self._kill, name) for name in UPGRADE_ORDER if name not in NEVER_KILLED]
         for cause, name in cycle(random.sample(faults, len(faults))):
             if stop.is_set() and not self.earlier:
                 return
             await self._wait_until_safe(name)
-            await cause(name, random, counts)
+            await cause(name, random)
+            await asyncio.sleep(RECOVERY_S)
             if self.earlier:
-                await asyncio.sleep(UPGRADE_CALM_S)
-                await self._upgrade(self.earlier[0], counts)
-                await asyncio.sleep(UPGRADE_CALM_S)
+                await workers.disturb(stop)
+                await self._upgrade(self.earlier[0])
+                await asyncio.sleep(RECOVERY_S)
             else:
-                await asyncio.sleep(random.uniform(*CALM_S))
+                await asyncio.gather(workers.disturb(stop), asyncio.sleep(random.uniform(*CALM_S) - RECOVERY_S))
+
+    async def take_full_backup(self, timeout_s):
+        """The last step of an upgrade. A restarted admin service may forget the request, so each one gets it."""
+        requested_ms = {}  # by pid
+
+        async def is_complete():
+            pid = self.processes.pid("admin")
+            if pid not in requested_ms:
+                status, answer = await self.processes.admin("POST", "/admin/archive/full-backups", {})
+                if status >= 300:
+                    raise RuntimeError(answer)
+                requested_ms[pid] = answer["requested_ms"]
+            status, archive = await self.processes.admin("GET", "/admin/archive")
+            return status == 200 and (archive["full_backup_ms"] or 0) >= requested_ms[pid]
+
+        await until(is_complete, "the archive has a new full backup", timeout_s)
+        LOG.info("the archive has a new full backup")
+
+    def metrics_ports(self):
+        ports = {"gateway": self.processes.gateway_port, "gateway-2": self.processes.gateway_port + 1}
+        ports |= {name: self.processes.port(name) for name in self.processes.backend_names()}
+        return {name: port + HTTP_OFFSET for name, port in reversed(ports.items())}  # storage nodes first
 
     def logged_errors(self):
         """Such as a background check that found a difference. Kills and pauses cause only warnings."""
@@ -76,7 +101,7 @@ class UpgradedCluster:
             return
         if name.startswith("gateway"):
             name = self.processes.gateway_address(1 if name == "gateway" else 2)
-        await self._operator.run("may-restart", name, "--wait", "--wait-max", "5m")
+        await self._operator.run("may-restart", name, "--wait", "--wait-max", "15m")
 
     async def _end(self, name, by):
         self.processes.kill(name, by=by)
@@ -86,29 +111,32 @@ class UpgradedCluster:
 
         await until(has_ended, f"{name} ends")
 
-    async def _kill(self, name, random, counts):
-        log(f"kill {name}")
+    async def _kill(self, name, random):
+        LOG.info("kill %s", name)
         await self._end(name, signal.SIGKILL)
         await asyncio.sleep(random.uniform(1, DOWN_S_MAX))
         await self._start(name)
-        counts["faults: kills"] += 1
+        LOG.info("%s is back", name)
+        self.faults["kills"] += 1
 
-    async def _pause(self, name, random, counts):
-        log(f"pause {name}")
+    async def _pause(self, name, random):
+        LOG.info("pause %s", name)
         os.kill(self.processes.pid(name), signal.SIGSTOP)
         try:
             await asyncio.sleep(random.uniform(0.5, PAUSE_S_MAX))
         finally:
             os.kill(self.processes.pid(name), signal.SIGCONT)
-        counts["faults: pauses"] += 1
+        LOG.info("%s is back", name)
+        self.faults["pauses"] += 1
 
-    async def _upgrade(self, name, counts):
+    async def _upgrade(self, name):
         await self._wait_until_safe(name)
-        log(f"upgrade {name}")
+        LOG.info("upgrade %s", name)
         await self._end(name, signal.SIGTERM)
         await self.processes.command("start", name)
         self.earlier.remove(name)
-        counts["faults: upgrades"] += 1
+        LOG.info("%s is back", name)
+        self.faults["upgrades"] += 1
 
 
 def is_error(line):
@@ -117,8 +145,3 @@ def is_error(line):
         return json.loads(line)["level"] in ("error", "critical")
     except json.JSONDecodeError:
         return True
-
-
-def log(text):
-    """`Operator` replaces `sys.stdout` for the whole process while a command runs, which would swallow the line."""
-    print(f"{time.strftime('%X')} {text}", file=sys.__stdout__, flush=True)

@@ -6,8 +6,13 @@ from contextlib import redirect_stdout
 from dataclasses import replace
 
 import pytest
+from flotta import OutcomeUnknownError
 
 from bench.harness.machine import ProcessSample
+from tests.campaigns.endurance.call_log import LOG, CallLog, logging_to
+from tests.campaigns.endurance.freight_workers import is_failure
+from tests.campaigns.endurance.profile_rewrites import KEYS as PROFILE_KEYS
+from tests.campaigns.endurance.profile_rewrites import Profile, check_profiles
 from tests.campaigns.endurance.resource_log import Moment, ResourceLog
 from tests.campaigns.endurance.shop_rows import (
     PLACED,
@@ -15,13 +20,14 @@ from tests.campaigns.endurance.shop_rows import (
     TICK_LATE_MS_MAX,
     TICK_MS,
     check_complete,
+    check_merged_page,
     check_order,
     check_shipments,
     check_ticks,
     key_of,
     order_of,
 )
-from tests.campaigns.endurance.upgraded_cluster import is_error, log
+from tests.campaigns.endurance.upgraded_cluster import is_error
 
 KEYS = [key_of(PLACED, "ann", number) for number in range(3)]
 SHIPMENTS = {key_of(SHIPMENT, "ann", number): 1 for number in range(3)}
@@ -65,12 +71,46 @@ def test_schedule_that_stops_early_is_found():
         check_ticks({0: 1}, until_ms=TICK_LATE_MS_MAX + 1)
 
 
-def test_failure_is_logged_with_its_time_while_a_command_captures_stdout(monkeypatch):
+def test_failure_is_logged_with_its_time_while_a_command_captures_stdout(monkeypatch, tmp_path):
     terminal = io.StringIO()
     monkeypatch.setattr("sys.__stdout__", terminal)
-    with redirect_stdout(io.StringIO()):
-        log("FAILED transfers")
-    assert re.fullmatch(r"\d\d:\d\d:\d\d FAILED transfers\n", terminal.getvalue())
+    with redirect_stdout(io.StringIO()), logging_to(tmp_path / "log"):
+        LOG.info("FAILED transfers")
+    assert re.fullmatch(r"\S+ \d\d:\d\d:\d\d,\d+ FAILED transfers\n", terminal.getvalue())
+
+
+def test_failed_calls_and_wrong_results_are_recorded():
+    calls = CallLog()
+    with calls.attempt("puts"):
+        raise OutcomeUnknownError("late")
+    with calls.attempt("gets"):
+        check_complete([], {"ann": 1})
+    assert (calls.total(), len(calls.failures), len(calls.anomalies)) == (0, 1, 1)
+
+
+def test_wrong_any_of_pages_are_found():
+    page = [order_of(PLACED, "bob", 4), order_of(PLACED, "ann", 4), order_of(PLACED, "bob", 3)]
+    check_merged_page(page, ["ann", "bob"], end=5, limit=3)
+    for wrong in (page[:2], page[::-1], [order_of(PLACED, "eve", 4), *page[1:]]):
+        with pytest.raises(AssertionError, match="newest orders"):
+            check_merged_page(wrong, ["ann", "bob"], end=5, limit=3)
+
+
+@pytest.mark.parametrize(
+    ("row", "problem"), [(Profile(1, 3), "lacks rewrite"), (Profile(2, 2), "has lost"), (Profile(2, 4), "has more")]
+)
+def test_lost_rewrites_and_updates_are_found(row, problem):
+    rows = dict.fromkeys(PROFILE_KEYS, Profile(generation=2, logins=3))
+    logins = dict.fromkeys(PROFILE_KEYS, 3)
+    check_profiles(rows, 2, logins, logins)
+    with pytest.raises(AssertionError, match=problem):
+        check_profiles(rows | {PROFILE_KEYS[7]: row}, 2, logins, logins)
+
+
+def test_errors_of_jobs_are_found_in_the_log_of_workers():
+    line = "2026-03-02 09:00:00,412 ERROR [7] freight 64 attempt 1/100 retried after 0.1 s: "
+    assert is_failure(line + "AssertionError: ['ann', 3] ran after number 1")
+    assert not is_failure(line + "its process was killed by signal 9")
 
 
 def problems_of(*, leaked_mb=0, leaked_files=0, leaked_threads=0, disk_factor=1, slowing=0):
@@ -93,7 +133,7 @@ def problems_of(*, leaked_mb=0, leaked_files=0, leaked_threads=0, disk_factor=1,
         ({"leaked_files": 1}, "open files grew"),
         ({"leaked_threads": 1}, "threads grew"),
         ({"disk_factor": 4}, "the disk grew"),
-        ({"slowing": 5}, "the rate fell"),
+        ({"slowing": 3}, "the rate fell"),
     ],
 )
 def test_growth_without_data_is_found(fault, problem):
