@@ -2,7 +2,8 @@
 
 A seed draws one `Case`, and no other faults. All checks of `ShardWorld` apply, and these in addition:
 
-- Logs stay short on all nodes, and spills within their limit, whatever the new replica does.
+- Logs stay short on all nodes, and spills within their limit, whatever the new replica does. Only a replica that
+  applies its backlog may have a longer log, until it has caught up.
 - The replica becomes a voter while the writes continue, but not before it has installed its snapshot.
 - One snapshot from each leader is enough.
 - A leader reports the replica as starved only if its disk is too small, and only until the replica has caught up.
@@ -51,6 +52,10 @@ def is_catch_up(seed: int) -> bool:
     return seed % SEEDS_PER_CATCH_UP == SEEDS_PER_CATCH_UP - 1
 
 
+def _log_entries(status: GroupStatus) -> int:
+    return status.last_index - status.first_index + 1
+
+
 class CatchUpWorld(ShardWorld):
     def __init__(self, seed: int, echo: Callable[[str], None] | None = None) -> None:
         self.case = list(Case)[seed // SEEDS_PER_CATCH_UP % len(Case)]
@@ -66,14 +71,15 @@ class CatchUpWorld(ShardWorld):
         raft = replace(draw_delays(raft, seed, plain=False), spill_bytes_max=spill_bytes_max)
         # A shard has at most five first voters, so the sixth node is free.
         super().__init__(Profile(seed, nodes=6, groups=1, run_ms=0, raft=raft), echo)
-        self._newcomer = 0  # the node number
+        self._catching_up: set[int] = set()  # node numbers
 
     def run(self) -> None:
         self.settle()
         self._wait_for(lambda: any(status.first_index > 2 for status in self._statuses()), "a compaction")
-        self._newcomer = next(number for number, node in self.processes.items() if GROUP not in node.intents)
-        node = self.processes[self._newcomer]
-        replica = self.admin.add_voter(GROUP, self._newcomer)
+        newcomer = next(number for number, node in self.processes.items() if GROUP not in node.intents)
+        self._catching_up.add(newcomer)
+        node = self.processes[newcomer]
+        replica = self.admin.add_voter(GROUP, newcomer)
         self.world.scheduler.every(150 * US_PER_MS, lambda: self.admin.step(GROUP))
         snapshots: set[int] = set()  # the indexes of those that the replica installs
         node.on_effects = lambda effects: snapshots.update(install.index for install in effects.installs)
@@ -81,6 +87,7 @@ class CatchUpWorld(ShardWorld):
             self._wait_for(lambda: node.driver.installing(GROUP), "the start of the install")
         if self.case is Case.LEADER_CHANGES and (leader := self.admin.leader_of(GROUP)) is not None:
             leader.crash(power=True, why="during a catch-up")
+            self._catching_up.add(leader.number)
         elif self.case is Case.REPLICA_PAUSES:
             node.pause()
             self._wait(5_000)
@@ -106,6 +113,7 @@ class CatchUpWorld(ShardWorld):
             lambda: not self._starved() and not any(status.spill_bytes for status in self._statuses()),
             "the end of the spill",
         )
+        self._wait_for(lambda: max(map(_log_entries, self._statuses())) <= LOG_ENTRIES_MAX, "the backlog's compaction")
         self.world.transcript.count("catch_ups")
         self._stop_clients()
         self.settle(idle=True)
@@ -139,10 +147,10 @@ class CatchUpWorld(ShardWorld):
     def _check_bounds(self) -> None:
         raft = self.profile.raft
         for status in self._statuses():
-            entries = status.last_index - status.first_index + 1
+            entries = _log_entries(status)
             node = self.processes[node_of(status.replica)]
             # A replica that applies its backlog is ahead of its flushes.
-            is_bounded = node.number != self._newcomer or node.driver.installing(GROUP)
+            is_bounded = node.number not in self._catching_up or node.driver.installing(GROUP)
             if is_bounded and entries > LOG_ENTRIES_MAX:
                 raise SafetyViolation(f"{node.name} has {entries} entries in memory")
             # The limit is compared with an estimate, before entries are added.
