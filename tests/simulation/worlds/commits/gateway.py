@@ -26,7 +26,17 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt, Reason, Unanswered
 from flotta_proto.flotta.indexes_pb2_grpc import IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
-from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_KEYED, DECIDE_QUERIED, Operation, OperationKind, Reply
+from flotta_proto.flotta.storage_pb2 import (
+    DECIDE,
+    DECIDE_KEYED,
+    DECIDE_QUERIED,
+    DELETE,
+    PUT,
+    TXN,
+    Operation,
+    OperationKind,
+    Reply,
+)
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
 
 from tests.simulation.worlds.commits.router import ROUTED_METHODS, CommitRouter
@@ -34,7 +44,7 @@ from tests.simulation.worlds.commits.router import ROUTED_METHODS, CommitRouter
 if TYPE_CHECKING:
     from tests.simulation.worlds.commits.site import CommitSite
 
-_DECIDES = (DECIDE, DECIDE_KEYED, DECIDE_QUERIED)
+_COMMITTING = (DECIDE, DECIDE_KEYED, DECIDE_QUERIED, TXN, PUT, DELETE)
 
 
 class CommitGateway:
@@ -116,7 +126,7 @@ class _MessageLink:
             if not self._gateway.is_dead:
                 call = attempt.owner
                 is_repeated = self._world.delays.send(call.kind, partial(self._arrive, attempt), is_reply=False)
-                if is_repeated and call.kind in _DECIDES:  # the copy stands for a retry by the gateway
+                if is_repeated and call.kind in _COMMITTING:  # the copy stands for a retry by the gateway
                     call.history = replace(call.history, in_doubt=True)
         return None
 
