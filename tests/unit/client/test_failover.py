@@ -1,10 +1,13 @@
 """Which calls fail over, and when: a silent gateway differs from a slow one. The tests control the clock."""
 
+from unittest.mock import patch
+
 import pytest
 from flotta.transport.calls import Kind
 from flotta.transport.liveness import TICK_S
 from flotta_cluster.health.health_call import CUT_OFF, CUT_OFF_CODE
 from flotta_cluster.older_peers import ISOLATED
+from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from tests.harness.network.http2_peer import Peer, Wired
@@ -84,6 +87,53 @@ def test_unanswered_health_checks_count_only_without_other_replies(answers_other
         if answers_others:
             wired.peer.reply(wired.start()[1], b"")
     assert (call.failure is None) == answers_others
+
+
+def test_a_reset_by_a_proxy_does_not_delay_the_failover_of_other_calls():
+    wired = Wired(Kind.ALONE)
+    wired.peer.health_trailers = None
+    _, stream = wired.start()
+    call = sent(wired)
+    wired.wait(2.4)
+    wired.peer.reset(stream, ErrorCodes.INTERNAL_ERROR)
+    wired.wait(1)
+    assert call.failure.is_failover
+
+
+@pytest.mark.parametrize("kind", [Kind.ALONE, Kind.WAITING])
+@pytest.mark.parametrize(("failing_s", "fails_over"), [(1.6, False), (4, True)])
+def test_health_checks_that_a_proxy_fails_are_unanswered(kind, failing_s, fails_over):
+    wired = Wired(kind)
+    call = sent(wired)
+    with patch.object(wired.peer, "reply", lambda stream, _: wired.peer.reset(stream, ErrorCodes.INTERNAL_ERROR)):
+        wired.wait(failing_s)
+    wired.wait(5)
+    assert (call.failure is not None) == fails_over
+
+
+def test_a_lock_wait_stays_when_goaway_refuses_its_health_check():
+    wired = Wired(Kind.WAITING)
+    wired.peer.health_trailers = None
+    call = sent(wired)
+    wired.wait(1.4)
+    wired.peer.go_away(call.stream.number)
+    wired.wait(10)
+    assert call.failure is None
+
+
+@pytest.mark.parametrize("has_goaway", [False, True])
+def test_slow_calls_follow_another_call_only_if_health_checks_are_impossible(has_goaway):
+    wired = Wired(Kind.ALONE)
+    without_id = sent(wired, may_fail_over=False)
+    call = sent(wired)
+    if has_goaway:
+        wired.peer.go_away(call.stream.number)
+    wired.wait(1)
+    assert call.failure is None
+    wired.core.suspect()
+    wired.wait(TICK_S)
+    assert (call.failure is not None) == has_goaway
+    assert without_id.failure is None
 
 
 def test_a_gateway_that_is_cut_off_loses_only_its_slow_calls():

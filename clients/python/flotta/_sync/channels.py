@@ -131,6 +131,13 @@ class Channels:
                     return True
         return False
 
+    def suspect(self, address: str) -> None:
+        """Notify the connections to a server that a call has left it."""
+        for kind in Kind:
+            if pool := self._pools.get((address, kind)):
+                for connection in pool.connections.copy():
+                    connection.core.suspect()
+
     def close(self) -> None:
         """Close the connections; their calls fail."""
         self._closed.set()

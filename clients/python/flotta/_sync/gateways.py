@@ -281,6 +281,8 @@ class Gateways:
         """Use the next gateway, unless another call has turned from this one already."""
         if self._address == address:
             self._address = self._successors[address]
+        if self._address != address:
+            self._channels.suspect(address)
         if is_failover:
             self._failover_s = time.monotonic()
 

@@ -7,6 +7,7 @@ Invariants:
 - A call fails as "not sent" only if no server can have begun it.
 - Once `ended` is set, no method needs to be called again, so a core that was interrupted can simply be discarded.
 - A ping shows only that the connection is alive, since a proxy answers it. Only replies show that the gateway is.
+  A stream that ends as UNAVAILABLE is no reply: that is how a proxy reports a lost gateway.
 - A call that was sent is abandoned early only if it `may_fail_over`, and has time left for that.
 """
 
@@ -73,6 +74,12 @@ class Core:
     def end(self, reason: str) -> None:
         """The owner then wakes all callers, which `abandon` their calls. Any thread."""
         self.ended = self.ended or reason
+
+    def suspect(self) -> None:
+        """Another call has left this gateway. After a GOAWAY no health check can be sent, so slow calls follow it. Any
+        thread."""
+        if self.http2.is_leaving:
+            self._cut_off = self._cut_off or "another call has failed there"
 
     def ping_less(self, refusals: int) -> None:
         """Adapt a new connection to a server that has closed earlier ones for their pings (gRPC proposal A8)."""
@@ -153,6 +160,7 @@ class Core:
             oldest_s = min((call.submitted_s for call in oldest if call is not None), default=now_s)
             # A full connection has no stream for a check, so a reply to any call has to do. Lock waits owe none.
             is_owed = http2.room > 0 or self._kind is not Kind.WAITING
+            liveness.has_lost_check &= is_owed
             liveness.is_checking = is_owed and liveness.is_check_due(oldest_s, now_s)
             if liveness.is_checking and http2.room <= 0 and self._cut_off:
                 self._fail_over_slow_calls(now_s)
@@ -211,9 +219,11 @@ class Core:
         liveness.silent_s = 0.0
         changed: list[Stream] = []
         finished_before = len(self.finished)
+        has_progress = False
         try:
             self.http2.receive(data, changed)
             for stream in changed:
+                has_progress = has_progress or stream.status is None or stream.status.code is not Code.UNAVAILABLE
                 if stream.path == PIPELINE:
                     self._pipeline.read(stream, now_s)
                 elif stream in self._alone:
@@ -221,8 +231,9 @@ class Core:
                 self.http2.acknowledge(stream)
         except (ProtocolError, DecodeError) as error:
             self.end(f"the server violated the protocol: {error}")
-        if changed or self.http2.has_uploaded:
+        if has_progress or self.http2.has_uploaded:
             liveness.unchecked_s = 0.0
+            liveness.has_lost_check = False
             self.http2.has_uploaded = False
         if len(self.finished) > finished_before:
             if self._asked == 1:
@@ -233,6 +244,7 @@ class Core:
         if self._check is not None and (status := self._check.status) is not None:
             self._check = None
             liveness.is_checking = False
+            liveness.has_lost_check = status.code is Code.UNAVAILABLE
             self._take_health(status.trailers)
             if self._cut_off:
                 self._fail_over_slow_calls(now_s)

@@ -33,6 +33,7 @@ class ServerLiveness:
         self.silent_s = self.unchecked_s = 0.0
         self.round_trip_s = 0.0
         self.is_checking = False
+        self.has_lost_check = False  # a proxy has failed a check, so the gateway still owes an answer
         self._ping_after_s, self._check_every_s = _INTERVALS_S.get(kind, (SLOW_S, TICK_S))
         self._pinged_s = math.inf  # `silent_s` at the ping
         self._ticked_s = self.checked_s = now_s
@@ -46,6 +47,7 @@ class ServerLiveness:
 
     def reset(self, now_s: float) -> None:
         """The connection is idle, so the server owes nothing."""
+        self.has_lost_check = False
         self._ticked_s = now_s
 
     def tick(self, now_s: float) -> bool:
@@ -54,7 +56,7 @@ class ServerLiveness:
         if not self.silent_s:
             self._pinged_s = math.inf
         self.silent_s += step_s
-        self.unchecked_s = self.unchecked_s + step_s if self.is_checking else 0.0
+        self.unchecked_s = self.unchecked_s + step_s if self.is_checking or self.has_lost_check else 0.0
         if self._pinged_s == math.inf and self.silent_s >= self._ping_after_s:
             self._pinged_s = self.silent_s
             return True
