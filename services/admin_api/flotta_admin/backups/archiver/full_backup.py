@@ -123,7 +123,7 @@ class FullBackup:
                     transactions[table_id] = True
 
         state = await self._coordinators.state(all_tables=True)
-        shard_ids = sorted(state.shards, key=table_of)
+        shard_ids = sorted(state.shards, key=lambda shard_id: (table_of(shard_id), shard_id))
         merged = _merged_tables(state)
         async with asyncio.TaskGroup() as tasks:
             for table_id, some in groupby(shard_ids, table_of):
