@@ -1,4 +1,4 @@
-"""Runs real applications with the settings of docs/how-to/migrate/moving-from-redis.md: `make applications-test`.
+"""Runs real applications with the settings of docs/how-to/migrate: `make applications-test`.
 
 Each has a module `run_<name>.py` with `REQUIREMENTS`, which are installed with a wheel of the SDK under
 build/applications, and `async def run(deployment) -> str`, which returns what it measured.
@@ -14,15 +14,13 @@ import sys
 import traceback
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
-
-from scripts.test_frameworks import build_wheel  # noqa: E402
-from tests.campaigns.applications.deployment import BUILD, HERE, Deployment  # noqa: E402
-from tests.harness.cluster.process_cluster import running  # noqa: E402
+from scripts.test_frameworks import build_wheel
+from tests.campaigns.applications.deployment import BUILD, HERE, Deployment
+from tests.harness.cluster.process_cluster import running
 
 
 async def run_application(name: str, wheel: Path) -> str:
-    module = importlib.import_module(f"run_{name}")
+    module = importlib.import_module(f"tests.campaigns.applications.run_{name}")
     folder = BUILD / name / "cluster"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
