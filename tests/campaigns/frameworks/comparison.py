@@ -51,7 +51,8 @@ class Subject:
         return getattr(self, operation[0])(*operation[1:])
 
     def check_outage(self, operation: Operation) -> None:
-        with suppress(flotta.UnavailableError):
+        # A connection attempt can outlast an outage. In the next one, a write is then sent, and its outcome is unknown.
+        with suppress(flotta.UnavailableError, flotta.OutcomeUnknownError):
             raise AssertionError(f"{operation} returned {self.apply(operation)!r} without a gateway")
 
 
@@ -61,6 +62,7 @@ class Gateways:
     def __init__(self, url: str, cleanup: ExitStack) -> None:
         host, _, port = url.removeprefix("flotta://").rpartition(":")
         self._target, self._lock = (host, int(port)), threading.Lock()
+        self._outages = 0
         self.arm("none", 0)
         servers = [socketserver.ThreadingTCPServer(("127.0.0.1", 0), self._relay) for _ in range(2)]
         for server in servers:
@@ -74,8 +76,11 @@ class Gateways:
     def arm(self, fault: str, after_messages: int) -> None:
         with self._lock:
             self._fault, self._countdown, self.down = fault, after_messages, None
+            if fault == "outage":
+                self._outages += 1
 
     def _relay(self, near: socket.socket, _address: object, server: object) -> None:
+        outages = self._outages
         with suppress(ConnectionError), socket.create_connection(self._target) as far:
             for end in (near, far):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -83,6 +88,8 @@ class Gateways:
                 for source in select.select([near, far], [], [], 0.05)[0]:
                     time.sleep(0.001)  # latency lets the callers' requests interleave
                     data = source.recv(1 << 16)
+                    if self._outages != outages:  # a slow relay must not deliver what was sent during an outage
+                        return
                     if not data or self._drops(server, "lost request" if source is near else "lost reply"):
                         return
                     (far if source is near else near).sendall(data)
