@@ -81,6 +81,10 @@ class LinkEvents(Protocol[OwnerT]):
 
     def replied(self, address: str, replies: Sequence[tuple[Attempt[OwnerT], Reply]]) -> None: ...
 
+    def replied_late(self, address: str, reply: Reply) -> None:
+        """The reply to an attempt that was forgotten, or reported as unanswered."""
+        ...
+
     def unanswered(self, address: str, unanswered: Unanswered[OwnerT]) -> None: ...
 
 
@@ -246,15 +250,20 @@ class StorageLink(Generic[OwnerT]):
         waiting = self._waiting
         message = ReplyFrame.FromString(data)
         answered = []
+        late = []
         for reply in message.replies:
             attempt = waiting.pop(reply.call, None)
             if attempt is not None:
                 self._bytes -= attempt.size
                 answered.append((attempt, reply))
+            else:
+                late.append(reply)
         if message.leaving and self._state is _LinkState.UP:
             self._leave()
         if answered:
             self._events.replied(self.address, answered)
+        for reply in late:  # last, or closing a call would forget an attempt in `answered`, and count its bytes twice
+            self._events.replied_late(self.address, reply)
         self._finish_if_done()
 
     def down(self, reason: str) -> None:

@@ -134,6 +134,11 @@ class FakeNode(sp_grpc.ShardsServicer):
         for write in self._writers:
             self._later(write, sp.ReplyFrame(leaving=True))
 
+    def send(self, reply: sp.Reply) -> None:
+        """Answer a request that `fault` has dropped. The node must have one client."""
+        (write,) = self._writers
+        self._later(write, sp.ReplyFrame(replies=[reply]))
+
     async def kill(self) -> None:
         """Cut every stream and close the port."""
         if self._server is not None:

@@ -250,13 +250,55 @@ async def test_unanswered_read_is_retried(cluster: FakeCluster, start_gateway: S
     assert (await stub.Put(put())).status.code == Status.TIMEOUT
 
 
-async def test_late_reply_to_abandoned_attempt_is_dropped(cluster: FakeCluster, start_gateway: Start) -> None:
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_late_replies_answer_open_calls(cluster: FakeCluster, start_gateway: Start, is_silent: bool) -> None:
+    gateway, stub = await start_gateway(cluster, attempt_ms=60_000 if is_silent else 20)
+    await stub.Put(put())
+    leader = cluster.leader_of(SHARD)
+    link = gateway.core.links.link_to(leader.address)
+    held: list[sp.Reply] = []
+
+    def answer_previous_attempt(op: sp.Operation) -> str:
+        if held:
+            leader.send(held.pop())
+        held.append(cluster.shards.execute(op))
+        if is_silent:
+            link.set_silent(True)
+            link.set_silent(False)
+        return "drop"
+
+    leader.fault = answer_previous_attempt
+    assert (await stub.Put(put("id-1"))).version == 102
+    assert (await stub.Get(get())).kv.value == b"v"
+    cluster.shards.rows.clear()
+    assert (await stub.Get(get())).status.code == Status.NOT_FOUND
+    assert gateway.core.dispatcher.calls_open == 0
+    assert not gateway.core.dispatcher._open._overdue
+
+
+async def test_late_refusal_does_not_end_a_call(cluster: FakeCluster, start_gateway: Start) -> None:
+    _, stub = await start_gateway(cluster, attempt_ms=20)
+    leader = cluster.leader_of(SHARD)
+
+    def refuse_second_attempt_late(_op: sp.Operation) -> str | None:
+        if len(leader.seen) == 3:
+            leader.send(sp.Reply(call=leader.seen[1].call, code=Status.PRECONDITION_FAILED))
+        return "drop" if len(leader.seen) <= 3 else None
+
+    leader.fault = refuse_second_attempt_late
+    assert (await stub.Put(put("id-1"))).status.code == Status.OK
+
+
+async def test_reply_after_the_deadline_is_dropped(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster, attempt_ms=100, deadline_default_ms=500)
     await stub.Put(put(), timeout=20)
-    cluster.leader_of(SHARD).delay_s = 0.25
+    leader = cluster.leader_of(SHARD)
+    leader.fault = lambda _op: "drop"
     answer = await stub.Get(get())
     assert answer.status.code == Status.TIMEOUT
-    cluster.leader_of(SHARD).delay_s = 0.0
+    for op in leader.seen:
+        leader.send(sp.Reply(call=op.call, code=Status.OK, value=b"late"))
+    leader.fault = None
     assert (await stub.Get(get(), timeout=20)).kv.value == b"v"
     assert all(link.requests_open == 0 for link in gateway.core.links.links())
 

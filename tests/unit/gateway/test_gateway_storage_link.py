@@ -27,6 +27,7 @@ class Setup:
         hub: Any = self.hub
         self.links = Links(hub, self.turns)
         self.answered: list[str] = []
+        self.late: list[int] = []
         self.lost_for: dict[str, tuple[Reason, str]] = {}
         self.link: StorageLink[str] = StorageLink("node:1", self, OPTIONS, self.links, b"hello", lambda: 0.0)
         self.tasks = [asyncio.create_task(self.links.run()), asyncio.create_task(self.link.run())]
@@ -36,6 +37,9 @@ class Setup:
         for attempt, _ in replies:
             assert attempt.owner not in self.answered and attempt.owner not in self.lost_for
             self.answered.append(attempt.owner)
+
+    def replied_late(self, address: str, reply: Reply) -> None:
+        self.late.append(reply.call)
 
     def unanswered(self, address: str, lost: Unanswered[str]) -> None:
         for attempt in lost.attempts:
@@ -93,6 +97,7 @@ async def test_queued_requests_flush_on_connect_with_one_frame_per_turn(setup: S
     await until(lambda: setup.frames(link) == [[1, 2]])
     await setup.answer(link, 2, 1, 77)
     assert setup.answered == ["b", "a"]
+    assert setup.late == [77]
     assert setup.link.requests_open == 0
     with setup.turns:
         setup.submit("c")

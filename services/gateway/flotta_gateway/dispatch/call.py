@@ -54,6 +54,7 @@ class GatewayCall:
     extra_ms = 0  # an attempt has this much more time than usual
     route: Route | None = None
     attempt: Attempt[GatewayCall] | None = None
+    overdue: tuple[int, ...] = ()  # numbers of earlier attempts whose late replies can still answer the call
     link: AttemptLink | None = None
     history: AttemptHistory = retry.NO_ATTEMPTS
     last: Failure | None = None

@@ -12,7 +12,8 @@ the outcome.
 Invariants:
 - Each submitted call is answered exactly once, within about 10 ms after its deadline at the latest, unless it was
   abandoned.
-- Each attempt has its own number, and a link drops the reply to an attempt that was given up.
+- Each attempt has its own number. The reply to an attempt that was given up can only end its call with a result, and
+  never causes a retry.
 - `flotta_cluster.retry` decides what to do after a failure. Only requests to mirrors have further rules.
 """
 
@@ -339,6 +340,19 @@ class Dispatcher:
             self._observer.answered(kind, OK, count)
         self._send(outgoing, now_ms)
 
+    def replied_late(self, address: str, reply: Reply) -> None:
+        """Take the reply to an attempt that was given up. Otherwise a node that is too slow for each attempt would
+        serve all of them, and the call would still fail. A refusal says nothing about later attempts."""
+        overdue = self._open.find_overdue(reply.call)
+        if overdue is None:
+            return
+        call, route = overdue
+        if reply.code == OK:
+            self._observer.answered(call.kind, OK, call.weight)
+            self._replied(call, reply, address, route.shard_count, self._clock.monotonic_ms(), {}, {})
+        elif reply.code == KvCode.NOT_FOUND and call.kind == GET:
+            self.refuse(call, retry.failure_of_reply(reply, address, route.shard_count))
+
     def _replied(
         self,
         call: GatewayCall,
@@ -393,6 +407,8 @@ class Dispatcher:
         for attempt in unanswered.attempts:
             call = attempt.owner
             if call.attempt is attempt:
+                if unanswered.reason is Reason.LOST:
+                    self._open.note_overdue(call)
                 call.attempt = None
                 self._open.stop_waiting(call)
                 failure = no_reply(call, address, unanswered.reason, unanswered.message)

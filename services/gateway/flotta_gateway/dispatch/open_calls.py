@@ -8,13 +8,16 @@ from typing import Final
 
 from flotta_cluster import retry
 from flotta_cluster.requests.request_kinds import KINDS
-from flotta_cluster.shard_map import ShardMap
+from flotta_cluster.shard_map import Route, ShardMap
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, READ_TXN, TXN
 from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.deadlines import DeadlineWheel
 from flotta_gateway.dispatch.call import GatewayCall
 
 TICK_MS: Final = 10
+# The retry of such a request may still be on its way when a late reply ends the call. It leaves nothing at the node.
+_ACCEPT_LATE_REPLIES: Final = frozenset({GET, PUT, DELETE, TXN, READ_TXN})
 
 
 class OpenCalls:
@@ -36,6 +39,7 @@ class OpenCalls:
         self._ticker: asyncio.TimerHandle | None = None
         self._waiting: dict[GatewayCall, None] = {}  # each has a timer
         self._resumed: list[GatewayCall] = []  # to resume at the end of this turn
+        self._overdue: dict[int, tuple[GatewayCall, Route]] = {}  # by attempt number; only of open calls
 
     def start_ticker(self) -> None:
         """Look at the deadlines from now on, for as long as calls are open."""
@@ -90,7 +94,18 @@ class OpenCalls:
         """The time of the running attempt is up, but not that of the call. Returns whether the attempt was sent."""
         if KINDS[call.kind].waits_for_turn and call.attempt and call.link and call.link.has_sent(call.attempt):
             return True  # the node may run the function only now: its answer counts until the next attempt leaves
+        self.note_overdue(call)
         return self.give_up_attempt(call)
+
+    def note_overdue(self, call: GatewayCall) -> None:
+        """Remember the running attempt before it is given up: its node may only be slow."""
+        if call.kind in _ACCEPT_LATE_REPLIES and call.attempt is not None and call.route is not None:
+            self._overdue[call.attempt.number] = (call, call.route)
+            call.overdue += (call.attempt.number,)
+
+    def find_overdue(self, number: int) -> tuple[GatewayCall, Route] | None:
+        """The call and the route of such an attempt, while the call is open."""
+        return self._overdue.get(number)
 
     def close(self, call: GatewayCall) -> None:
         """Forget a call that was answered, or abandoned."""
@@ -98,6 +113,10 @@ class OpenCalls:
             self.stop_waiting(call)
         if call.attempt is not None:
             self.give_up_attempt(call)
+        if call.overdue:
+            for number in call.overdue:
+                del self._overdue[number]
+            call.overdue = ()
         self.deadlines.discard(call)
         self.bytes -= call.size
         call.size = 0
