@@ -236,6 +236,36 @@ def test_a_retry_gets_its_commit_although_its_own_row_is_in_the_range(node):
     assert "already used with a different payload" in send(node, request).status.message
 
 
+def test_reservations_queue_only_if_their_queries_overlap(node):
+    blue = blue_query(node)
+    red = IndexRead(index_id=blue.index_id, index="by_room", start=b"s:red#", end=b"s:red$")
+    up_to_green = IndexRead(index_id=blue.index_id, index="by_room", start=b"s:", end=b"s:green")
+    calls = []
+    for ticket, query in enumerate((blue, red, up_to_green), start=1):
+        request = request_of(node, query, puts(new_key(), value=b"{}"), ticket=ticket, hold_ms=1_000)
+        calls.append(begin(node, request, "Reserve"))
+        node.cluster.wait(200)
+    assert [call.done() for call in calls] == [True, True, False]
+    node.cluster.wait(1_000)
+    assert {call.result().status.code for call in calls} == {Status.OK}
+
+
+def test_crowds_that_write_into_each_others_range_finish():
+    """They do not queue for each other at the first shard, so their reservations can form a cycle."""
+    with small_cluster(shards=8) as cluster:
+        node = Node(cluster)
+        blue = blue_query(node)
+        red = IndexRead(index_id=blue.index_id, index="by_room", start=b"s:red#", end=b"s:red$")
+        calls = []
+        for number in range(16):
+            calls.append(begin(node, request_of(node, blue, puts(b"r%d" % number, value=RED))))
+            calls.append(begin(node, request_of(node, red, puts(b"b%d" % number, value=BLUE))))
+        cluster.wait(3_000)
+        assert {call.result().status.code for call in calls} == {Status.OK}
+        outcomes = [call.result().succeeded for call in calls]
+        assert outcomes in ([True, False] * 16, [False, True] * 16)
+
+
 def test_losers_of_a_race_give_up_at_the_first_shard(monkeypatch):
     async def counting(commit, kind, asked, *others, **options):
         reserved.extend(part.group for part, _ in asked if kind == pb.RESERVE)

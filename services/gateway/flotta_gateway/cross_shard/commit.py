@@ -402,7 +402,8 @@ class _Commit:
         self._reserved = ()
         for together in reservation_rounds(self._request, ordered):
             self._reserved = [*self._reserved, *together]
-            answers = await self._ask(RESERVE, [(part, reserved_txn(self._request, part)) for part in together])
+            asked = [(part, reserved_txn(self._request, part, self._ticket)) for part in together]
+            answers = await self._ask(RESERVE, asked)
             for part, answer in zip(together, answers, strict=True):
                 if isinstance(answer, Reply):
                     self._has_queued |= bool(answer.value)

@@ -38,7 +38,6 @@ IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
 _NO_VERSION: Final = (1 << 64) - 1
 _NO_INDEX: Final = 0  # no shard has an index with this id, so its compare fails
 _ANY_KEY: Final = b"!"
-_TURN_KEY: Final = b""  # no row has it
 # A shard refuses such an id once it may have forgotten it, so a very late decide cannot commit a second time.
 _TIMED_ID: Final = re.compile(r"flotta:[0-9]{1,16}:")
 
@@ -189,19 +188,21 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
     return list(parts.values())
 
 
-def reserved_txn(request: CrossShardRequest, part: ShardPart) -> Txn:
+def reserved_txn(request: CrossShardRequest, part: ShardPart, ticket: int) -> Txn:
     """The keys that a part reserves. Transactions that query and write one table may conflict, but each in
-    other shards. So they also reserve a common key, and queue at the first shard while they hold nothing."""
+    other shards. So they also reserve a *turn key*, which makes them writers of their queried ranges in every shard.
+    Those with overlapping queries then queue at the first shard, while they hold nothing. Each has its own key, so that
+    the others do not queue."""
     if not _has_turn_key(request, part):
         return part.txn
     txn = Txn(compares=part.txn.compares, success=part.txn.success)
-    txn.success.add().delete.key = _TURN_KEY
+    txn.success.add().delete.key = b"\0%d" % ticket
     return txn
 
 
 def reservation_rounds(request: CrossShardRequest, ordered: Sequence[ShardPart]) -> list[list[ShardPart]]:
-    """The parts to reserve together. Each is a round of its own, except that the holder of a table's common key has no
-    such rival in its further shards. One by one, the first reservations would expire before the last is granted."""
+    """The parts to reserve together. Each is a round of its own, except that the holder of a turn key has no such
+    rival in its table's further shards. One by one, the first reservations would expire before the last is granted."""
     rounds: list[list[ShardPart]] = []
     for (_, has_turn_key), parts in groupby(ordered, lambda part: (part.table, _has_turn_key(request, part))):
         first, *others = parts
