@@ -37,7 +37,7 @@ SHARED_JOBS = (
     "planted",
     "fuzz platforms frameworks counts",
     "bank growth limits network mixed soak",
-    "indexes public queues marked alerts",
+    "indexes public queues groups marked alerts",
     "bookings models rewrite applications bursts",
 )
 SIZES = ("seeds", "planted", "minutes", "races", "fuzz_seconds")
@@ -89,6 +89,8 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     rewrite = f"{keep_files}-rewrite {PYTHON} -m pytest -q -s tests/campaigns/indexes/test_rewrite_under_faults.py"
     public_data = f"{keep_files}-public-data PUBLIC_DATA_SEED={base} make public-data-test"
     queues = f"{keep_files}-queues QUEUES_SEED={base} make queues-test"
+    groups = f"{keep_files}-groups QUEUES_SEED={base} QUEUES_BATCH=100 QUEUES_GROUP_JOBS={options.races} {PYTHON}"
+    groups += " -m pytest -q -s tests/campaigns/queues/test_queues_under_faults.py -k groups_keep"
     frameworks = f"make test-frameworks SEEDS={seeds} SIM_BASE={base}"
     other = f"OTHER={shlex.quote(str(options.other or OTHER_RELEASE))}"
     build_other = "" if options.other else f"{PYTHON} scripts/nightly.py --build-other-release && "
@@ -111,6 +113,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("rewrite", rewrite, 35, r"^rewrite of .*"),
         Part("public-data", public_data, 60, r"^flights-.* equal SQLite's|^\d+ passed"),
         Part("queues", queues, 35, r"\d+ jobs took effect once.*|a job of ten leases ran once"),
+        Part("groups", groups, 35 + options.races / 1000, r"\d+ jobs in \d+ groups .*"),
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
         Part("network", "make network-test", 45, r"^\d+ faults, .*"),
@@ -320,7 +323,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("--planted", type=positive, default=5, help="planted bugs per simulator")
     parser.add_argument("--minutes", type=positive, default=20, help="length of the bank and of the soak")
     parser.add_argument("--fuzz-seconds", type=positive, default=60, help="per fuzz target")
-    parser.add_argument("--races", type=positive, default=100_000, help="for a room, in the part `bookings`")
+    parser.add_argument("--races", type=positive, default=100_000, help="races in `bookings`, and jobs in `groups`")
     parser.add_argument("--base", type=positive, default=time.time_ns() // 10**6 % 2**40, help="the first seed")
     parser.add_argument("--other", type=built_checkout, help="the other release (default: built from git history)")
     parser.add_argument("--build-other-release", action="store_true", help=f"only build {OTHER_RELEASE}")
