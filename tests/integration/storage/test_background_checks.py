@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 from collections.abc import AsyncIterator
 from functools import partial
@@ -20,6 +21,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.rows import encode_row
 from flotta_storage.replicas.digest import DigestPass
 
+from bench.harness.machine import open_files
 from tests.harness.cluster.whole_cluster import WholeCluster, running
 from tests.harness.mirrors.two_sites import Sites, address_of
 from tests.harness.waiting import until
@@ -109,6 +111,18 @@ async def test_flipped_bit_in_a_cold_file_is_repaired(cluster: WholeCluster) -> 
     assert differences(cluster) == []
     assert (await status(cluster)).checks.describe().startswith("background checks: the oldest was ")
     assert "\nflotta_coordinator_oldest_check_age_seconds " in await metrics(cluster)
+
+
+@pytest.mark.usefixtures("without_gc")
+async def test_failed_checks_leave_no_connections_open(cluster: WholeCluster) -> None:
+    await cluster.nodes.pop("node-1").stop()
+    self_checker = cluster.leader.checker
+    state = self_checker._store.state()
+    files_before = open_files(os.getpid())
+    for _ in range(30):
+        with pytest.raises(checker.CheckFailed, match="node-1"):
+            await self_checker._compare(state, state.shards[SHARD])
+    await until(lambda: open_files(os.getpid()) - files_before, accept=lambda more: more < 10, timeout_s=10)
 
 
 async def test_difference_is_reported_until_the_replica_is_rebuilt(cluster: WholeCluster) -> None:

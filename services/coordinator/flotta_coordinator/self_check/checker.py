@@ -7,8 +7,8 @@ interrupted begins again.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Final
 
 import grpc.aio
@@ -17,7 +17,7 @@ from flotta_cluster.health.overview import CheckSummary
 from flotta_proto.flotta import self_check_pb2 as pb
 from flotta_proto.flotta.self_check_pb2_grpc import SelfCheckStub
 from flotta_runtime.logging import get_logger
-from flotta_runtime.rpc.server import Channel, Dial
+from flotta_runtime.rpc.server import Channel, Channels, Dial
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -31,6 +31,7 @@ POLLS_PER_PERIOD: Final = 50
 POLL_MS_MAX: Final = 30_000
 UNREAD_POLL_MS_MAX: Final = 5_000  # a node that has yet to answer may have a difference on record
 RECORDS_TIMEOUT_S: Final = 5.0
+CHANNELS_MAX: Final = 256
 
 
 class SelfChecker(Collector):
@@ -41,7 +42,7 @@ class SelfChecker(Collector):
     ) -> None:
         self._store = store
         self._leadership = leadership
-        self._dial = dial
+        self._channels = Channels(dial, CHANNELS_MAX)
         self._now_ms = now_ms
         self._period_ms = period_ms
         self._schedule: CheckSchedule | None = None  # while this coordinator leads
@@ -86,6 +87,7 @@ class SelfChecker(Collector):
                 checks.cancel()
         finally:
             self._schedule = None
+            await self._channels.close()
 
     async def _run_checks(self, schedule: CheckSchedule) -> None:
         while True:
@@ -162,11 +164,7 @@ class SelfChecker(Collector):
             return
         schedule.take_stored(node_id, records)
 
-    @asynccontextmanager
-    async def _connect(self, state: ClusterState, node_id: str) -> AsyncIterator[Channel]:
-        """Connections are needed so rarely that none is kept."""
-        channel = self._dial(state.nodes[node_id].address)
-        try:
-            yield channel
-        finally:
-            await channel.close()
+    def _connect(self, state: ClusterState, node_id: str) -> AbstractAsyncContextManager[Channel]:
+        """Checks share their connections. A closed channel of grpcio keeps its socket until its cancelled calls are
+        garbage collected, so each failed check would leave one open."""
+        return self._channels.to(state.nodes[node_id].address)
