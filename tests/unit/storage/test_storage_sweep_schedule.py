@@ -10,17 +10,19 @@ from tests.unit.storage.counting_replica import CountingView, replica_of
 from tests.unit.storage.storage_support import ShardModel
 
 
-def test_rows_are_read_once_per_state() -> None:
+def test_rows_are_read_once_per_state_and_second() -> None:
     shard, expiries = ShardModel(), SweepSchedule(lambda _: False)
     replica = replica_of(shard)
     CountingView.scans = 0
     assert not any(expiries.rows_due(replica, 10_000, 0) for _ in range(5))
     looked = CountingView.scans
     shard.write(Write(b"k", b"v", ttl_ms=100), at_ms=1_000)
-    assert [expiries.rows_due(replica, stamp_ms, 0) for stamp_ms in (0, 1_099, 1_100, 5_000)] == [0, 0, 4096, 4096]
+    assert not expiries.rows_due(replica, 5_000, 999)
+    assert CountingView.scans == looked
+    assert [expiries.rows_due(replica, stamp_ms, 1_000) for stamp_ms in (0, 1_099, 1_100, 5_000)] == [0, 0, 4096, 4096]
     assert CountingView.scans == 2 * looked
     shard.expire(1_100)
-    assert not expiries.rows_due(replica, 5_000, 0)
+    assert not expiries.rows_due(replica, 5_000, 1_000)
     assert CountingView.scans == 3 * looked
 
 

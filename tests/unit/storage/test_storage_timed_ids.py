@@ -93,7 +93,7 @@ def test_shard_switches_after_its_first_id_unless_held_by_split():
     shard, times = ShardModel(), SweepSchedule(lambda _: not shard.state().has_timed_ids)
     assert not times.rows_due(replica_of(shard), T0, 0)
     shard.write(timed(T0), at_ms=T0)
-    due = [times.rows_due(replica_of(shard), T0 + ms, 0) for ms in (IDS_SWITCH_MS - 1, IDS_SWITCH_MS)]
+    due = [times.rows_due(replica_of(shard), T0 + ms, ms) for ms in (IDS_SWITCH_MS - 1, IDS_SWITCH_MS)]
     assert list(map(bool, due)) == [False, True]
     shard.rows[keys.SPLIT_KEY] = encode_open_split(OpenSplit(2, 1, 1, (1,), ()))
     assert not switched(shard).state().has_timed_ids

@@ -6,7 +6,8 @@ two seconds at most, or one in each round while more is due.
 Ten minutes after a bulk load, millions of request ids expire at once, and requests wait for each sweep. So a sweep of
 ids alone is small, and is followed by a pause for all shards of the node, unless the ids pile up.
 
-Invariant: a remembered expiry time counts only until the shard applies the next entry, so no newer row is missed.
+Invariant: once the shard has applied another entry, a remembered expiry time causes no sweep, and hides a newer row for
+less than `LOOKUP_EVERY_MS`.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from flotta_storage.reads.row_reads import next_expiries_ms
 from flotta_storage.replicas.replica_table import Replica
 
 SWEEP_EVERY_MS: Final = 2_000
+LOOKUP_EVERY_MS: Final = 1_000  # while nothing is due; a lookup takes three seeks, in each shard that is written
 IDS_WAIT_MS: Final = 30_000  # writes remove old request ids first; sweeps remove what is left after this time
 IDS_LATE_MS: Final = 600_000  # after this time they are swept like rows
 IDS_SWITCH_MS: Final = 5_000  # a shard switches to timed ids once it has had request ids for this long
@@ -30,6 +32,7 @@ IDS_REST_FACTOR: Final = 3  # so sweeps of ids get a quarter of the time
 class _Lookup(NamedTuple):
     replica: int
     applied_index: int
+    looked_up_ms: int
     row_ms: int | None
     id_ms: int | None
 
@@ -48,10 +51,18 @@ class SweepSchedule:
         """The size of the sweep that is due; 0: none is."""
         if now_ms < self._rests.get(replica.group, now_ms):
             return 0
-        state = (replica.replica, replica.machine.applied_index())
+        applied_index = replica.machine.applied_index()
         known = self._known.get(replica.group)
-        if known is None or known[:2] != state:
-            known = self._known[replica.group] = _Lookup(*state, *next_expiries_ms(replica.machine.view()))
+        if known is not None and known.replica == replica.replica:
+            rows = self._sweep_size(replica, known, stamp_ms, now_ms)
+            is_recent = now_ms < known.looked_up_ms + LOOKUP_EVERY_MS
+            if known.applied_index == applied_index or (is_recent and not rows):
+                return rows
+        known = _Lookup(replica.replica, applied_index, now_ms, *next_expiries_ms(replica.machine.view()))
+        self._known[replica.group] = known
+        return self._sweep_size(replica, known, stamp_ms, now_ms)
+
+    def _sweep_size(self, replica: Replica, known: _Lookup, stamp_ms: int, now_ms: int) -> int:
         late_ms = -1 if known.id_ms is None else stamp_ms - known.id_ms
         if late_ms >= IDS_LATE_MS or (known.row_ms is not None and known.row_ms <= stamp_ms):
             return EXPIRE_ROWS_MAX
@@ -62,6 +73,7 @@ class SweepSchedule:
 
     def swept(self, group: int, now_ms: int, *, more: bool, took_ms: int = 0) -> None:
         """Note a sweep. `more`: some due rows may be left."""
+        self._known.pop(group, None)
         self._rests[group] = now_ms if more else now_ms + SWEEP_EVERY_MS
         if more:
             until_ms = now_ms + min(SWEEP_EVERY_MS, IDS_REST_FACTOR * took_ms)
