@@ -350,7 +350,7 @@ class Dispatcher:
         if reply.code == OK:
             self._observer.answered(call.kind, OK, call.weight)
             self._replied(call, reply, address, route.shard_count, self._clock.monotonic_ms(), {}, {})
-        elif reply.code == KvCode.NOT_FOUND and call.kind == GET:
+        elif reply.code == int(KvCode.NOT_FOUND) and call.kind == GET:
             self.refuse(call, retry.failure_of_reply(reply, address, route.shard_count))
 
     def _replied(
