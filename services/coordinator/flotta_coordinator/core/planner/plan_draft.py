@@ -122,10 +122,13 @@ class PlanDraft:
 
     def has_space(self, node_id: str, shard: ShardView, leaving: str = "") -> bool:
         """Does a replica of the shard keep the node's disk within `disk_percent_max`? A tiny one may also move between
-        disks that are equally full, as when the nodes share one."""
+        disks that are equally full, as when the nodes share one. A disk without a recent report may be full. If no
+        node reports, disks are ignored."""
         disk = self.disks.get(node_id)
         load = self.view.loads.of(shard.shard_id)
-        if disk is None or disk.fits(load.move_bytes, self.policy.disk_percent_max):
+        if disk is None:
+            return not (self.disks and load.move_bytes)
+        if disk.fits(load.move_bytes, self.policy.disk_percent_max):
             return True
         source = self.disks.get(leaving)
         return source is not None and disk.is_negligible(load.snapshot_bytes) and disk.percent <= source.percent + 1
