@@ -25,9 +25,9 @@ def stored(peer, stream):
     peer.reply(stream, PutResponse(status=Status(code=Status.OK), version=7).SerializeToString())
 
 
-def put(kind, address, **named):
+def put(kind, address, timeout_ms=30_000, **named):
     """A write that is retried only if it was not sent."""
-    with kind(address, idempotent_writes=False, timeout_ms=30_000, **named) as client:
+    with kind(address, idempotent_writes=False, timeout_ms=timeout_ms, **named) as client:
         return one(client, lambda client: client.put("k", "v"))
 
 
@@ -82,6 +82,17 @@ def test_the_next_address_of_a_name_is_tried(kind, first, names, refusing, monke
         bad = {"refuses": refusing, "is silent": silent.getsockname()[1], "closes": port_of(closing)}[first]
         names["db.test"] = [bad, port_of(good)]
         assert put(kind, "db.test:7000") == 7
+    assert authorities(peers) == ["db.test:7000"]
+
+
+@both
+def test_a_silent_connection_to_the_only_address_is_not_awaited(kind, monkeypatch):
+    """As behind a load balancer that gives the first connection to a hung gateway."""
+    monkeypatch.setattr(dial, "CONNECT_S", 600)
+    with socket.create_server(("127.0.0.1", 0)) as silent, serving(stored) as (good, peers):
+        ports = iter([silent.getsockname()[1], port_of(good)])
+        monkeypatch.setattr(dial._Dial, "_resolve", lambda _: [(socket.AF_INET, ("127.0.0.1", next(ports)))])
+        assert put(kind, "db.test:7000", timeout_ms=20_000) == 7
     assert authorities(peers) == ["db.test:7000"]
 
 

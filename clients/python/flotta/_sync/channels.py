@@ -2,7 +2,7 @@
 """The connections of a client: a pool for each address and kind of call.
 
 Invariants:
-- Callers that need a connection at the same time share one attempt to open it.
+- Callers that need a connection at the same time share one attempt to open it, and a second if that stays silent.
 - A call that a connection provably did not send is retried at once on another one. No other call is retried here.
 - Once this client has noticed new TLS files, new calls get new connections, and running calls keep theirs.
 - After `close` no connection is open or opened, and backoff waits are interrupted.
@@ -14,10 +14,11 @@ import logging
 import math
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import count
 
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_runtime.tls.process_tls import Tls, TlsError
@@ -33,6 +34,7 @@ from flotta.transport.wire import Wire
 TLS_CHECK_S = 1.0
 CONNECTIONS_MAX = 256  # in one pool
 DIAL_S = 30.0  # afterwards another attempt to connect begins, as when a resolver hangs
+SECOND_DIAL_S = 2.0  # a NAT may have dropped the first attempt, or a load balancer may have given it to a hung server
 REDIAL_S = 0.02  # for this long, a failed attempt to connect also answers other callers
 RESENDS_MAX = 3  # of a call that connections refuse, before its caller hears of it
 CLOSED = "the client is closed"
@@ -48,6 +50,9 @@ _LOG = logging.getLogger("flotta")
 class _Dialing:
     done: Event = field(default_factory=Event)
     valid_until_s: float = field(default_factory=lambda: time.monotonic() + DIAL_S)
+    second_dial_s: float = field(default_factory=lambda: time.monotonic() + SECOND_DIAL_S)
+    late_callers: Iterator[int] = field(default_factory=count)  # `next` is atomic
+    has_connected: bool = False
 
 
 @dataclass
@@ -186,15 +191,30 @@ class Channels:
                 if sum(not connection.core.ended for connection in pool.connections) >= CONNECTIONS_MAX:
                     raise not_sent(f"all connections to it are full; the limit is {CONNECTIONS_MAX}")
                 dialing = _Dialing()
-                dial(address, self.tls, kind, from_any_thread(partial(self._adopt, pool, address, kind, dialing)))
+                self._dial(pool, address, kind, dialing)
                 pool.dialing = dialing  # only now, so that an interrupt leaves none that never ends
+            if dialing.second_dial_s < end_s and self._needs_second_dial(dialing):
+                self._dial(pool, address, kind, dialing)
             if not self._closed.is_set() and not dialing.done.wait(end_s - time.monotonic()):
                 raise copy(pool.failure) or _connect_timeout(timeout_s)
             if failure := copy(pool.failure):
                 raise failure
         raise not_sent(CLOSED)
 
+    def _needs_second_dial(self, dialing: _Dialing) -> bool:
+        """Wait until it is due. True for only one of the callers that wait."""
+        if self.are_closed or dialing.done.wait(dialing.second_dial_s - time.monotonic()):
+            return False
+        return next(dialing.late_callers) == 0
+
+    def _dial(self, pool: _Pool, address: str, kind: Kind, dialing: _Dialing) -> None:
+        dial(address, self.tls, kind, from_any_thread(partial(self._adopt, pool, address, kind, dialing)))
+
     def _adopt(self, pool: _Pool, address: str, kind: Kind, dialing: _Dialing, result: Wire | RpcError) -> None:
+        if dialing.has_connected:
+            if not isinstance(result, RpcError):
+                result.close()
+            return
         try:
             if isinstance(result, RpcError):
                 pool.failure = result
@@ -205,6 +225,7 @@ class Channels:
             connection = Connection(result, kind)
             pool.failure = None
             pool.connections.append(connection)
+            dialing.has_connected = True
             for ended in [other for other in pool.connections.copy() if other.core.ended]:
                 pool.connections.remove(ended)
             if self.are_closed:
