@@ -139,7 +139,7 @@ class EnduranceRun:
         self._restore_s = time.time() - TICK_MS / 1000
 
     async def _check_coverage(self):
-        """It waits for the split, because the faults of a short run leave no time for one."""
+        """Check that the rare events occurred. In a short run, the orders split only after the faults have ended."""
 
         async def has_split():
             status, orders = await self.cluster.processes.admin("GET", f"/admin/tables/{ORDERS}")

@@ -251,7 +251,7 @@ def test_reservations_queue_only_if_their_queries_overlap(node):
 
 
 def test_crowds_that_write_into_each_others_range_finish():
-    """They do not queue for each other at the first shard, so their reservations can form a cycle."""
+    """Transactions with disjoint queries reserve concurrently, so their reservations can form a cycle."""
     with small_cluster(shards=8) as cluster:
         node = Node(cluster)
         blue = blue_query(node)
