@@ -117,7 +117,8 @@ class BackupAsOf:
             shards, halves = yield from self._read(plan, until_ms)
             if not halves:
                 if until_ms < wanted.until_ms:
-                    moment = RestorePoint(until_ms, wanted.named.zone)
+                    # The newest state has only some of the changes after its own time.
+                    moment = RestorePoint(min(until_ms, wanted.named.ms), wanted.named.zone)
                     self.lacking += f"; {ENDS_EARLIER}, so changes from {moment} on may be missing"
                 return shards
             for shard in shards.values():

@@ -20,7 +20,7 @@ from typing import Any
 from unittest import mock
 
 import grpc.aio
-from flotta_admin.backups.archiver import archiver, follower, retention
+from flotta_admin.backups.archiver import archiver, retention
 from flotta_admin.backups.inventory.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
@@ -179,6 +179,7 @@ class ArchiveWorld:
 
     def _audit(self) -> Archive | None:
         before = dict(self.bucket.files)
+        stored_ms = min(process.archiver.report.until_ms for process in self._processes)
         offer, now_ms = self._offer(), self.cluster.world.wall_ms
         is_current = before.items() <= self.bucket.files.items()  # otherwise the answer may be about deleted files
         times = [self.rng.randint(self._began_ms, now_ms) for _ in range(4)] + self._drops[-2:]
@@ -192,14 +193,15 @@ class ArchiveWorld:
             self._restore(time_ms, must_work=is_offered, slack_ms=EDGE_MS if is_at_edge else 0)
             self._count("offers_restored", int(is_offered))
         if offer is not None and not self._lossy & set(self._faults):
-            self._check_no_gap(offer)
+            self._check_no_gap(offer, stored_ms)
         return offer
 
-    def _check_no_gap(self, offer: Archive) -> None:
-        """Some replica has every change. A recent gap may only mean that a full backup was stored before them."""
+    def _check_no_gap(self, offer: Archive, stored_ms: int) -> None:
+        """Some replica has every change. A recent gap may only mean that a full backup was stored before them.
+        `stored_ms`: how far the slowest archiver had come."""
         for gap in offer.gaps:
-            if gap.until_ms is None and gap.why == follower.NOT_READ:
-                continue  # after a restart; `_recover` checks that the archiver catches up
+            if stored_ms <= gap.from_ms:
+                continue  # it may still close the gap; `_recover` checks that the archive catches up
             if gap.why == UNSETTLED and (gap.until_ms is None or self._merged):
                 continue  # the changes after a full backup are not stored yet, or a merge of any table has ended them
             is_dropped = any(gap.from_ms - DROP_MS < at < (gap.until_ms or 0) + DROP_MS for at in self._drops)
