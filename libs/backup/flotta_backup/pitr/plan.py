@@ -94,10 +94,12 @@ def tables_at(coverage: Coverage, until_ms: int) -> tuple[list[ListedTable], Tab
 
 
 def newest_ms(coverage: Coverage) -> int:
-    """The newest state has all changes before this time, except of tables that are far behind the others."""
+    """The newest state has all changes before this time, except of tables that are far behind the others. The
+    list of tables counts like a table, because tables that were created after it are missing."""
     ends = [coverage.complete_ms(table, starts) for table in coverage.tables if (starts := coverage.newest(table))]
     best_ms = max(ends, default=coverage.timeline.last_ms)
-    return min((end_ms for end_ms in ends if end_ms > best_ms - LATE_MS), default=best_ms)
+    ends.append(coverage.timeline.last_ms or best_ms)
+    return min(end_ms for end_ms in ends if end_ms > best_ms - LATE_MS)
 
 
 def make_plan(coverage: Coverage, wanted: Wanted) -> Plan:
@@ -306,6 +308,9 @@ def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) ->
             remarks.append(text.format(name_some(affected)))
     if wanted.tables is None and state.unlisted_ms > LATE_MS:
         remarks.append(f"a table that existed only within {duration(state.unlisted_ms)} around then would be unknown")
+    if wanted.tables is None and wanted.moment is None and 0 < coverage.timeline.last_ms < wanted.named.ms:
+        listed = RestorePoint(coverage.timeline.last_ms, wanted.named.zone)
+        remarks.append(f"tables that were created after {listed} may be missing")
     if coverage.corrupt_files:
         remarks.append(f"these files are corrupt or missing: {name_some(list(coverage.corrupt_files))}")
     return remarks

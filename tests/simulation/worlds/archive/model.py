@@ -65,6 +65,11 @@ class Restored(NamedTuple):
         """The last change that was added to complete a transaction; 0: there is none."""
         return self._remarked_ms("some changes up to (.+?) are included")
 
+    @property
+    def listed_ms(self) -> int:
+        """It has the tables that existed from this time on."""
+        return self._remarked_ms("tables that were created after (.+?) may be missing") or self.until_ms
+
     def _remarked_ms(self, pattern: str) -> int:
         match = re.search(pattern, self.remarks)
         return parse_restore_point(match[1]).ms if match else 0
@@ -138,7 +143,8 @@ class ArchiveModel:
         last_ms = self._cluster.world.wall_ms if is_newest else until_ms
         states = self._tables_between(until_ms - SKEW_MS, last_ms + SKEW_MS)
         what = f"the restore to {'the newest state, ' * is_newest}{until_ms}"
-        for table_id in sorted(set.intersection(*map(set, states)) - restored.rows.keys()) if states else ():
+        listed = self._tables_between(restored.listed_ms - SKEW_MS, last_ms + SKEW_MS)
+        for table_id in sorted(set.intersection(*map(set, listed)) - restored.rows.keys()) if listed else ():
             is_unknown = table_id not in restored.listed and table_id not in self._tables[-1][1]  # a documented limit
             if not is_unknown and not (is_newest and "is left out" in restored.remarks and table_id != "default"):
                 raise SafetyViolation(f"{what} lacks the table {table_id}{restored.remarks}")

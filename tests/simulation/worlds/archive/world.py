@@ -20,7 +20,7 @@ from typing import Any
 from unittest import mock
 
 import grpc.aio
-from flotta_admin.backups.archiver import archiver, retention
+from flotta_admin.backups.archiver import archiver, follower, retention
 from flotta_admin.backups.inventory.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
@@ -202,6 +202,8 @@ class ArchiveWorld:
         for gap in offer.gaps:
             if stored_ms <= gap.from_ms:
                 continue  # it may still close the gap; `_recover` checks that the archive catches up
+            if gap.until_ms is None and gap.why == follower.NOT_READ:
+                continue  # after a restart; only its end will show whether `_resumed_ms` excuses it
             if gap.why == UNSETTLED and (gap.until_ms is None or self._merged):
                 continue  # the changes after a full backup are not stored yet, or a merge of any table has ended them
             is_dropped = any(gap.from_ms - DROP_MS < at < (gap.until_ms or 0) + DROP_MS for at in self._drops)
