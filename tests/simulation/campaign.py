@@ -145,7 +145,9 @@ def run_campaign(
     if pool is None:
         runs = map(partial(_run_timed, simulator), seeds)
     else:
-        runs = pool.map(partial(_run_in_worker, simulator.world), seeds)
+        # Not `pool.map`, which cancels the rest: Python 3.11 fails on cancelled futures when a worker is killed.
+        futures = [pool.submit(_run_in_worker, simulator.world, seed) for seed in seeds]
+        runs = (future.result() for future in futures)
     for result, took in runs:
         seed = result.seed
         campaign.seconds += took

@@ -98,7 +98,9 @@ def seed_pool(processes: int) -> Iterator[Executor | None]:
     try:
         yield pool
     finally:
-        pool.shutdown(cancel_futures=True)
+        for worker in multiprocessing.active_children():  # nobody reads their results, and a planted bug may hang them
+            worker.kill()
+        pool.shutdown()
 
 
 def run_seeds(simulator: Simulator, options: argparse.Namespace, base: int) -> int:
