@@ -130,7 +130,7 @@ def test_crashing_job_ends_even_if_no_extra_process_can_start(site):
     poison = site.queue(attempts_max=2).put("poison")
     site.start(module="jobs", IS_EXCLUSIVE="1")
     wait_until(lambda: poison in site.dead())
-    assert "an extra process did not start" in site.log()
+    wait_until(lambda: "an extra process did not start" in site.log())  # the next process may be the one to log it
 
 
 def test_job_that_cannot_be_decoded_is_retried_and_holds_its_group(site):
