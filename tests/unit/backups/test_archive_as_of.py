@@ -11,7 +11,7 @@ import pytest
 from flotta_backup.format.frames import FIRST_LINE, frames_in
 from flotta_backup.format.names import ChangesName, parse
 from flotta_backup.pitr import as_of, newest_rows
-from flotta_backup.pitr.plan import Wanted, make_plan
+from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import FolderStore
@@ -264,6 +264,16 @@ def test_backup_after_the_last_catalog_supplies_its_own_permissions(tmp_path: Pa
     archive.save(T0 + 20_000, T0 + 20_010)
     (planned,) = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(None, RestorePoint(T0))).tables
     assert planned.listed.options == table.options
+
+
+@pytest.mark.parametrize(("round_ms", "named_ms"), [(25_000, 19_000), (60_000, 60_000)])
+def test_newest_state_ends_with_the_last_catalog_or_warns_of_missing_tables(tmp_path, round_ms, named_ms):
+    archive, _, _ = archived_minute(tmp_path / "archive")
+    archive.end_round(T0 + round_ms, lag_ms=19_000 - round_ms)
+    assert newest_ms(ArchiveReader(FolderStore(archive.folder)).survey()) == T0 + named_ms
+    _, remarks = restored(archive, None)
+    warning = f"tables that were created after {RestorePoint(T0 + 19_000)} may be missing"
+    assert (warning in remarks) == (named_ms > 19_000)
 
 
 @pytest.mark.parametrize(("round_ms", "is_closed"), [(19_000, False), (60_000, True)])
