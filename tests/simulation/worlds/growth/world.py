@@ -178,6 +178,7 @@ class GrowthWorld(World):
         if rng.random() < 0.02:
             self.memory, self.sizes = PlanMemory(), SizeReports()
             self.counts["coordinators_changed"] += 1
+            self.round()  # before any node has reported to the new leader
         down = [node_id for node_id in nodes if not self.alive([node_id])]
         if down and rng.random() < 0.2:
             self.observe(down[0], NodeStatus.ALIVE)

@@ -55,6 +55,7 @@ class LoadMemory:
         self._samples: dict[tuple[int, int], _Sample] = {}
         self._loads: dict[str, ShardLoad] = {}
         self._weighted = False
+        self._sampled_nodes: set[str] = set()  # whose reports are in the weights; `_disks` may know newer ones
         self._strained: list[str] = []
         self._ended: set[int] = set()  # reshards that had ended at the last view
         self._counted: dict[str, list[int]] = {}  # by table: the bytes of its shards when all were last counted
@@ -70,6 +71,7 @@ class LoadMemory:
         is_new = now_ms - self._began_ms < policy.settle_ms
         if now_ms >= self._next_sample_ms:
             self._sample(state, sizes, policy, now_ms)
+            self._sampled_nodes = {node_id for node_id in state.nodes if sizes.node(node_id, now_ms) is not None}
             self._next_sample_ms = now_ms + SAMPLE_MS_PER_SHARD * len(state.shards)
         disks = self._disks(state, sizes, policy, now_ms)
         alive = (node.node_id for node in state.nodes.values() if node.status is NodeStatus.ALIVE and node.placeable)
@@ -78,7 +80,7 @@ class LoadMemory:
             disks,
             tuple(self._strained_tables(state, resharded, now_ms)),
             self._weighted,
-            measuring=is_new and (self._weighted or any(node_id not in disks for node_id in alive)),
+            measuring=is_new and (self._weighted or not self._sampled_nodes.issuperset(alive)),
             operation=next((op.number for op in running if op.kind in (OperationKind.SHARD_COUNT, *COPIES)), 0),
         )
 
