@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import Executor
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Executor, wait
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from importlib import import_module
@@ -20,6 +20,7 @@ from pathlib import Path
 from tests.harness.sim.result import RunResult
 
 WORLDS = {path.parent.name: path.parent for path in sorted(Path(__file__).resolve().parent.glob("worlds/*/world.py"))}
+SEED_S_MAX = 300  # ten times the time of the longest seeds
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +134,18 @@ def _run_in_worker(world: str, seed: int) -> tuple[RunResult, float]:
     return _run_timed(load_simulator(world), seed)
 
 
+def _run_in_pool(pool: Executor, world: str, seeds: Iterable[int]) -> Iterator[tuple[RunResult, float]]:
+    """Ends at a seed that hangs, because that keeps its worker."""
+    # Not `pool.map`, which cancels the rest: Python 3.11 fails on cancelled futures when a worker is killed.
+    futures = [(seed, pool.submit(_run_in_worker, world, seed)) for seed in seeds]
+    for seed, future in futures:
+        if not wait([future], SEED_S_MAX).done:
+            violation = f"the run did not end within {SEED_S_MAX} s"
+            yield RunResult(seed, digest="", counts={}, violation=violation, tail=[], described="", steps=0), SEED_S_MAX
+            return
+        yield future.result()
+
+
 def run_campaign(
     simulator: Simulator,
     seeds: Iterable[int],
@@ -142,12 +155,7 @@ def run_campaign(
 ) -> Campaign:
     """Gives up after some failures. Results are in the order of the seeds, also with a pool of processes."""
     campaign = Campaign(simulator)
-    if pool is None:
-        runs = map(partial(_run_timed, simulator), seeds)
-    else:
-        # Not `pool.map`, which cancels the rest: Python 3.11 fails on cancelled futures when a worker is killed.
-        futures = [pool.submit(_run_in_worker, simulator.world, seed) for seed in seeds]
-        runs = (future.result() for future in futures)
+    runs = map(partial(_run_timed, simulator), seeds) if pool is None else _run_in_pool(pool, simulator.world, seeds)
     for result, took in runs:
         seed = result.seed
         campaign.seconds += took

@@ -8,6 +8,15 @@ import pytest
 
 pytestmark = pytest.mark.slow
 
+HANGING_CAMPAIGN = """
+import sys, time
+from tests.simulation import campaign, run
+
+campaign.SEED_S_MAX = 0.1
+campaign._run_timed = lambda simulator, seed: time.sleep(600)
+sys.exit(run.main())
+"""
+
 
 def run_empty_campaign(*flags):
     command = [sys.executable, Path(__file__).with_name("run.py"), "--no-corpus", "--seeds", "0", *flags]
@@ -30,6 +39,14 @@ def test_allow_vacuous_reports_missing_events_without_failing():
     assert campaign.returncode == 0
     assert "VACUOUS: no writes through mirrors" in campaign.stdout
     assert "required events never occurred" in campaign.stdout
+
+
+def test_a_seed_that_hangs_fails_and_ends_the_campaign():
+    flags = ["--world=split", "--no-corpus", "--allow-vacuous", "--base=7", "--seeds=4", "--processes=2"]
+    campaign = subprocess.run([sys.executable, "-c", HANGING_CAMPAIGN, *flags], capture_output=True, text=True)
+    failures = [line for line in campaign.stdout.splitlines() if line.startswith("FAILED")]
+    assert failures == ["FAILED seed 7: the run did not end within 0.1 s"], campaign.stderr
+    assert campaign.returncode == 1
 
 
 @pytest.mark.parametrize(

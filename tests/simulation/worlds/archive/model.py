@@ -67,7 +67,7 @@ class Restored(NamedTuple):
 
     @property
     def listed_ms(self) -> int:
-        """It has the tables that existed from this time on."""
+        """The time of its list of tables. A table that was created later may be missing."""
         return self._remarked_ms("tables that were created after (.+?) may be missing") or self.until_ms
 
     def _remarked_ms(self, pattern: str) -> int:
