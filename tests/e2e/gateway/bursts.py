@@ -1,7 +1,7 @@
 """Checks the rules of overload for each kind of call, with the SDK's defaults. It needs an idle machine.
 
 A burst: as many calls as took 2 s at 16 at a time, up to 2,000, are sent at once. All must succeed.
-Overload: after a burst that fills the timeout, calls arrive at three times the peak rate. In the last third,
+Overload: after a burst that fills the timeout, calls arrive at three times the peak rate. After three timeouts,
 two thirds of the peak must succeed, and most failures must come within half of the timeout. All calls of another client
 must succeed.
 """
@@ -32,6 +32,7 @@ PACED_S = 2
 BURST_CALLS_MAX = 2_000
 BURST_RATIO_MAX = 1.5
 TIMEOUT_S = 5
+RECOVERY_S = 3 * TIMEOUT_S  # as in docs/reference/limits.md
 OPEN_CALLS_MAX = 20_000
 OPEN_CALLS_BY_KIND = {
     "large_put": 300,  # for the client's memory
@@ -63,17 +64,19 @@ async def run_paced(mix, kind):
 
 
 async def check_burst(mix, kind, problems):
-    """Returns the peak rate."""
+    """Returns the peak rate. A short burst is repeated, because a single one misses the cost of background work."""
     calls, paced_s = await run_paced(mix, kind)
     began_s = time.monotonic()
-    outcomes = await mix.burst(kind, calls, calls)
-    burst_s = time.monotonic() - began_s
-    print(f"{kind}: {outcomes} at once in {burst_s:.2f} s, {burst_s / paced_s:.2f} of {PACED} at a time", flush=True)
-    if outcomes != {"ok": calls}:
+    outcomes = Counter()
+    while (took_s := time.monotonic() - began_s) < PACED_S:
+        outcomes.update(await mix.burst(kind, calls, calls))
+    burst_s = took_s * calls / outcomes.total()
+    print(f"{kind}: {calls} at once in {burst_s:.2f} s, {burst_s / paced_s:.2f} of {PACED} at a time, {dict(outcomes)}")
+    if set(outcomes) != {"ok"}:
         problems.append("calls of a burst failed")
     if burst_s > BURST_RATIO_MAX * paced_s:
         problems.append("a burst was slow")
-    return max(calls / paced_s, outcomes.get("ok", 0) / burst_s)
+    return max(calls / paced_s, outcomes["ok"] / took_s)
 
 
 async def offer_load(address, kind, peak, seconds):
@@ -115,7 +118,7 @@ async def check_overload(mix, address, kind, peak, seconds, problems):
         while not load.done():
             quiet.update([await mix.outcome(next(quiet_kinds), 0)])
             await asyncio.sleep(0.1)
-    settled_s = seconds * 2 / 3  # overload shows after one timeout, and its backlog can last for another
+    settled_s = min(RECOVERY_S, seconds * 3 / 4)
     calls = [call for call in load.result() if settled_s <= call.ended_s < seconds]
     outcomes = Counter(call.outcome for call in calls)
     share = outcomes["ok"] / (seconds - settled_s) / peak
@@ -151,7 +154,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--sites", nargs="+", choices=SITES, default=list(SITES))
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
-    parser.add_argument("--seconds", type=float, default=17, help="of each overload; 0 runs only the bursts")
+    parser.add_argument("--seconds", type=float, default=20, help="of each overload; 0 runs only the bursts")
     given = parser.parse_args()
     gc.set_threshold(GC_THRESHOLD)  # the peak is measured in the same way
     problems = [line for site in given.sites for line in asyncio.run(check_site(site, given.kinds, given.seconds))]
