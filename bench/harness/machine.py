@@ -6,6 +6,7 @@ CPU times come from /proc in ticks of 10 ms, so a result per operation needs a r
 from __future__ import annotations
 
 import os
+import re
 import resource
 import socket
 import time
@@ -31,12 +32,12 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
 
-def open_files(pid: int) -> int:
-    """The number of open files, without RocksDB's table files, whose number depends on the data."""
+def open_files(pid: int, ignored: str = r"\.sst$") -> int:
+    """The number of open files, without the `ignored` paths: by default table files, which grow with the data."""
     found = 0
     for entry in os.scandir(f"/proc/{pid}/fd"):
         try:
-            found += not os.readlink(entry.path).endswith(".sst")
+            found += not re.search(ignored, os.readlink(entry.path))
         except FileNotFoundError:
             continue  # it was closed meanwhile
     return found

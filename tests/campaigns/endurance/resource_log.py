@@ -5,11 +5,11 @@ import os
 import time
 from collections import defaultdict
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from statistics import mean
 
-from bench.harness.machine import sample
+from bench.harness.machine import open_files, sample
 from bench.reporting.svg import Lines, chart
 from bench.soak.growth import MEMORY, growths
 
@@ -20,6 +20,8 @@ RATE_WINDOW_S = 1_200
 RATE_RATIO_MIN = 0.85
 DISK_PER_DATA_BYTE_MAX = 2  # compactions need a second copy
 DISK_SLACK_BYTES = 512 << 20  # for the Raft log and the history files, until they reach their limits
+# Each new shard adds a history file, and RocksDB opens its directory once for each column family.
+DATA_FILES = r"(\.sst|/rocks|/history/[^/]+\.v\d+)$"
 
 
 @dataclass(frozen=True)
@@ -49,7 +51,7 @@ class ResourceLog:
             samples = {}
             for name in self._observed:
                 with suppress(FileNotFoundError, ProcessLookupError):  # it is being upgraded
-                    samples[name] = sample(cluster.processes.pid(name))
+                    samples[name] = sample_without_data_files(cluster.processes.pid(name))
             if node in samples:
                 self.moments.append(Moment(seconds, calls(), data_bytes(), disk_bytes, samples[node].rss_bytes))
             if not cluster.earlier:
@@ -100,6 +102,10 @@ class ResourceLog:
         sizes = {"memory": megabytes("memory_bytes"), "disk": megabytes("disk_bytes"), "data": megabytes("data_bytes")}
         panels = [Lines("calls per second", "minutes", {"rate": rates}), Lines("a storage node, MB", "minutes", sizes)]
         return chart("Endurance test", note, panels)
+
+
+def sample_without_data_files(pid):
+    return replace(sample(pid), files=open_files(pid, DATA_FILES))
 
 
 def rate_ratio(moments):

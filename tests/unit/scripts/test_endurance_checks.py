@@ -2,6 +2,7 @@
 
 import io
 import re
+import subprocess
 from contextlib import redirect_stdout
 from dataclasses import replace
 
@@ -13,7 +14,7 @@ from tests.campaigns.endurance.call_log import LOG, CallLog, logging_to
 from tests.campaigns.endurance.freight_workers import is_failure
 from tests.campaigns.endurance.profile_rewrites import KEYS as PROFILE_KEYS
 from tests.campaigns.endurance.profile_rewrites import Profile, check_profiles
-from tests.campaigns.endurance.resource_log import Moment, ResourceLog
+from tests.campaigns.endurance.resource_log import Moment, ResourceLog, sample_without_data_files
 from tests.campaigns.endurance.shop_rows import (
     PLACED,
     SHIPMENT,
@@ -146,3 +147,15 @@ def test_errors_and_crashes_are_found_in_logs():
     assert is_error('{"event": "replicas differ", "level": "error"}')
     assert is_error("Traceback (most recent call last):")
     assert not is_error('{"event": "storage node is silent", "level": "warning"}')
+
+
+def test_a_history_file_counts_as_a_leak_only_once_it_is_deleted(tmp_path):
+    path = tmp_path / "history" / "7-1.v1"
+    path.parent.mkdir()
+    pipe = subprocess.PIPE
+    with path.open("w") as file, subprocess.Popen(["cat"], bufsize=0, stdin=pipe, stdout=pipe, stderr=file) as holder:
+        holder.stdin.write(b".")
+        holder.stdout.read(1)  # it has loaded its libraries
+        assert sample_without_data_files(holder.pid).files == 2
+        path.unlink()
+        assert sample_without_data_files(holder.pid).files == 3
