@@ -471,6 +471,10 @@ class RocksEngine:
         """The number of files in level 0 of the space's column family, which wait for a compaction."""
         return int(self._space(space).family.live().property_value("rocksdb.num-files-at-level0") or 0)
 
+    def next_flush_compacts(self, space: str) -> bool:
+        """Whether one more file in level 0 would start a compaction of the space's column family."""
+        return self.flushed_files(space) == self._tuning.flushed_files_max - 1
+
     def writes(self, space: str) -> Space:
         """Tracks which writes to the space are on disk."""
         return self._space(space)

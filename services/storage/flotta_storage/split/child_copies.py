@@ -345,7 +345,7 @@ class ChildCopies:
         """Keep the last flush short, and wait while RocksDB's compactions are behind."""
         engine = self._engine
         for child in copy.children.values():
-            if copy.is_valid and engine.bytes_unflushed(child.space) >= FLUSH_BYTES:
+            if copy.is_valid and _needs_flush(engine, copy, child.space):
                 await self._flush_space(child.space)
                 while _is_congested(engine, copy, child.space):  # noqa: ASYNC110 - RocksDB has no event for it
                     await asyncio.sleep(CHECK_S)
@@ -376,6 +376,17 @@ def _bytes_left(parent: int, plan: ChildPlan, sizes: Mapping[int, int]) -> int:
     """The disk space that a copy will still take."""
     total = sizes.get(parent, 0) * len(plan.groups) // (len(plan.groups) + 1)
     return max(0, total - sum(sizes.get(group, 0) for group in plan.groups.values()))
+
+
+def _needs_flush(engine: Engine, copy: EarlyCopy, space: str) -> bool:
+    """A complete copy starts the compaction that its last flush would start. Children have similar sizes, so otherwise
+    all of them would be rewritten during the switch, while requests wait."""
+    unflushed_bytes = engine.bytes_unflushed(space)
+    if unflushed_bytes >= FLUSH_BYTES:
+        return True
+    if copy.pending or not unflushed_bytes:
+        return False
+    return isinstance(engine, RocksEngine) and engine.next_flush_compacts(space)
 
 
 def _is_congested(engine: Engine, copy: EarlyCopy, space: str) -> bool:
