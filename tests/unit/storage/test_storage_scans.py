@@ -169,6 +169,13 @@ def test_scan_makes_progress_through_expired_keys() -> None:
     assert (part.count, part.rest) == (0, b"0001\x00")
 
 
+@pytest.mark.parametrize("children", [2, 3])
+def test_small_chunk_of_a_shard_that_has_just_split_takes_two_steps(children: int) -> None:
+    rows = {b"%04d" % number: (b"v", 0) for number in range(STEP_ROWS)}
+    part = piece(view_of(rows, children), children, stop_after=2, rows_max=20)
+    assert list(part.keys) == [key for key in rows if shard_index(key, children) == 0][:20]
+
+
 def test_large_rows_are_not_all_held_at_once() -> None:
     class Counting(DictView):
         looked = 0
@@ -287,6 +294,37 @@ def test_scan_takes_one_step_per_pass_and_interleaves_with_reads() -> None:
         setup.passes.pop(0)()
         assert setup.run(get(b"0000"))[0].code == Status.OK
     assert [len(keys_of(reply)) for reply in results] == [4 * STEP_ROWS] * (RUNNING_MAX + 3)
+
+
+@pytest.mark.parametrize(("rows", "step_ms", "answered"), [(1, 0, 16), (20, 0, 6), (100, 0, 1), (1, 2, 2)])
+def test_short_steps_share_a_pass(rows: int, step_ms: int, answered: int) -> None:
+    setup = filled(STEP_ROWS)
+    step = Cursor.step
+
+    def timed_step(cursor: Cursor) -> None:
+        setup.clock.advance(step_ms)
+        step(cursor)
+
+    results: list[pb.Reply] = []
+    setup.handler.handle([scan(shard_id="shard-0", rows_max=rows) for _ in range(20)], setup.into(results))
+    with patch.object(Cursor, "step", timed_step):
+        setup.passes.pop(0)()
+    assert len(results) == answered
+    while setup.passes:
+        setup.passes.pop(0)()
+    assert [len(keys_of(reply)) for reply in results] == [rows] * 20
+
+
+def test_small_page_among_skipped_rows_takes_one_pass() -> None:
+    """Expired rows are skipped like those that a split has left."""
+    setup = filled(40, ttl_ms=100)
+    setup.clock.advance(200)
+    kept = [b"%04d" % number for number in range(0, 40, 2)]
+    setup.run(*map(put, kept))
+    results: list[pb.Reply] = []
+    setup.handler.handle([scan(shard_id="shard-0", rows_max=9)], setup.into(results))
+    setup.passes.pop(0)()
+    assert [keys_of(reply) for reply in results] == [kept[:9]]
 
 
 def test_half_of_the_timeout_is_reserved_for_the_reply() -> None:

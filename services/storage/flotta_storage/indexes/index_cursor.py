@@ -71,7 +71,7 @@ class IndexCursor(Cursor):
         return [self._spec.key_of(entry) for entry in self._locked + pending if low <= entry < high]
 
     def _next_rows(self) -> tuple[list[Row], bool]:
-        wanted = min(STEP_ROWS, self._scan.rows_max - self.part.count + 1)
+        wanted = min(STEP_ROWS, self.rows_wanted())
         entries = self._next_entries(wanted)
         self._positions = []
         rows: list[Row] = []

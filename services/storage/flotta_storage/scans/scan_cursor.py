@@ -27,6 +27,7 @@ from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
 
 STEP_ROWS: Final = 128  # about half a millisecond
+READ_AHEAD_FACTOR: Final = 4
 STEP_BYTES: Final = 256 << 10
 SCAN_BYTES_MAX: Final = 8 << 20  # except for a single row; a reply is one message, and has each key twice
 
@@ -88,6 +89,7 @@ class Cursor:
         )
         self._blocks: list[bytes] = []
         self._positions: list[bytes] = []  # in the order of an index: of the rows of the present step
+        self._has_skipped = False  # expired rows, or those of other shards, in the last step
         self.ended = False
         self.overdue = False
 
@@ -113,6 +115,7 @@ class Cursor:
         self._blocks.append(block)
         part.count += count
         self._bytes_left -= size
+        self._has_skipped = count < len(rows)
         if self.overdue:
             self.ended = True
         elif end < len(rows):
@@ -120,6 +123,11 @@ class Cursor:
         else:
             self.ended = through
             self._advance(rows)
+
+    def rows_wanted(self) -> int:
+        """Where rows are skipped, reading only the missing number would take ever smaller steps."""
+        missing = self._scan.rows_max - self.part.count + 1
+        return missing * READ_AHEAD_FACTOR if self._has_skipped else missing
 
     def serialised(self) -> bytes:
         data = b"".join((*self._blocks, self.part.SerializeToString()))
@@ -152,7 +160,7 @@ class Cursor:
 
     def _next_rows(self) -> tuple[list[Row], bool]:
         """About as many rows as are needed, and whether they are the last."""
-        wanted = min(STEP_ROWS, self._scan.rows_max - self.part.count + 1)
+        wanted = min(STEP_ROWS, self.rows_wanted())
         rows: list[Row] = []
         size = 0
         for row in self._view.scan(self._low, self._high, reverse=self._scan.reverse, limit=wanted):

@@ -1,11 +1,11 @@
-"""Scans, one small step in each pass of the event loop, so that other requests are not blocked.
+"""Scans, a few rows in each pass of the event loop, so that other requests are not blocked.
 
 Each request asks one shard for one chunk of a scan. Invariants:
 - A STRONG chunk comes from a state that was frozen after a read barrier, which began after the request had arrived. It
   has no row that had expired by then, by the clocks as this node knows them.
 - In that state, no key of the chunk is locked exclusively. Session and bounded scans wait only for the parts that are
   open when they first meet a lock, because a follower cannot keep new ones away.
-- Other requests wait for one step at most, besides those of `fast_path_scans.py` and `merged_scans.py`.
+- Other requests wait for the rows of one full step at most, besides `fast_path_scans.py` and `merged_scans.py`.
 - After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then.
 - The numbers of frozen views and of waiting scans are bounded.
 """
@@ -49,11 +49,13 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.merged_scans import MergedScans
-from flotta_storage.scans.scan_cursor import Cursor, end_of
+from flotta_storage.scans.scan_cursor import STEP_ROWS, Cursor, end_of
 from flotta_storage.views.client_view import ClientView, KeyFilter
 
 RUNNING_MAX: Final = 4  # each holds a frozen view
 WAITING_MAX: Final = 1_024
+STEP_COST_MIN: Final = 8  # in rows
+PASS_MS: Final = 4  # no further step begins after this time, because even a few rows can be large or hard to find
 
 
 @dataclass(slots=True, eq=False)
@@ -148,12 +150,27 @@ class ShardScanner:
             self._later(self._turn)
 
     def _turn(self) -> None:
+        """Short steps share a pass. A small page takes one in each shard, and more in a shard that still has the
+        rows of its children. With a pass for each, it would take as long as dozens of requests on a busy node."""
         self._scheduled = False
+        until_ms = self._groups.now_ms() + PASS_MS
+        rows_left = STEP_ROWS
+        try:
+            while (scan := self._next_scan()) is not None and (cost := _step_cost(scan)) <= rows_left:
+                rows_left -= cost
+                self._advance(self._running.popleft())
+                if self._groups.now_ms() >= until_ms:
+                    break
+        finally:
+            if self._running or self._waiting:
+                self._schedule()
+
+    def _next_scan(self) -> _Scan | None:
         while self._waiting and len(self._running) < RUNNING_MAX:
             self._running.append(self._waiting.popleft())
-        if not self._running:
-            return
-        scan = self._running.popleft()
+        return self._running[0] if self._running else None
+
+    def _advance(self, scan: _Scan) -> None:
         try:
             if self._step(scan):
                 self._running.append(scan)
@@ -162,9 +179,6 @@ class ShardScanner:
         except Exception as error:  # the node's own error: the sender gets a reply, and other scans continue
             self._answer(scan, replies.failed(scan.request, f"the storage node failed: {type(error).__name__}"))
             raise
-        finally:
-            if self._running or self._waiting:
-                self._schedule()
 
     def _step(self, scan: _Scan) -> bool:
         """Take one step; False when the scan has its answer or waits for the log."""
@@ -304,6 +318,15 @@ class ShardScanner:
     def _answer(self, scan: _Scan, reply: Reply) -> None:
         _release_view(scan)
         scan.answer([reply], scan.size)
+
+
+def _step_cost(scan: _Scan) -> int:
+    """About the most rows that the scan's next step reads."""
+    request = scan.request
+    rows = request.scan.rows_max if scan.cursor is None else scan.cursor.rows_wanted()
+    if scan.kept is not None and request.keys:
+        rows = min(rows, len(request.keys))
+    return min(STEP_ROWS, max(STEP_COST_MIN, rows))
 
 
 def _reads_index(request: Operation) -> bool:
