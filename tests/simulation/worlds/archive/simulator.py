@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.campaign import Simulator
-from tests.simulation.worlds.archive.world import run_archive
+from tests.simulation.worlds.archive.world import has_stalled_child, run_archive
 
 SIMULATOR = Simulator(
     "archive",
@@ -26,5 +26,6 @@ SIMULATOR = Simulator(
         "permissions_changed": "permissions changed",
         "servers_crashed": "crashes",
     },
-    ("restores_closed", "restores_fell_back", "drops_restored"),
+    ("restores_closed", "restores_fell_back", "drops_restored", "child_polls_failed"),
+    {"stalled-child": (has_stalled_child, ())},
 )

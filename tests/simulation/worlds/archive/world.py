@@ -29,6 +29,7 @@ from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.transaction_gaps import UNSETTLED
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed, ServiceError
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta import access_pb2, kv_tables_pb2, operator_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
@@ -112,8 +113,9 @@ async def _admits(cluster_id: str) -> bool:
 
 
 class ArchiveWorld:
-    def __init__(self, cluster: ClusterWorld) -> None:
+    def __init__(self, cluster: ClusterWorld, patches: ExitStack) -> None:
         self.cluster = cluster
+        self._patches = patches  # the caller closes it too, because a failed run leaves its tasks suspended
         self.rng = stream(cluster.world.seed, "archive")
         self.bucket = Bucket()
         self.clock_offset_ms = self.store_delay_us = 0
@@ -147,6 +149,8 @@ class ArchiveWorld:
             self._only_splits = False
             self._faults.append(self._kill)
             work += [self._merge_and_split(), *map(self._transact, ("default", NAMES[0]))]
+        if has_stalled_child(cluster.world.seed):
+            work.append(self._stall_child())
         tasks = [self._calm.begin(self._guarded(coroutine)) for coroutine in work]
         for _ in range(4):
             cluster.pass_ms(RUN_MS // 4)
@@ -208,6 +212,7 @@ class ArchiveWorld:
                 continue  # the changes after a full backup are not stored yet, or a merge of any table has ended them
             is_dropped = any(gap.from_ms - DROP_MS < at < (gap.until_ms or 0) + DROP_MS for at in self._drops)
             is_excused = gap.table in self._merged or "no earlier full backup" in gap.why
+            is_excused |= gap.table == "default" and has_stalled_child(self.cluster.world.seed)
             is_old = (gap.until_ms or 0) < (offer.until_ms or 0) - CATCH_UP_MS
             if is_old and not is_excused and not is_dropped and gap.until_ms not in self._resumed_ms:
                 raise SafetyViolation(f"no history was lost, but there is a gap: {gap}")
@@ -346,6 +351,23 @@ class ArchiveWorld:
                 self._count("histories_discarded")
                 self.cluster.world.scheduler.after(0, partial(_discard_histories, node))
 
+    async def _stall_child(self) -> None:
+        """After a split, the archivers get no changes of one child for so long that they go on without it."""
+        await asyncio.sleep(4 + self.rng.random() * 4)
+        await self._set_shard_count("default", 4)
+        answered = follower.Follower._answered
+
+        def answer_or_fail(asker: follower.Follower, shard: Any, value: bytes, now_ms: int) -> bool:
+            if (shard.key.table_id, shard.key.shard_index) != (DEFAULT_TABLE, 3):
+                return answered(asker, shard, value, now_ms)
+            self._count("child_polls_failed")
+            asker._failed(shard, "the shard is unavailable", now_ms, "")
+            return False
+
+        with self._patches:
+            self._patches.enter_context(mock.patch.object(follower.Follower, "_answered", answer_or_fail))
+            await asyncio.sleep(2.5 * follower.BEHIND_MS / 1000)
+
     async def _disturb(self) -> None:
         while self._faults and not self._is_over:
             await asyncio.sleep(self.rng.random() * 10)
@@ -421,6 +443,10 @@ def _has_transactions(seed: int) -> bool:
     return stream(seed, "archive/transactions").random() < 0.4
 
 
+def has_stalled_child(seed: int) -> bool:
+    return seed % 10 == 5
+
+
 def _discard_histories(node: Any) -> None:
     for history in node.table.histories._by_group.values() if node.alive else ():
         history.evict(history.size)
@@ -461,7 +487,7 @@ def run_archive(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
         raft=RaftProfile(tick_ms=200, election_ticks=5),
         network=NetworkProfile(tick_us=US_PER_S),
     )
-    with muted_logs(), _quick_archivers(stream(seed, "archive/names")):
+    with muted_logs(), _quick_archivers(stream(seed, "archive/names")), ExitStack() as patches:
         cluster = ClusterWorld(profile, echo)
         cluster.replicas = nodes
-        return cluster.run_to_result(ArchiveWorld(cluster).run)
+        return cluster.run_to_result(ArchiveWorld(cluster, patches).run)
