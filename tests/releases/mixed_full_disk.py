@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
-import shutil
 import signal
 import sys
 import tempfile
@@ -24,7 +22,7 @@ from flotta_proto.kvdb.gateway_pb2 import DeleteRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.tls.process_tls import TlsFiles
 
-from tests.harness.cluster.faults import small_disk
+from tests.harness.cluster.faults import fill_except, small_disk
 from tests.harness.cluster.process_cluster import ProcessCluster, until
 
 LEADER = "node-1"
@@ -60,13 +58,6 @@ async def choose_leader(cluster: ProcessCluster) -> None:
     await until(is_leading, f"{LEADER} leads the shard")
 
 
-def fill_disk(folder: Path) -> Path:
-    filler = folder / "filler"
-    with filler.open("wb") as file:
-        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(folder).free - LEFT_BYTES)
-    return filler
-
-
 async def check_guard(cluster: ProcessCluster, gateway: KvGatewayStub) -> None:
     async def put() -> Status:
         response = await gateway.Put(PutRequest(key=b"key", value=b"value"), timeout=CALL_TIMEOUT_S)
@@ -82,7 +73,7 @@ async def check_guard(cluster: ProcessCluster, gateway: KvGatewayStub) -> None:
     await choose_leader(cluster)
     for freed in FOLLOWERS:
         await until(accepts_puts, "puts are accepted")
-        fillers = {name: fill_disk(cluster.folder / "data" / name) for name in FOLLOWERS}
+        fillers = {name: fill_except(cluster.folder / "data" / name, LEFT_BYTES) for name in FOLLOWERS}
         await until(refuses_puts, "the leader refuses puts, and names both followers")
         deleted = await gateway.Delete(DeleteRequest(key=b"key"), timeout=CALL_TIMEOUT_S)
         if deleted.status.code != Status.OK:

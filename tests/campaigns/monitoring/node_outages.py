@@ -9,7 +9,7 @@ from contextlib import ExitStack, asynccontextmanager
 
 from tests.campaigns.monitoring.monitored_cluster import TABLE
 from tests.campaigns.monitoring.process_outages import GET, PUT
-from tests.harness.cluster.faults import WallClock, overwrite, small_disk
+from tests.harness.cluster.faults import WallClock, fill_except, overwrite, small_disk
 
 MIB = 1 << 20
 DISK_MIB = 512
@@ -25,10 +25,7 @@ async def on_small_disk(cluster, free_megabytes, reserve):
             mounts.enter_context(small_disk(data, DISK_MIB))
             shutil.copytree(aside, data, dirs_exist_ok=True)
             shutil.rmtree(aside)
-        filler = data / "filler"
-        with filler.open("wb") as file:
-            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(data).free - free_megabytes * MIB)
-        yield filler
+        yield fill_except(data, free_megabytes * MIB)
         async with cluster.stopped("node-1"):
             shutil.copytree(data, aside)
             mounts.close()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import itertools
 import os
+import shutil
 import struct
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -18,6 +19,7 @@ from tests.harness.cluster.process_cluster import ProcessCluster
 
 SEGMENT_HEADER_BYTES = 64
 FRAME_HEADER_BYTES = 16
+FILL_STEP_BYTES = 1 << 20
 _cuts = itertools.count(1)
 
 
@@ -37,6 +39,15 @@ def small_disk(mount: Path, megabytes: int) -> Iterator[None]:
         yield
     finally:
         sh("umount", "--lazy", str(mount))
+
+
+def fill_except(mount: Path, free_bytes: int) -> Path:
+    """Leave about this much free. It goes in steps, because a node creates its ballast file when space gets low."""
+    filler = mount / "filler"
+    with filler.open("wb") as file:
+        while (excess := shutil.disk_usage(mount).free - free_bytes) > 0:
+            os.posix_fallocate(file.fileno(), filler.stat().st_size, min(excess, FILL_STEP_BYTES))
+    return filler
 
 
 def fill(mount: Path) -> Path:

@@ -10,7 +10,7 @@ import flotta
 import pytest
 from flotta_storage.disk.ballast import BALLAST_FILE
 
-from tests.harness.cluster.faults import fill, resize, small_disk
+from tests.harness.cluster.faults import fill, fill_except, resize, small_disk
 from tests.harness.cluster.process_cluster import replicas_equal, running, until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
@@ -81,9 +81,7 @@ async def test_full_follower_keeps_running_while_puts_continue(tmp_path):
             running(tmp_path, coordinators=1, shards=1, gateways=1) as cluster,
             flotta.AsyncClient(cluster.gateway_address()) as client,
         ):
-            filler = disk / "filler"
-            with filler.open("wb") as file:  # the reserve is 160 MiB
-                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk).free - (50 << 20))
+            filler = fill_except(disk, 50 << 20)  # the reserve is 160 MiB
 
             async def is_nearly_full_follower() -> bool:
                 is_reported = "disk-nearly-full" in str(await cluster.admin("GET", "/admin/nodes"))
