@@ -8,7 +8,7 @@ Invariants:
 - Each request is answered exactly once, unless the dispatcher forgets it: by the node's reply, or by one `Unanswered`,
   which says whether the node may have got it. "Not sent" is certain: no connection has taken a byte of the request.
 - The requests without an answer are bounded in number and bytes. Requests over a bound are refused at once, but a link
-  without requests takes one of any size.
+  without requests takes one of any size. Small requests have a reserve of bytes, so large ones cannot starve them.
 - Requests wait for the first connection. If it fails, or any connection ends, requests are refused at once until the
   link has connected again.
 - A silent node gets no new requests. Those that may be retried are given up at once; the others wait for their reply.
@@ -33,6 +33,8 @@ from flotta_runtime.logging import get_logger
 
 PURPOSE = "requests"
 LOOK_MS = 10
+SMALL_BYTES_MAX = 4 << 10
+SMALL_RESERVE = 1 / 8  # of `bytes_max`; `unsent_bytes_max` of the native links must cover it
 OwnerT = TypeVar("OwnerT")
 
 
@@ -158,25 +160,29 @@ class StorageLink(Generic[OwnerT]):
             return Unanswered(
                 attempts, Reason.NOT_SENT, f"storage node {self.address} cannot be reached: {self._why_down}"
             )
-        options = self._options
         routed, routed_bytes = self._routed_open()
-        room = options.requests_max - len(self._queue) - len(self._waiting) - routed
-        taken = 0
+        room = self._options.requests_max - len(self._queue) - len(self._waiting) - routed
+        bytes_left = self._options.bytes_max - routed_bytes
+        refused = []
         for attempt in attempts:
-            # An empty link takes one request of any size.
-            open_bytes = self._bytes + routed_bytes
-            if taken >= room or (open_bytes and open_bytes + attempt.size > options.bytes_max):
-                break
-            self._queue.append(attempt)
-            self._bytes += attempt.size
-            taken += 1
-        if taken and self._connection is not None and self._state is _LinkState.UP:
+            if room > 0 and (self._bytes + attempt.size <= bytes_left or self._may_exceed(attempt.size, routed_bytes)):
+                self._queue.append(attempt)
+                self._bytes += attempt.size
+                room -= 1
+            else:
+                refused.append(attempt)
+        if len(refused) < len(attempts) and self._connection is not None and self._state is _LinkState.UP:
             self._links.wake(self._connection)
-        if taken == len(attempts):
+        if not refused:
             return None
-        return Unanswered(
-            attempts[taken:], Reason.OVERLOAD, f"too many requests are waiting for storage node {self.address}"
-        )
+        return Unanswered(refused, Reason.OVERLOAD, f"too many requests are waiting for storage node {self.address}")
+
+    def _may_exceed(self, size: int, routed_bytes: int) -> bool:
+        """Whether a request may exceed `bytes_max`. The native router counts only its own bytes, so under a flood of
+        large values the sum stays above the limit."""
+        if not self._bytes and not routed_bytes:
+            return True
+        return size <= SMALL_BYTES_MAX and self._bytes + size <= self._options.bytes_max * (1 + SMALL_RESERVE)
 
     def has_sent(self, attempt: Attempt[OwnerT]) -> bool:
         return attempt.number in self._waiting

@@ -226,3 +226,19 @@ async def test_silence_abandons_only_retryable_requests(setup: Setup) -> None:
     await setup.answer(link, without_id.number, with_id.number)
     assert setup.answered == ["without id"]
     assert setup.submit("later") is None and len(setup.hub.connects) == 1
+
+
+async def test_small_request_passes_a_large_one_that_is_refused(setup: Setup) -> None:
+    link = await setup.up()
+    attempts = [setup.attempt("large", 995), setup.attempt("too large", 995), setup.attempt("small")]
+    with setup.turns:
+        refused = setup.link.submit(attempts)
+    assert [attempt.owner for attempt in refused.attempts] == ["too large"]
+    assert setup.frames(link) == [[1], [3]]
+
+
+async def test_native_router_cannot_starve_small_requests(setup: Setup, monkeypatch) -> None:
+    await setup.up()
+    monkeypatch.setattr(setup.link, "_routed_open", lambda: (1, OPTIONS.bytes_max))
+    assert setup.submit("large", size=5_000).reason is Reason.OVERLOAD
+    assert setup.submit("small") is None
