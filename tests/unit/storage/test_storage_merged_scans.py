@@ -76,6 +76,22 @@ def test_counts_are_declined_while_single_shards_count_slowly():
     assert world.page(count_only=True).count == len(KEYS)
 
 
+def test_a_range_with_too_many_rows_is_declined_also_by_a_fast_node():
+    world = MergingNodes(2, 2)
+    added = 3 * merged_cursor.COUNTED_ROWS_MAX
+    for number in range(added):
+        world.put(b"new%d" % number, b"")
+    node = world.nodes[0]
+    count = pb.Operation(kind=pb.SCAN, shard_id="shard-0", scan=pb.ScanRange(rows_max=10_000, count_only=True))
+    node.handler.handle([count], node.into([]), 0, ())
+    while node.passes:
+        node.passes.pop(0)()
+    assert world.page(count_only=True) is None
+    assert world.page(prefix=b"new100", count_only=True).count == 11
+    world.advance(1_000)
+    assert world.page(count_only=True).count == len(KEYS) + added
+
+
 def test_each_row_expires_by_the_time_of_its_shard():
     world = MergingNodes(2, 1)
     world.put(b"x0", b"", ttl_ms=500)

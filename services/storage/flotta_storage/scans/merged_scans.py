@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -28,7 +28,7 @@ from flotta_storage.requests.budget import scan_bytes
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.merged_count import MergedCount
-from flotta_storage.scans.merged_cursor import MergedCursor, MergeDeclined, MergeLocked
+from flotta_storage.scans.merged_cursor import COUNTED_ROWS_MAX, MergedCursor, MergeDeclined, MergeLocked
 from flotta_storage.scans.scan_cursor import check_scan
 
 MERGED_SHARDS_MAX: Final = 32  # the first step seeks in all of them
@@ -63,15 +63,18 @@ class MergedScans:
         self._later = later
         self._queue: deque[_MergedScan] = deque()  # the first `RUNNING_MAX` take turns
         self._is_closed = False
-        self._long_counts: dict[str, int] = {}  # by shard: until when its merged counts are declined
+        self._long_counts: dict[Hashable, int] = {}  # by shard or range: until when its merged counts are declined
 
-    def note_shard_scan(self, request: Operation, took_ms: int) -> None:
-        """Beside long counts of single shards, a merged count would probably be cut short. The gateway then discards
-        it and asks each shard, which makes the next one slower still. So it is declined at once."""
-        if took_ms > LONG_COUNT_MS and _counts_rows(request):
-            now_ms = self._shards.groups.now_ms()
-            self._long_counts = {shard: until_ms for shard, until_ms in self._long_counts.items() if until_ms > now_ms}
-            self._long_counts[request.shard_id] = now_ms + DECLINE_COUNTS_MS
+    def note_shard_scan(self, request: Operation, took_ms: int, rows: int) -> None:
+        """The gateway discards a merged count that any node has not finished, and asks each shard. It may then refuse
+        the call, so under overload the nodes would mostly count in vain. They decline at once those that would probably
+        fail: all beside slow counts of single shards, and those of a range that is known to have too many rows."""
+        if not _counts_rows(request):
+            return
+        if took_ms > LONG_COUNT_MS:
+            self._decline_counts(request.shard_id)
+        if rows > COUNTED_ROWS_MAX:
+            self._decline_counts(_range_of(request))
 
     def take(
         self,
@@ -114,6 +117,17 @@ class MergedScans:
         self._is_closed = True
         while self._queue:
             self._step(self._queue.popleft())
+
+    def _decline_counts(self, scope: Hashable) -> None:
+        now_ms = self._shards.groups.now_ms()
+        self._long_counts = {other: until_ms for other, until_ms in self._long_counts.items() if until_ms > now_ms}
+        self._long_counts[scope] = now_ms + DECLINE_COUNTS_MS
+
+    def _is_long_count(self, request: Operation) -> bool:
+        if not self._long_counts or not _counts_rows(request):
+            return False
+        now_ms = self._shards.groups.now_ms()
+        return any(now_ms < self._long_counts.get(scope, 0) for scope in (request.shard_id, _range_of(request)))
 
     def _admit(self, request: Operation) -> list[Replica] | Reply:
         shard_ids = {request.shard_id: None, **dict.fromkeys(request.more_shard_ids)}
@@ -163,7 +177,7 @@ class MergedScans:
         try:
             if self._is_closed:
                 raise MergeDeclined(replies.NOT_SERVING)
-            if _counts_rows(request) and self._shards.groups.now_ms() < self._long_counts.get(request.shard_id, 0):
+            if self._is_long_count(request):
                 raise MergeDeclined("a shard is busy with long counts")
             cursor = scan.cursor = scan.cursor or self._open_cursor(scan)
             if not cursor.step(is_last=self._shards.groups.now_ms() >= scan.stop_ms):
@@ -200,6 +214,10 @@ class MergedScans:
 
 def _counts_rows(request: Operation) -> bool:
     return request.scan.count_only and not request.scan.index_id
+
+
+def _range_of(request: Operation) -> tuple[str, bytes, bytes]:
+    return request.shard_id, request.scan.start, request.scan.end
 
 
 def _behind(replicas: list[Replica], read_indexes: Mapping[int, int]) -> list[Replica]:

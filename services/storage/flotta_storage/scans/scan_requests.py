@@ -197,7 +197,7 @@ class ShardScanner:
             cursor.stop()
         if not cursor.ended:
             arrived_ms = scan.stop_ms - self._shards.deadlines.of(scan.request) // 2
-            self.merged.note_shard_scan(scan.request, self._groups.now_ms() - arrived_ms)
+            self.merged.note_shard_scan(scan.request, self._groups.now_ms() - arrived_ms, cursor.part.count)
             return True
         if (locked := _locked_footprint(scan, cursor)) is not None:
             if scan.kept is not None:
