@@ -166,6 +166,7 @@ class Gateways:
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
         data = message.SerializeToString() if isinstance(message, Message) else message
+        del message  # it may have its own copy of a large value, which would stay for the whole call
         kind = SHORT if len(data) <= CALL_BYTES_MAX else Kind.ALONE
         if waits:
             kind = Kind.WAITING
