@@ -3,7 +3,7 @@
 A burst: as many calls as took 2 s at 16 at a time, up to 2,000, are sent at once. All must succeed.
 Overload: after a burst that fills the timeout, calls arrive at three times the peak rate. After three timeouts,
 two thirds of the peak must succeed, and most failures must come within half of the timeout. All calls of another client
-must succeed.
+must succeed. Refusals take CPU time from successes, so the bar falls to one third as the client's core fills.
 """
 
 from __future__ import annotations
@@ -80,7 +80,9 @@ async def check_burst(mix, kind, problems):
 
 
 async def offer_load(address, kind, peak, seconds):
+    """Returns the calls, and the share of a core that this process has used."""
     gc.set_threshold(GC_THRESHOLD)
+    zero_cpu_s = time.process_time()
     calls = []
     open_max = OPEN_CALLS_BY_KIND.get(kind, OPEN_CALLS_MAX)
     zero_s = time.monotonic()
@@ -103,7 +105,8 @@ async def offer_load(address, kind, peak, seconds):
                 tasks.create_task(call(n))
             started = due
             await asyncio.sleep(0.002)
-    return calls
+        client_cpu = (time.process_time() - zero_cpu_s) / now_s
+    return calls, min(client_cpu, 1)
 
 
 def run_load_process(*arguments):
@@ -119,17 +122,20 @@ async def check_overload(mix, address, kind, peak, seconds, problems):
             quiet.update([await mix.outcome(next(quiet_kinds), 0)])
             await asyncio.sleep(0.1)
     settled_s = min(RECOVERY_S, seconds * 3 / 4)
-    calls = [call for call in load.result() if settled_s <= call.ended_s < seconds]
+    all_calls, client_cpu = load.result()
+    calls = [call for call in all_calls if settled_s <= call.ended_s < seconds]
     outcomes = Counter(call.outcome for call in calls)
     share = outcomes["ok"] / (seconds - settled_s) / peak
     failure_s = statistics.median([call.ended_s - call.began_s for call in calls if call.outcome != "ok"] or [0])
     print(f"  overload: {share:.2f} of {peak:.0f}/s, {dict(outcomes)}, median failure after {failure_s:.2f} s")
-    served = Counter(int(call.ended_s) for call in load.result() if call.outcome == "ok")
+    served = Counter(int(call.ended_s) for call in all_calls if call.outcome == "ok")
     print("  each second:", *(f"{served[second] / peak:.1f}" for second in range(int(seconds))))
+    share_min = (2 - client_cpu) / 3
+    print(f"  the client used {client_cpu:.0%} of a core, so the bar is {share_min:.2f}")
     print(f"  other client: {dict(quiet)}", flush=True)
     if set(outcomes) == {"ok"}:
         print("  no call failed, so this load did not test refusals")
-    if share < 2 / 3:
+    if share < share_min:
         problems.append("the rate collapsed")
     if failure_s > TIMEOUT_S / 2:
         problems.append("the excess was refused slowly")

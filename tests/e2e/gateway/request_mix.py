@@ -16,6 +16,7 @@ from tests.harness.cluster.process_cluster import running
 POSTS_PER_AUTHOR = 5
 LARGE_ROWS = 4
 LARGE_BYTES = 3 << 19  # more than a page
+LARGE_VALUE = bytes(LARGE_BYTES)
 SITES = {"dev": 1, "cluster": 4}  # the shards of each table
 KINDS = (
     *("get", "put", "delete", "batch", "scan", "query", "count", "index_count", "snapshot"),
@@ -51,7 +52,7 @@ async def _fill(address, shards, rows):
             numbers = range(first, min(first + 500, rows))
             await mix.posts.put_many({mix.key(n): Post(n % mix.authors, "x" * 2_000) for n in numbers})
         for n in range(LARGE_ROWS):
-            await mix.large.put(str(n), bytes(LARGE_BYTES))
+            await mix.large.put(str(n), LARGE_VALUE)
         await mix.enqueue(0)
     return address
 
@@ -152,7 +153,7 @@ class RequestMix:
         assert len((await self.large.get(str(n % LARGE_ROWS))).value) == LARGE_BYTES
 
     async def large_put(self, n):
-        assert await self.large.put(str(n % LARGE_ROWS), bytes(LARGE_BYTES))
+        assert await self.large.put(str(n % LARGE_ROWS), LARGE_VALUE)
 
     async def large_scan(self, n):
         assert [len(row.value) async for row in self.large.scan(str(n % LARGE_ROWS))] == [LARGE_BYTES]
