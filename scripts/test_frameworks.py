@@ -20,6 +20,7 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,6 +30,8 @@ ROOT = Path(__file__).resolve().parents[1]
 MODULES = ROOT / "tests/campaigns/frameworks"
 BUILD = ROOT / "build" / "frameworks"
 SUITE_TIMEOUT_S = 3600
+COMPARING_PROCESSES = 5  # each mostly waits for its relays
+SEEDS_PER_PROCESS_MIN = 10
 
 
 @dataclass(frozen=True)
@@ -107,8 +110,14 @@ class Environment:
 
 def compare_with_reference(environment: Environment, name: str, base: int, seeds: int) -> Counts:
     """Runs tests/campaigns/frameworks/comparison.py, which stops at the first seed that fails."""
-    with environment.dev() as url:
-        failed = environment.call(MODULES / "comparison.py", name, url, str(base), str(seeds)) != 0
+    processes = min(COMPARING_PROCESSES, max(1, seeds // SEEDS_PER_PROCESS_MIN))
+    bounds = [base + seeds * number // processes for number in range(processes + 1)]
+
+    def compare(first: int, end: int) -> int:
+        return environment.call(MODULES / "comparison.py", name, url, str(first), str(end - first))
+
+    with environment.dev() as url, ThreadPoolExecutor(processes) as pool:
+        failed = any(pool.map(compare, bounds, bounds[1:]))
     return Counts(f"{name}: seeds of races and outages", 0 if failed else seeds, int(failed))
 
 
