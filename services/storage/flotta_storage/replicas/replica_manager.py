@@ -53,6 +53,7 @@ from flotta_storage.split import child_replicas
 from flotta_storage.split.child_copies import ChildCopies
 from flotta_storage.split.child_machines import drop_unfinished
 
+PARENTS_AT_ONCE = 8
 CREATIONS_AT_ONCE = 128  # writes to other shards wait behind a batch, in the event loop and in the Raft host
 REVIEW_MS = 2_000  # how often the map is looked at again although it did not change: questions need repeating
 
@@ -213,24 +214,38 @@ class ReplicaManager:
         if not parents and not self._records.begun:
             return
         found = child_replicas.due(parents, self._records.state)
-        for group, records in found.made_of.items():
-            parent = self._replicas.of_group(group)
-            if parent is None:
-                continue
-            known = self._records.state.replicas  # children that wait for disk space come here in every review
-            self._records.record_creation([one for one in records if known.get(one.group) != one], 0)
-            self._unsettled.update(one.group for one in records)  # the child may have replaced this voter long ago
-            try:
-                machines = await self._copies.finish(parent, records)
-            except StateCorrupt as corruption:  # a later review makes them of the rows of the repaired parent
-                self._complain(
-                    LogProblem(group, f"the children of {parent.shard_id} wait for its rows: {corruption.strerror}")
-                )
-                continue
-            if machines is not None:
-                await self._make(records, machines)
+        # A call that needs all shards waits for the last child, so those with complete copies share their syncs.
+        prepared = [group for group in found.made_of if self._copies.is_complete(group)]
+        batches = [prepared[start : start + PARENTS_AT_ONCE] for start in range(0, len(prepared), PARENTS_AT_ONCE)]
+        batches += [[group] for group in found.made_of if not self._copies.is_complete(group)]
+        for batch in batches:
+            replicas = filter(None, map(self._replicas.of_group, batch))
+            await self._make_from_rows({parent: found.made_of[parent.group] for parent in replicas})
         self._records.record_creation(found.empty, 0)
         await self._make(found.empty, await self._new_machines(found.empty))
+
+    async def _make_from_rows(self, children: Mapping[Replica, Sequence[LocalReplica]]) -> None:
+        """`children`: by their parent."""
+        due = [record for records in children.values() for record in records]
+        known = self._records.state.replicas  # children that wait for disk space come here in every review
+        self._records.record_creation([one for one in due if known.get(one.group) != one], 0)
+        self._unsettled.update(one.group for one in due)  # the child may have replaced this voter long ago
+        copies = await asyncio.gather(*(self._finish_copy(parent, records) for parent, records in children.items()))
+        copied: list[LocalReplica] = []
+        machines: list[Machine] = []
+        for records, opened in zip(children.values(), copies, strict=True):
+            if opened is not None:
+                copied += records
+                machines += opened
+        await self._make(copied, machines)
+
+    async def _finish_copy(self, parent: Replica, records: Sequence[LocalReplica]) -> list[Machine] | None:
+        try:
+            return await self._copies.finish(parent, records)
+        except StateCorrupt as corruption:  # a later review makes them of the rows of the repaired parent
+            text = f"the children of {parent.shard_id} wait for its rows: {corruption.strerror}"
+            self._complain(LogProblem(parent.group, text))
+            return None
 
     async def _survive(self, action: RecoverAlone, map_version: int) -> None:
         """Let a replica continue alone after an unsafe recovery. ValueError of the host means "not yet": the next

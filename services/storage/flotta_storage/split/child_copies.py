@@ -6,7 +6,7 @@ A replica without a copy at the split entry makes the whole copy then, at full s
 Every copy reserves its disk space first, and stops when the disk runs short. Before the switch it is then dropped.
 After the switch it only pauses, because the split can no longer be cancelled.
 
-Invariants: only the task of the `ReplicaManager` creates and drops spaces, so no copy shares its spaces with a replica.
+Invariants: only a review of the `ReplicaManager` creates and drops spaces, so no copy shares its spaces with a replica.
 A child that has a record here is never prepared again, even if its parent replays its log from before the split.
 """
 
@@ -132,6 +132,10 @@ class ChildCopies:
     def has_space(self, parent: Replica) -> bool:
         """Whether the replica's children are on the disk, or have their space reserved."""
         return _job(parent) in self._account.reserved
+
+    def is_complete(self, parent_group: int) -> bool:
+        copy = self._copies.get(parent_group)
+        return copy is not None and copy.is_valid and not copy.pending
 
     async def discard(self, groups: Collection[int]) -> None:
         """Drop the copies that have one of these groups as their parent or as a child."""
