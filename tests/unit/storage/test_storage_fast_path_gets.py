@@ -226,7 +226,7 @@ def test_complex_scans_are_left_to_the_request_handler() -> None:
     (replica,) = setup.replicas
     with mock.patch.object(Replica, "state", return_value=replace(replica.state(), stage=Stage.SEALED)):  # type: ignore[type-var]
         assert take_scans(link, scans_of(few)) == ([], [0])
-    setup.budget.bytes = setup.budget.bytes_max // 2
+    setup.budget.answered(0, 0, held=setup.budget.bytes_max // 2)
     assert take_scans(link, scans_of(few)) == ([], [0]), "scans have half of the budget"
 
 

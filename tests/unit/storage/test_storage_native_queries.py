@@ -134,7 +134,7 @@ def test_an_unusual_shard_is_left_to_the_request_handler():
         with mock.patch.object(Replica, method, return_value=result):
             assert not node.take(query()), method
     assert node.take(query())
-    node.setup.budget.bytes = node.setup.budget.bytes_max // 2
+    node.setup.budget.answered(0, 0, held=node.setup.budget.bytes_max // 2)
     assert not node.take(query()), "scans have half of the budget"
 
 

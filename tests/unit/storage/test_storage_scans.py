@@ -398,6 +398,18 @@ def test_waiting_scans_are_refused_only_if_replies_fill_half_of_the_budget(unsen
     assert (setup.budget.requests, setup.budget.bytes) == (0, unsent_bytes)
 
 
+def test_open_writes_in_most_of_the_budget_do_not_block_a_scan() -> None:
+    setup = filled(3)
+    assert setup.budget.take(setup.budget.bytes_max * 3 // 4)
+    results: list[pb.Reply] = []
+    request = scan()
+    request.shard_id = "shard-0"
+    setup.handler.handle([request], setup.into(results))
+    while setup.passes:
+        setup.passes.pop(0)()
+    assert [reply.code for reply in results] == [Status.OK]
+
+
 def test_stopping_node_answers_unfinished_scans() -> None:
     setup = filled(4 * STEP_ROWS)
     results: list[pb.Reply] = []

@@ -12,6 +12,7 @@ from typing import Final
 from flotta_proto.flotta.storage_pb2 import Operation
 
 OVERHEAD_BYTES: Final = 256  # memory of a request or a reply beside its key and value, roughly
+SMALL_BYTES_MAX: Final = 4 << 10
 
 Admitted = tuple[Operation, int]
 """A request, and the bytes that it took of the budget."""
@@ -29,6 +30,7 @@ class Budget:
         self.bytes_max = bytes_max
         self.requests = 0
         self.bytes = 0
+        self._reply_bytes = 0  # a part of `bytes`
         self._elsewhere = (0, 0)
 
     def note_elsewhere(self, requests: int, size: int) -> None:
@@ -46,8 +48,10 @@ class Budget:
         return True
 
     def take_of_half(self, size: int) -> bool:
-        """Take a request that gives way to all others, such as a scan: it may only use the first half of the bytes."""
-        return not (self.bytes and self.bytes + size > self.bytes_max // 2) and self.take(size)
+        """Take a request that gives way to all others, such as a scan: it may only use the first half of the bytes.
+        For a small one only replies count, or a flood of large writes would block all queries."""
+        taken = self._reply_bytes if size <= SMALL_BYTES_MAX else self.bytes
+        return not (taken and taken + size > self.bytes_max // 2) and self.take(size)
 
     def answered(self, requests: int, size: int, held: int = 0) -> None:
         """Give back the `size` bytes that requests took together (0: they were never admitted). Their replies take
@@ -55,13 +59,15 @@ class Budget:
         if size:
             self.requests -= requests
         self.bytes += held - size
+        self._reply_bytes += held
 
     def sent(self, size: int) -> None:
         self.bytes -= size
+        self._reply_bytes -= size
 
     def has_room_for_rows(self, own_bytes: int) -> bool:
         """Whether a scan that has taken `own_bytes` may begin to read. Unsent replies may have piled up since."""
-        return self.bytes - own_bytes <= self.bytes_max // 2
+        return self._reply_bytes <= self.bytes_max // 2 and self.bytes - own_bytes <= self.bytes_max
 
     @property
     def full(self) -> bool:
