@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import flotta_native
 import pytest
 from flotta_consensus.api import Members, Rejected, RejectReason, RoleChange, replica_id
 from flotta_consensus.groups import Groups
 from flotta_consensus.levels import LEVEL
+from flotta_proto.flotta.storage_pb2 import CaughtUpResponse
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.replica_decisions import MappedShard, MapView
 from flotta_storage.replicas.leader_duties import LeaderDuties
@@ -65,6 +67,7 @@ def parts_of(replicas: ReplicaTable, stamps: Any) -> Any:
         levels=lambda _: LEVEL,
         settings=settings,
         disk_account=None,
+        asker=SimpleNamespace(nodes=mock.AsyncMock()),
     )
 
 
@@ -140,3 +143,21 @@ async def test_removed_node_gives_up_its_leaderships(nodes, transfers) -> None:
     if (intent := duties._intent(replica)) is not None:
         await duties._move(replica, intent)
     assert host.transfers == transfers
+
+
+async def test_planned_transfer_waits_until_the_voter_has_applied_its_log() -> None:
+    host: Any = Host()
+    host.starved_followers = dict
+    replica = Replica("shard-0", 10, VOTERS[0], SimpleNamespace(members=lambda: Members(VOTERS)))
+    replicas = ReplicaTable()
+    replicas.add(replica)
+    parts = parts_of(replicas, SimpleNamespace(of=lambda replica: 0))
+    shard = MappedShard("shard-0", 10, False, 0, 1, members={VOTERS[1]: "node-2"}, target_leader="node-2")
+    parts.model.view = MapView("c", 1, {10: shard}, numbers={1: "node-1", 2: "node-2"})
+    duties = LeaderDuties(parts, host, lambda: None, None, has_space=lambda _: True)
+    duties.splitting.holds_members = lambda replica: False
+    for answer in (None, CaughtUpResponse(behind=[{"shard_id": "shard-0"}]), CaughtUpResponse()):
+        assert not host.transfers
+        parts.asker.nodes.ask.return_value = answer
+        await duties._move(replica, duties._intent(replica))
+    assert host.transfers == [(10, VOTERS[1])]

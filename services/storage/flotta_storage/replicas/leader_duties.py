@@ -21,6 +21,7 @@ from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed, Rejected, StateCorrupt, node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
+from flotta_proto.flotta.storage_pb2 import CaughtUpRequest
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.core.moves import (
@@ -50,6 +51,7 @@ from flotta_storage.split.split_leader import SplitLeader
 
 CHANGE_TIMEOUT_MS = 10_000
 EXPIRE_TIMEOUT_MS = 5_000
+CAUGHT_UP_TIMEOUT_MS = 3_000  # the shard's other duties wait meanwhile
 TIME_LOST_MS = 10_000  # group time that a shard ahead of the clocks may lose with its leader
 LOOK_AT_ALL_ROUNDS = 10
 TRANSFER_PAUSE_MS = 2_000  # a transfer may fail; it is repeated after this pause
@@ -70,6 +72,7 @@ class LeaderDuties:
         self._host = host
         self._replicas = parts.replicas
         self._model = parts.model
+        self._nodes = parts.asker.nodes
         self._stamps = parts.stamps
         self._clock = parts.clock
         self._levels = parts.levels
@@ -245,6 +248,11 @@ class LeaderDuties:
             obstacle := await promotion_obstacle(self._replicas, replica, self._levels, step)
         ):
             step = Wait(obstacle)
+        if isinstance(step, TransferLeader):
+            if not await self._has_applied_log(replica, step.to_replica):
+                step = Wait(f"replica {step.to_replica} should lead, but has not applied its log yet")
+            elif self._intent(replica) != intent:
+                return
         progress = progress_of(view, intent, step)
         if progress is None:
             self._progress.pop(replica.group, None)
@@ -266,6 +274,16 @@ class LeaderDuties:
         elif self._logged_reasons.get(replica.group) != step.reason:
             self._logged_reasons[replica.group] = step.reason
             self._log.info("move waits", shard=replica.shard_id, reason=step.reason)
+
+    async def _has_applied_log(self, replica: Replica, voter: int) -> bool:
+        """Raft knows only that the voter has stored the log. After a crash it replays it for seconds, and as the leader
+        it would serve nothing meanwhile."""
+        if node_of(replica.replica) not in self._model.view.numbers:
+            return True  # this node was removed, so any other leader is better
+        address = self._model.address_of_number(node_of(voter))
+        request = CaughtUpRequest(shard_ids=[replica.shard_id])
+        answer = await self._nodes.ask(address, lambda stub: stub.CaughtUp, request, CAUGHT_UP_TIMEOUT_MS)
+        return answer is not None and not answer.behind
 
     def transfer(self, replica: Replica, to_replica: int) -> None:
         """Ask for a transfer, unless one was asked for a moment ago, or the replica was removed meanwhile."""
