@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 from dataclasses import replace
+from itertools import count
 from typing import Any
+from unittest import mock
 
 import pytest
 from flotta import UnavailableError
@@ -69,7 +71,10 @@ class FailingClient:
 async def put_beside(cluster: Any, lost: int) -> Any:
     program = OfSdk()
     program._connected = cluster
-    return await program.put_beside(0.1, in_flight=3, value="00", shards=8, lost=lost, waiting=4)
+    # In real time, one pause of this process could outlast the whole measurement.
+    with mock.patch("bench.clients.sdk_programs.time") as clock:
+        clock.perf_counter.side_effect = count(step=0.001)
+        return await program.put_beside(0.1, in_flight=3, value="00", shards=8, lost=lost, waiting=4)
 
 
 async def test_tasks_that_wait_for_a_shard_are_not_counted() -> None:

@@ -352,7 +352,7 @@ class ArchiveWorld:
                 self.cluster.world.scheduler.after(0, partial(_discard_histories, node))
 
     async def _stall_child(self) -> None:
-        """After a split, the archivers get no changes of one child for so long that they go on without it."""
+        """After a split, the archivers get no changes of one child for so long that they continue without it."""
         await asyncio.sleep(4 + self.rng.random() * 4)
         await self._set_shard_count("default", 4)
         answered = follower.Follower._answered
