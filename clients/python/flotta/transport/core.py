@@ -25,6 +25,7 @@ from flotta.transport.http2 import Http2, Stream
 from flotta.transport.liveness import DEAD_S, SLOW_S, ServerLiveness
 from flotta.transport.pipeline import PIPELINE, CallPipeline
 from flotta.transport.status import Code, RpcError, lost, not_sent
+from flotta.transport.uploads import UploadWindow
 
 FAILOVER_S = 0.4  # a call with less time left stays where it is
 IDLE_S = 30.0  # a NAT may have forgotten a connection that was unused for longer, so it takes no more calls
@@ -52,6 +53,7 @@ class Core:
         self._pipelines = pipelines and kind is SHORT
         self._pipeline = CallPipeline(self.http2, self.finished)
         self._queue = CallQueue()
+        self._uploads = UploadWindow()
         self._alone: dict[Stream, Rpc] = {}  # calls with a stream of their own
         self._sending: dict[Rpc, None] = {}  # those whose `source` may have requests
         self._asked = 0  # the number of the newest call
@@ -133,6 +135,7 @@ class Core:
 
     def tick(self, now_s: float) -> None:
         """Do what is due. Call this after reading what has arrived, so that the server does not seem silent."""
+        self._uploads.tick(now_s)
         self._pipeline.tick(now_s)
         if self.is_retired:
             self._refuse_waiting("the gateway is stopping" if self.is_leaving else "the connection was replaced")
@@ -203,6 +206,8 @@ class Core:
             elif self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
                 if not self._pipeline.write(self._queue, now_s):
                     break
+            elif self._uploads.is_full:
+                break
             elif http2.room > 0:
                 self._start(call, now_s)
             else:
@@ -269,6 +274,8 @@ class Core:
             metadata = (("grpc-timeout", timeout), *metadata)
         stream = call.stream = self.http2.open(call.path, metadata)
         self._alone[stream] = call
+        if self._kind is Kind.ALONE:
+            self._uploads.add(call, now_s)
         if call.is_abandoned:  # checked after `stream` is set: see `abandon`
             self.forget(call, now_s)
         elif call.source is None:
@@ -296,6 +303,7 @@ class Core:
     def _finish(self, call: Rpc, stream: Stream, status: RpcError) -> None:
         del self._alone[stream]
         self._sending.pop(call, None)
+        self._uploads.discard(call)
         call.trailers = status.trailers
         replies = stream.messages or call.parts
         if status.code or call.kind is Kind.STREAM:
