@@ -9,7 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -63,7 +63,8 @@ class MergedScans:
         self._later = later
         self._queue: deque[_MergedScan] = deque()  # the first `RUNNING_MAX` take turns
         self._is_closed = False
-        self._long_counts: dict[Hashable, int] = {}  # by shard or range: until when its merged counts are declined
+        # By shard or range: until when its merged counts are declined. The earliest is first.
+        self._long_counts: OrderedDict[Hashable, int] = OrderedDict()
 
     def note_shard_scan(self, request: Operation, took_ms: int, rows: int) -> None:
         """The gateway discards a merged count that any node has not finished, and asks each shard. It may then refuse
@@ -120,8 +121,10 @@ class MergedScans:
 
     def _decline_counts(self, scope: Hashable) -> None:
         now_ms = self._shards.groups.now_ms()
-        self._long_counts = {other: until_ms for other, until_ms in self._long_counts.items() if until_ms > now_ms}
         self._long_counts[scope] = now_ms + DECLINE_COUNTS_MS
+        self._long_counts.move_to_end(scope)
+        while next(iter(self._long_counts.values())) <= now_ms:
+            self._long_counts.popitem(last=False)
 
     def _is_long_count(self, request: Operation) -> bool:
         if not self._long_counts or not _counts_rows(request):
