@@ -7,6 +7,8 @@ from flotta_proto.flotta.txn_pb2 import OpenTablesRequest, ScanRequest
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsStub
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_storage.scans.scan_cursor import STEP_BYTES
+from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.views.view_requests import Views
 from flotta_storage.views.write_pauses import WritePauses
 
@@ -116,6 +118,25 @@ def test_a_silent_shard_fails_only_its_own_reads(node, monkeypatch):
     node.cluster.wait(400)
     (snapshot,) = task.result().snapshots
     assert [read(node, snapshot, *some) for some in (keys[:1], keys[1:], ())] == [[b"old"], REFUSED, REFUSED]
+
+
+@pytest.mark.parametrize("size", [1, STEP_BYTES // 2, 3 * STEP_BYTES])
+def test_a_lookup_does_not_wait_for_scans(node, monkeypatch, size):
+    keys = sorted(new_key(shard) for shard in (0, 0, 0, 1))
+    for key in keys:
+        node.cluster.run(putting(node, key, bytes(size)))
+    (snapshot,) = node.cluster.run(opening(node)).snapshots
+    monkeypatch.setattr(ShardScanner, "_turn", lambda _: None)
+    request = ScanRequest(snapshot=snapshot, keys=keys)
+    rows = []
+    while True:
+        page = node.cluster.call(SnapshotsStub, "Read", request)
+        assert page.status.code == Status.OK
+        rows += [(row.key, len(row.value)) for row in page.entries]
+        if not page.next_page_token:
+            break
+        request.scan.page_token = page.next_page_token
+    assert rows == [(key, size) for key in keys]
 
 
 def test_a_stuck_part_fails_only_the_reads_of_its_keys(node):

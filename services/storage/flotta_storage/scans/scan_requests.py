@@ -6,6 +6,7 @@ Each request asks one shard for one chunk of a scan. Invariants:
 - In that state, no key of the chunk is locked exclusively. Session and bounded scans wait only for the parts that are
   open when they first meet a lock, because a follower cannot keep new ones away.
 - Other requests wait for the rows of one full step at most, besides `fast_path_scans.py` and `merged_scans.py`.
+- A lookup of a few keys in a snapshot is served at once, like gets, and ends after one step.
 - After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then.
 - The numbers of frozen views and of waiting scans are bounded.
 """
@@ -54,6 +55,7 @@ from flotta_storage.views.client_view import ClientView, KeyFilter
 
 RUNNING_MAX: Final = 4  # each holds a frozen view
 WAITING_MAX: Final = 1_024
+LOOKUP_KEYS_MAX: Final = 32
 STEP_COST_MIN: Final = 8  # in rows
 PASS_MS: Final = 4  # no further step begins after this time, because even a few rows can be large or hard to find
 
@@ -111,8 +113,12 @@ class ShardScanner:
 
     def add_kept(self, view: ClientView, request: Operation, size: int, answer: Answer) -> None:
         """Begin a scan of a view that a client has opened. The reply ends this use of the view."""
-        stop_ms = self._groups.now_ms() + self._shards.deadlines.of(request) // 2
-        self._queue(_Scan(view.replica, request, demand_of(request), answer, size, stop_ms, kept=view))
+        scan = _Scan(view.replica, request, demand_of(request), answer, size, self._groups.now_ms(), kept=view)
+        if 0 < len(request.keys) <= LOOKUP_KEYS_MAX and not self._closed:
+            self._advance(scan)  # it has no time for a second step
+        else:
+            scan.stop_ms += self._shards.deadlines.of(request) // 2
+            self._queue(scan)
 
     def close(self) -> None:
         """Refuse all scans that are not done, and all later ones."""
