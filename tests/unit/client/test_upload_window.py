@@ -8,11 +8,11 @@ from tests.harness.network.http2_peer import Wired
 MIB = 1 << 20
 
 
-def flooded(size, *, is_uploading=False):
+def flooded(size, *, is_uploading=False, count=20):
     wired = Wired(Kind.ALONE)
     wired.peer.acknowledges = not is_uploading
     message = bytes(size)
-    calls = [wired.submit(message) for _ in range(20)]
+    calls = [wired.submit(message) for _ in range(count)]
     wired.settle()
     return wired, calls
 
@@ -41,3 +41,14 @@ def test_requests_to_a_lost_shard_delay_others_for_one_second():
     assert len(wired.peer.singles) == 16
     wired.wait(0.4)
     assert len(wired.peer.singles) == 20
+
+
+@pytest.mark.parametrize(("is_answered", "started"), [(False, 4 + 8 + 16), (True, 4 + 8 + 12)])
+def test_window_doubles_until_a_request_ends(is_answered, started):
+    wired, _ = flooded(4 * MIB, count=30)
+    wired.wait(1.2)
+    assert len(wired.peer.singles) == 4 + 8
+    if is_answered:
+        wired.peer.reply(wired.peer.singles[0], b"done")
+    wired.wait(1.2)
+    assert len(wired.peer.singles) == started

@@ -17,23 +17,30 @@ class UploadWindow:
     def __init__(self) -> None:
         self._started_s: dict[Rpc, float] = {}
         self._bytes = 0
+        self._limit_bytes = WINDOW_BYTES
 
     def add(self, call: Rpc, now_s: float) -> None:
         self._started_s[call] = now_s
         self._bytes += _counted_bytes(call)
 
     def discard(self, call: Rpc) -> None:
-        if self._started_s.pop(call, None) is not None:
-            self._bytes -= _counted_bytes(call)
+        self._limit_bytes = WINDOW_BYTES
+        self._stop_counting(call)
 
     @property
     def is_full(self) -> bool:
-        return self._bytes >= WINDOW_BYTES
+        return self._bytes >= self._limit_bytes
 
     def tick(self, now_s: float) -> None:
+        """While no request ends, the window doubles each second, to get past a backlog for a lost shard."""
         for call, started_s in list(self._started_s.items()):
             if now_s - started_s >= COUNTED_S and call.stream is not None and not call.stream.unsent:
-                self.discard(call)
+                self._stop_counting(call)
+                self._limit_bytes += _counted_bytes(call)
+
+    def _stop_counting(self, call: Rpc) -> None:
+        if self._started_s.pop(call, None) is not None:
+            self._bytes -= _counted_bytes(call)
 
 
 def _counted_bytes(call: Rpc) -> int:
