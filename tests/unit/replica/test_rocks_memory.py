@@ -45,6 +45,11 @@ def test_files_and_jobs_scale_with_memory_within_process_limits(memory_mib, file
     assert (tuning.open_files_max, tuning.background_jobs) == expected
 
 
+@pytest.mark.parametrize(("memory_mib", "level_mib"), [(32, 48), (80, 48), (160, 96), (4096, 256)])
+def test_base_level_grows_with_the_write_buffers(memory_mib, level_mib):
+    assert tuning_for_memory(memory_mib * MIB).base_level_bytes == level_mib * MIB
+
+
 def test_too_little_memory_is_refused() -> None:
     with pytest.raises(ValueError, match="too little"):
         tuning_for_memory(MEMORY_BYTES_MIN - 1)

@@ -18,7 +18,7 @@ SETTLED_SHARE: Final = 0.01
 GARBAGE_SHARE: Final = 1 / 6  # files stay below 1.2 times their compacted size
 FULL_DISK_GARBAGE_SHARE: Final = 1 / 50
 GARBAGE_BYTES_MIN: Final = 256 << 10
-# RocksDB compacts by itself once flushed range tombstones hide its `max_bytes_for_level_base`.
+# RocksDB compacts by itself once flushed range tombstones hide its `max_bytes_for_level_base`, at most this.
 UNCOUNTED_BYTES: Final = 256 << 20
 STEP_BYTES: Final = 256 << 20
 

@@ -24,7 +24,9 @@ class RocksTuning:
     space. Request ids come and go all the time, so RocksDB's default of 4 took twice the CPU. Reads look into each of
     these files."""
     target_file_bytes: int = 32 << 20
-    base_level_bytes: int = 256 << 20  # one job rewrites this level, so it must fit into the disk reserve
+    base_level_bytes: int = 48 << 20
+    """Each merge of flushed files rewrites this whole level, so it is about as large as they are. Rows that do not
+    change, such as ten minutes of request ids, then move to a lower level, where they are rarely rewritten."""
 
     @property
     def compaction_bytes(self) -> int:
@@ -87,6 +89,7 @@ MEMORY_BYTES_MIN = 32 << 20
 
 WRITE_BUFFERS_BYTES_MAX = 512 << 20
 WRITE_BUFFER_BYTES_MAX = 48 << 20
+BASE_LEVEL_BYTES_MAX = 256 << 20  # one job rewrites this level, so it must fit into the disk reserve
 BYTES_PER_OPEN_FILE = 1 << 20
 BYTES_PER_JOB = 1 << 30
 BACKGROUND_JOBS_MAX = 8
@@ -117,6 +120,7 @@ def tuning_for_memory(memory_bytes: int, *, files_max: int = 0, cores: int = 0) 
         block_cache_bytes=memory_bytes - write_buffers,
         open_files_max=max(small.open_files_max, min(memory_bytes // BYTES_PER_OPEN_FILE, files_max)),
         background_jobs=max(small.background_jobs, min(memory_bytes // BYTES_PER_JOB, cores // 2, BACKGROUND_JOBS_MAX)),
+        base_level_bytes=max(small.base_level_bytes, min(write_buffers, BASE_LEVEL_BYTES_MAX)),
     )
 
 
