@@ -72,5 +72,5 @@ _POOL: Final = ThreadPool(32, "flotta-blocking")
 
 
 def to_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
-    """Like `asyncio.to_thread`, but starts at once, without context variables. For code of embedded databases."""
+    """Like `asyncio.to_thread`, but starts at once, without context variables."""
     return asyncio.get_running_loop().run_in_executor(_POOL, partial(function, *args, **kwargs))

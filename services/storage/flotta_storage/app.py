@@ -34,6 +34,7 @@ from flotta_runtime.rpc.server import CALLS_MAX, REQUEST_BYTES_MAX, GrpcServer, 
 from flotta_runtime.security import exposure
 from flotta_runtime.stats.log_disk import LogDiskStats
 from flotta_runtime.stats.recorder import StatsRecorder
+from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.tls.tls_watch import follow_files
 from flotta_runtime.tracing import open_tracer
@@ -189,7 +190,9 @@ class StorageNode:
             await starts.listen_at(self.address)
             await self._join()
         parts = self._node_parts()
-        self.backend = await asyncio.to_thread(open_backend, parts, self._network.transport, self._disk)
+        # This thread ends afterwards, unlike those of asyncio. The allocator returns the memory of the log's entries
+        # to the thread that read them, so an idle one would keep it for good.
+        self.backend = await to_thread(open_backend, parts, self._network.transport, self._disk)
         if known:
             await starts.listen_at(self.address)
             await self._unless_copy(

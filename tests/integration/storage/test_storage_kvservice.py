@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import urllib.request
 from typing import Any
 
@@ -192,3 +193,19 @@ async def test_starting_node_reports_what_it_waits_for(cluster: Cluster, monkeyp
     monkeypatch.setattr(app, "open_backend", opened)
     await cluster.open(1)
     assert said == ["no coordinator has admitted this node yet", "the node is opening its data"]
+
+
+async def test_thread_that_read_the_log_ends_so_that_its_memory_can_be_reused(cluster: Cluster, monkeypatch) -> None:
+    open_backend = app.open_backend
+    threads = []
+
+    def opened(*given: Any) -> Any:
+        threads.append(threading.current_thread())
+        return open_backend(*given)
+
+    async def has_ended() -> bool:
+        return not threads[0].is_alive()
+
+    monkeypatch.setattr(app, "open_backend", opened)
+    await cluster.open(1)
+    await until(has_ended)
