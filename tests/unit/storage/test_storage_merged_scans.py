@@ -62,10 +62,11 @@ def test_a_slow_node_returns_the_rows_so_far(reverse):
     assert world.page(lambda: world.advance(60_000), count_only=True) is None
 
 
-def test_counts_are_declined_while_single_shards_count_slowly():
+@pytest.mark.parametrize("slow_shard", ["shard-0", "shard-1"])
+def test_counts_are_declined_while_single_shards_count_slowly(slow_shard):
     world = MergingNodes(2, 1)
     (node,) = world.nodes
-    count = pb.Operation(kind=pb.SCAN, shard_id="shard-0", scan=pb.ScanRange(rows_max=10_000, count_only=True))
+    count = pb.Operation(kind=pb.SCAN, shard_id=slow_shard, scan=pb.ScanRange(rows_max=10_000, count_only=True))
     node.handler.handle([count], node.into([]), 0, ())
     while node.passes:
         world.advance(60)

@@ -22,7 +22,9 @@ from rocksdict import RdictIter
 
 from flotta_replica.api import KnownGaps, Row
 
-BLOCK_BYTES: Final = 256 << 10
+BLOCK_BYTES: Final = 257 << 10
+"""Callers read in steps of 256 KiB of keys and values. A step must end within one block, or a second one is read for a
+single row. The extra KiB is for the key prefixes of a small space."""
 LONG_STEP_NS: Final = 20_000  # usual steps take 1 to 10 µs. A longer one passed many tombstones, or read the disk
 CERTAIN_NS: Final = 3_000_000  # a step that used this much CPU time has passed tombstones, and is not repeated
 

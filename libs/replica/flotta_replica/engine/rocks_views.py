@@ -11,7 +11,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain, islice, repeat
+from itertools import chain, islice
 from typing import Any
 
 from flotta_native import KeyMerge
@@ -23,7 +23,8 @@ from flotta_replica.engine.read_errors import ReadErrors
 from flotta_replica.engine.row_streams import stream_rows
 from flotta_replica.merged_keys import KeyRanges, NextKeys, SlowRange
 
-BLOCK_ROWS = 256
+BLOCK_ROWS = 256  # a block is held in memory
+FIRST_BLOCK_ROWS = 4  # for scans without a limit, which often end early
 
 
 @dataclass(slots=True, eq=False, weakref_slot=True)
@@ -187,8 +188,7 @@ class RocksFrozenView:
         self._live()
         if limit == 0 or (high is not None and low >= high):
             return iter(())
-        rows = chain.from_iterable(self._blocks(low, high, limit, gaps, reverse=reverse))
-        return rows if limit is None else islice(rows, limit)
+        return chain.from_iterable(self._blocks(low, high, limit, gaps, reverse=reverse))
 
     def merge_keys(self, ranges: KeyRanges, on_slow: SlowRange | None = None) -> NextKeys:
         merge = KeyMerge(self._space_prefix(), *ranges)
@@ -232,7 +232,8 @@ class RocksFrozenView:
         self, low: bytes, high: bytes | None, limit: int | None, gaps: GapSource | None, *, reverse: bool
     ) -> Iterator[list[Row]]:
         scan = scan_down if reverse else scan_up
-        for rows_max in _block_sizes(limit):
+        rows_max = FIRST_BLOCK_ROWS if limit is None else min(limit, BLOCK_ROWS)
+        while rows_max:
             with self._lock, self._errors.reading("scanning a frozen view"):
                 block, more = scan(self._live(), low, high, rows_max, gaps and gaps(), self._holds)
             yield block
@@ -242,6 +243,11 @@ class RocksFrozenView:
                 high = block[-1][0]
             else:
                 low = block[-1][0] + b"\x00"
+            if limit is None:
+                rows_max = min(4 * rows_max, BLOCK_ROWS)
+            else:
+                limit -= len(block)
+                rows_max = min(limit, BLOCK_ROWS)
 
 
 def _listed(keys: Sequence[bytes]) -> Any:
@@ -255,12 +261,3 @@ def below(high: bytes | None) -> ReadOptions | None:
     options = ReadOptions()
     options.set_iterate_upper_bound(high)
     return options
-
-
-def _block_sizes(limit: int | None) -> Iterator[int]:
-    """Small blocks first, for scans that end early. The size is limited, because a block is held in memory."""
-    if limit is None:
-        yield from (4, 16, 64)
-    else:
-        yield min(limit, BLOCK_ROWS)
-    yield from repeat(BLOCK_ROWS)

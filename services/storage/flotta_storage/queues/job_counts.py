@@ -243,7 +243,7 @@ def read_rows(view: View, start: bytes, end: bytes, limit: int) -> list[Row]:
     size = 0
     for key, row in view.scan(*data_bounds(start, end), limit=limit):
         rows.append((key.removeprefix(DATA_PREFIX), row))
-        size += len(row)
+        size += len(key) + len(row)
         if size >= STEP_BYTES:
             break
     return rows

@@ -75,7 +75,7 @@ class MergedScans:
         if took_ms > LONG_COUNT_MS:
             self._decline_counts(request.shard_id)
         if rows > COUNTED_ROWS_MAX:
-            self._decline_counts(_range_of(request))
+            self._decline_counts(_range_of(request.shard_id, request))
 
     def take(
         self,
@@ -130,7 +130,11 @@ class MergedScans:
         if not self._long_counts or not _counts_rows(request):
             return False
         now_ms = self._shards.groups.now_ms()
-        return any(now_ms < self._long_counts.get(scope, 0) for scope in (request.shard_id, _range_of(request)))
+        return any(
+            now_ms < self._long_counts.get(scope, 0)
+            for shard_id in (request.shard_id, *request.more_shard_ids)
+            for scope in (shard_id, _range_of(shard_id, request))
+        )
 
     def _admit(self, request: Operation) -> list[Replica] | Reply:
         shard_ids = {request.shard_id: None, **dict.fromkeys(request.more_shard_ids)}
@@ -219,8 +223,8 @@ def _counts_rows(request: Operation) -> bool:
     return request.scan.count_only and not request.scan.index_id
 
 
-def _range_of(request: Operation) -> tuple[str, bytes, bytes]:
-    return request.shard_id, request.scan.start, request.scan.end
+def _range_of(shard_id: str, request: Operation) -> tuple[str, bytes, bytes]:
+    return shard_id, request.scan.start, request.scan.end
 
 
 def _behind(replicas: list[Replica], read_indexes: Mapping[int, int]) -> list[Replica]:

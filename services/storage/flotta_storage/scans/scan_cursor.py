@@ -165,7 +165,7 @@ class Cursor:
         size = 0
         for row in self._view.scan(self._low, self._high, reverse=self._scan.reverse, limit=wanted):
             rows.append(row)
-            size += len(row[1])
+            size += len(row[0]) + len(row[1])
             if size > STEP_BYTES:
                 return rows, False
         return rows, len(rows) < wanted
