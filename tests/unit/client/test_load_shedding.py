@@ -186,3 +186,15 @@ async def test_shedding_refuses_only_new_calls_of_its_kind(late_client, monkeypa
     for admitted in (late_client.get("k"), anext(aiter(late_client.scan(token=b"next")))):
         with pytest.raises(flotta.UnansweredReadError):
             await admitted
+
+
+async def test_shed_batch_is_not_built(monkeypatch):
+    limiter = Limiter()
+    limiter.is_shedding = True
+    monkeypatch.setattr(limiter, "admits", lambda *_: False)
+    monkeypatch.setattr(Limiters, "of", lambda *_: limiter)
+    async with flotta.AsyncClient("127.0.0.1:1") as client:
+        assert await client.batch([]) == []
+        monkeypatch.delattr("flotta._async.calls.requests_of")
+        with pytest.raises(flotta.RateLimitedError, match="overloaded"):
+            await client.get_many(["a", "b"])

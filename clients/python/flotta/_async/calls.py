@@ -10,6 +10,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta._async.connections import AsyncConnections, Cluster
+from flotta._async.gateways import AsyncGateways
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.isolation import salt_request_id
@@ -108,6 +109,9 @@ class AsyncCalls:
     ) -> list[Entry[Any] | int | FlottaError | None]:
         """A result or an error for each request. `send_all` says when this raises."""
         given = arguments.several(operations)
+        cluster = self.cluster
+        if given and isinstance(cluster, AsyncGateways):
+            cluster.admit_batch(self.table, self.attempts(timeout_ms))
         if self.values is not None:
             given = tuple(
                 replace(one, value=self.encode(one.key, one.value)) if isinstance(one, Put) else one for one in given
@@ -121,7 +125,6 @@ class AsyncCalls:
         if self._session is not None:
             self._session.prepare(requests)
         attempts = self.attempts(timeout_ms)
-        cluster = self.cluster
 
         async def send(positions: Sequence[int]) -> list[Response]:
             part = [requests[position] for position in positions]

@@ -20,6 +20,7 @@ from flotta._core.retries import raise_in_doubt, renewed_id
 from flotta._core.session_revisions import SessionRevisions
 from flotta._core.values import UNREAD, Values
 from flotta._sync.connections import Cluster, Connections
+from flotta._sync.gateways import Gateways
 from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError
 from flotta.models import AnyRequest, Delete, Duration, Entry, Get, Put
 
@@ -109,6 +110,9 @@ class Calls:
     ) -> list[Entry[Any] | int | FlottaError | None]:
         """A result or an error for each request. `send_all` says when this raises."""
         given = arguments.several(operations)
+        cluster = self.cluster
+        if given and isinstance(cluster, Gateways):
+            cluster.admit_batch(self.table, self.attempts(timeout_ms))
         if self.values is not None:
             given = tuple(
                 replace(one, value=self.encode(one.key, one.value)) if isinstance(one, Put) else one for one in given
@@ -122,7 +126,6 @@ class Calls:
         if self._session is not None:
             self._session.prepare(requests)
         attempts = self.attempts(timeout_ms)
-        cluster = self.cluster
 
         def send(positions: Sequence[int]) -> list[Response]:
             part = [requests[position] for position in positions]

@@ -117,6 +117,17 @@ class Gateways:
         getattr(in_table, field).CopyFrom(request)
         return self.exchange(_NAMED_TABLE[method], in_table, attempts, (request,), table=table)
 
+    def admit_batch(self, table: str, attempts: Attempts) -> None:
+        """Raises RateLimitedError if `call_many` would shed the batch. Building a batch takes a third of its CPU time,
+        so a client that built all those it refuses would have none left for the others."""
+        admission = attempts.admission
+        if admission.limiter or admission.continues:
+            return
+        methods = _DEFAULT_TABLE if table == DEFAULT_TABLE else _NAMED_TABLE
+        limiter = self._limiters.of(methods["Batch"].path, table, attempts.timeout_s)
+        if limiter.is_shedding and not limiter.admits(attempts.timeout_s, time.monotonic()):
+            raise _shed_error(limiter)
+
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in order."""
         batch = kv_pb2.BatchRequest() if table == DEFAULT_TABLE else kv_tables_pb2.BatchRequest(table=table)
