@@ -27,12 +27,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from bench.commands import command_parser
+from bench.harness.cpu_speed import CoreSpeed
 from bench.harness.machine import alive, cpu_s, machine_busy_s
 from bench.harness.stats import percentile
 from bench.harness.systems import Flotta, flotta
 from bench.reporting.goals import goal_table
 from bench.reporting.records import QUICK, RESULTS, Result, once, save
-from bench.soak.cpu_speed import CoreSpeed
 from bench.soak.growth import MEMORY, Samples, growth_table, growths
 from bench.soak.load_process import LoadProcess, Tally
 from bench.soak.minutes import (

@@ -4,6 +4,9 @@ A burst: as many calls as took 2 s at 16 at a time, up to 2,000, are sent at onc
 Overload: after a burst that fills the timeout, calls arrive at three times the peak rate. After three timeouts,
 two thirds of the peak must succeed, and most failures must come within half of the timeout. All calls of another client
 must succeed. Refusals take CPU time from successes, so the bar falls to one third as the client's core fills.
+
+The cores of a virtual machine can change their speed by half within seconds. So ratios are corrected for it, in both
+directions, as in the soak test.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from typing import NamedTuple
 
 from flotta import AsyncClient
 
+from bench.harness.cpu_speed import CoreSpeed
 from tests.e2e.gateway.request_mix import KINDS, SITES, RequestMix, filled_site
 
 ROWS = 10_000
@@ -38,6 +42,7 @@ OPEN_CALLS_BY_KIND = {
     "large_put": 300,  # for the client's memory
     "take": 500,  # each call is a consumer, which waits instead of failing
 }
+SPEED_SAMPLE_S = 0.05
 STARTS_PER_TURN = 1_000  # so that the client's own event loop is not what is overloaded
 GC_THRESHOLD = 200_000  # for the same reason: by default, thousands of open calls cost it half of its time
 
@@ -46,6 +51,11 @@ class Call(NamedTuple):
     outcome: str
     began_s: float
     ended_s: float
+
+
+class Peak(NamedTuple):
+    rate: float
+    core_speed: float
 
 
 async def run_paced(mix, kind):
@@ -63,20 +73,25 @@ async def run_paced(mix, kind):
     return calls, time.monotonic() - began_s
 
 
-async def check_burst(mix, kind, problems):
+async def check_burst(mix, kind, speed, problems):
     """Returns the peak rate. A short burst is repeated, because a single one misses the cost of background work."""
+    speed.taken()
     calls, paced_s = await run_paced(mix, kind)
+    paced = Peak(calls / paced_s, speed.taken())
     began_s = time.monotonic()
     outcomes = Counter()
     while (took_s := time.monotonic() - began_s) < PACED_S:
         outcomes.update(await mix.burst(kind, calls, calls))
+    burst = Peak(outcomes["ok"] / took_s, speed.taken())
+    speedup = burst.core_speed / paced.core_speed
     burst_s = took_s * calls / outcomes.total()
     print(f"{kind}: {calls} at once in {burst_s:.2f} s, {burst_s / paced_s:.2f} of {PACED} at a time, {dict(outcomes)}")
+    print(f"  core speed {speedup:.2f}, corrected {burst_s * speedup / paced_s:.2f}")
     if set(outcomes) != {"ok"}:
         problems.append("calls of a burst failed")
-    if burst_s > BURST_RATIO_MAX * paced_s:
+    if burst_s * speedup > BURST_RATIO_MAX * paced_s:
         problems.append("a burst was slow")
-    return max(calls / paced_s, outcomes["ok"] / took_s)
+    return max(paced, burst)
 
 
 async def offer_load(address, kind, peak, seconds):
@@ -113,29 +128,39 @@ def run_load_process(*arguments):
     return asyncio.run(offer_load(*arguments))
 
 
-async def check_overload(mix, address, kind, peak, seconds, problems):
+async def speed_between(speed, from_s, until_s):
+    await asyncio.sleep(from_s)
+    speed.taken()
+    await asyncio.sleep(until_s - from_s)
+    return speed.taken()
+
+
+async def check_overload(mix, address, kind, peak, seconds, speed, problems):
     quiet = Counter()
+    settled_s = min(RECOVERY_S, seconds * 3 / 4)
+    settled_speed = asyncio.create_task(speed_between(speed, settled_s, seconds))
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-        load = pool.submit(run_load_process, address, kind, peak, seconds)
+        load = pool.submit(run_load_process, address, kind, peak.rate, seconds)
         quiet_kinds = itertools.cycle((kind, "get", "put", "query"))
         while not load.done():
             quiet.update([await mix.outcome(next(quiet_kinds), 0)])
             await asyncio.sleep(0.1)
-    settled_s = min(RECOVERY_S, seconds * 3 / 4)
+    speedup = await settled_speed / peak.core_speed
     all_calls, client_cpu = load.result()
     calls = [call for call in all_calls if settled_s <= call.ended_s < seconds]
     outcomes = Counter(call.outcome for call in calls)
-    share = outcomes["ok"] / (seconds - settled_s) / peak
+    share = outcomes["ok"] / (seconds - settled_s) / peak.rate
     failure_s = statistics.median([call.ended_s - call.began_s for call in calls if call.outcome != "ok"] or [0])
-    print(f"  overload: {share:.2f} of {peak:.0f}/s, {dict(outcomes)}, median failure after {failure_s:.2f} s")
+    print(f"  overload: {share:.2f} of {peak.rate:.0f}/s, {dict(outcomes)}, median failure after {failure_s:.2f} s")
     served = Counter(int(call.ended_s) for call in all_calls if call.outcome == "ok")
-    print("  each second:", *(f"{served[second] / peak:.1f}" for second in range(int(seconds))))
+    print("  each second:", *(f"{served[second] / peak.rate:.1f}" for second in range(int(seconds))))
+    print(f"  core speed {speedup:.2f}, corrected {share / speedup:.2f}")
     share_min = (2 - client_cpu) / 3
     print(f"  the client used {client_cpu:.0%} of a core, so the bar is {share_min:.2f}")
     print(f"  other client: {dict(quiet)}", flush=True)
     if set(outcomes) == {"ok"}:
         print("  no call failed, so this load did not test refusals")
-    if share < share_min:
+    if share / speedup < share_min:
         problems.append("the rate collapsed")
     if failure_s > TIMEOUT_S / 2:
         problems.append("the excess was refused slowly")
@@ -146,13 +171,13 @@ async def check_overload(mix, address, kind, peak, seconds, problems):
 async def check_site(site, kinds, seconds):
     print(f"--- {site}")
     problems = {kind: [] for kind in kinds}
-    with tempfile.TemporaryDirectory(prefix="flotta-bursts-") as folder:
+    with tempfile.TemporaryDirectory(prefix="flotta-bursts-") as folder, CoreSpeed(SPEED_SAMPLE_S) as speed:
         async with filled_site(site, Path(folder), ROWS) as address, AsyncClient(address) as client:
             mix = RequestMix(client, ROWS)
             for kind in kinds:
-                peak = await check_burst(mix, kind, problems[kind])
+                peak = await check_burst(mix, kind, speed, problems[kind])
                 if seconds:
-                    await check_overload(mix, address, kind, peak, seconds, problems[kind])
+                    await check_overload(mix, address, kind, peak, seconds, speed, problems[kind])
     return [f"{site}, {kind}: {problem}" for kind in kinds for problem in problems[kind]]
 
 

@@ -23,7 +23,8 @@ def piece() -> None:
 
 
 class CoreSpeed:
-    def __init__(self) -> None:
+    def __init__(self, every_s: float = EVERY_S) -> None:
+        self._every_s = every_s
         self._lock = threading.Lock()
         self._pieces = 0
         self._cpu_s = 0.0
@@ -37,7 +38,7 @@ class CoreSpeed:
         return pieces / cpu_s if cpu_s else 0.0
 
     def _work(self) -> None:
-        while not self._over.wait(EVERY_S):
+        while not self._over.wait(self._every_s):
             before = time.thread_time()
             piece()
             took = time.thread_time() - before
