@@ -73,6 +73,13 @@ def test_step_that_stalls_twice_is_not_a_gap(scan, stalls):
     assert len(gaps) == 0
 
 
+def test_interrupts_in_three_repeated_seeks_are_not_tombstones(monkeypatch):
+    seeks_ns = iter([30_000, 1_000] * 3 + [1_000] * 2)
+    spent_ns = []
+    monkeypatch.setattr(block_scans, "perf_counter_ns", lambda: sum(spent_ns))
+    assert block_scans._tombstones_ns((30_000, 0), lambda _: spent_ns.append(next(seeks_ns)), b"a", b"b") == 0
+
+
 def test_a_slow_disk_makes_no_gaps_and_few_repeated_steps(scan):
     gaps, rows = Gaps(), TimedRows(move_ns=100_000)
     scan(rows, gaps)

@@ -27,6 +27,9 @@ BLOCK_BYTES: Final = 257 << 10
 single row. The extra KiB is for the key prefixes of a small space."""
 LONG_STEP_NS: Final = 20_000  # usual steps take 1 to 10 µs. A longer one passed many tombstones, or read the disk
 CERTAIN_NS: Final = 3_000_000  # a step that used this much CPU time has passed tombstones, and is not repeated
+NOISE_NS: Final = 100_000  # interrupts can add this much to two seeks in a row
+REPEATS_MIN: Final = 2
+REPEATS_MAX: Final = 5
 
 HasRow = Callable[[bytes, bytes], bool]
 """(low, high): whether the live state has a row in this range. A scan asks only while it shows the live state."""
@@ -113,17 +116,18 @@ def _learn_up(rows: RdictIter, low: bytes, sought: bytes, high: bytes | None, lo
 
 def _tombstones_ns(long: _LongStep, seek: Callable[[bytes], None], far: bytes, near: bytes) -> int:
     """How much of a long step was spent on tombstones: the time by which a seek from `far` exceeds one from `near`,
-    which leads to the same row. It is measured twice, because caches are cold after a preemption."""
+    which leads to the same row. It is measured repeatedly, because caches are cold after a preemption. A false gap
+    stays, and halves the speed of every count across it."""
     took_ns, block_began_cpu_ns = long
     if min(took_ns, thread_time_ns() - block_began_cpu_ns) >= CERTAIN_NS:
         return took_ns
-    for _ in range(2):
+    for repeats in range(1, REPEATS_MAX + 1):
         began_ns = perf_counter_ns()
         seek(far)
         between_ns = perf_counter_ns()
         seek(near)
         took_ns = min(took_ns, max(0, (between_ns - began_ns) - (perf_counter_ns() - between_ns)))
-        if took_ns < LONG_STEP_NS:
+        if took_ns < LONG_STEP_NS or (repeats >= REPEATS_MIN and took_ns >= NOISE_NS):
             break
     return took_ns
 
