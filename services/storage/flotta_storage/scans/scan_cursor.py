@@ -17,9 +17,9 @@ from typing import Final
 from flotta_cluster.indexes.queries import ANY_OF_MAX
 from flotta_cluster.indexes.values import INDEXED_BYTES_MAX
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX, SCAN_ROWS_MAX
-from flotta_native import take_rows
+from flotta_native import RowMerge, take_rows
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
-from flotta_replica.api import View
+from flotta_replica.api import LiveView, View
 from flotta_replica.view import Row
 
 from flotta_storage.core import keys
@@ -186,3 +186,21 @@ class Cursor:
     def _end_before(self, key: bytes) -> None:
         self.ended = True
         self.part.rest = key + b"\x00" if self._scan.reverse else key
+
+
+class StreamCursor(Cursor):
+    """Reads the present state through one stream, which needs no Python for each row. Counts use it, because under
+    overload they replace merged counts, and must not be slower than those."""
+
+    def __init__(
+        self, view: LiveView, state: ShardState, scan: ScanRange, group_time_ms: int, wall_ms: int | None
+    ) -> None:
+        super().__init__(view, state, scan, group_time_ms, wall_ms)
+        self._rows = RowMerge(scan.reverse)
+        if self._low < self._high:
+            self._rows.add(view.stream(self._low, self._high, reverse=scan.reverse))  # this freezes the state
+
+    def _next_rows(self) -> tuple[list[Row], bool]:
+        wanted = min(STEP_ROWS, self.rows_wanted())
+        rows, size = self._rows.take(wanted, STEP_BYTES)
+        return rows, len(rows) < wanted and size <= STEP_BYTES

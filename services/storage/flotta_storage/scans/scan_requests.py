@@ -50,7 +50,7 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.merged_scans import MergedScans
-from flotta_storage.scans.scan_cursor import STEP_ROWS, Cursor, end_of
+from flotta_storage.scans.scan_cursor import STEP_ROWS, Cursor, StreamCursor, end_of
 from flotta_storage.views.client_view import ClientView, KeyFilter
 
 RUNNING_MAX: Final = 4  # each holds a frozen view
@@ -260,7 +260,10 @@ class ShardScanner:
         if not _reads_index(request):
             if checks_locks:
                 scan.locked = first_unreadable(live, ledger, wanted.start, wanted.end, now_ms, reverse=wanted.reverse)
-            cursor = Cursor(view, state, wanted, now_ms, scan.wall_ms)
+            if wanted.count_only:
+                cursor = StreamCursor(live, state, wanted, now_ms, scan.wall_ms)
+            else:
+                cursor = Cursor(view, state, wanted, now_ms, scan.wall_ms)
         elif spec := readable_index(replica.indexes(), wanted):
             cursor = open_index_cursor(IndexState(view, live, state, spec, now_ms, scan.wall_ms, checks_locks), wanted)
             cursor.part.has_invalid_rows = replica.has_invalid_rows(spec, state.table)

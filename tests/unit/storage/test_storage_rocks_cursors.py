@@ -1,4 +1,4 @@
-"""A scan reads each row from RocksDB about once, whatever the size of the rows."""
+"""Cursors on RocksDB: each reads one state, and each row about once, whatever the size of the rows."""
 
 from contextlib import closing
 
@@ -12,9 +12,15 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
-from flotta_storage.scans.scan_cursor import Cursor
+from flotta_storage.scans.scan_cursor import Cursor, StreamCursor
 
 ROWS = 600
+
+
+def put_rows(machine, numbers, value_bytes):
+    for number in numbers:
+        payload = write_payload(1, b"%040d" % number, bytes(value_bytes), False, 1, 0, 0, False, "")
+        machine.apply_many([LogEntry(machine.applied_index() + 1, 1, EntryKind.NORMAL, payload, None)])
 
 
 @pytest.fixture
@@ -24,15 +30,13 @@ def engine(tmp_path):
 
 
 @pytest.mark.parametrize("is_small", [False, True])
-def test_count_reads_each_row_once(engine, is_small):
+def test_cursor_reads_each_row_once(engine, is_small):
     rows = new_shard_rows("shard-0", "default", 0, 1)
     spaces = SmallEngine(engine) if is_small else engine
     machine = Machine.create(spaces, "s", new_registry(), members=Members((1,)), rows=rows)
     (space,) = engine.spaces()
     for value_bytes in (100, 2_000, *range(4_000, 4_064, 4)):
-        for number in range(ROWS):
-            payload = write_payload(1, b"%040d" % number, bytes(value_bytes), False, 1, 0, 0, False, "")
-            machine.apply_many([LogEntry(machine.applied_index() + 1, 1, EntryKind.NORMAL, payload, None)])
+        put_rows(machine, range(ROWS), value_bytes)
         before = engine.scan_counts().returned
         with closing(engine.freeze(space)) as view:
             cursor = Cursor(view, read_state(machine.view()), ScanRange(rows_max=10_000, count_only=True), 1)
@@ -50,3 +54,17 @@ def test_scan_reads_no_rows_beyond_its_limit(engine, limit, reverse):
     before = engine.scan_counts().returned
     assert len(list(engine.view("s").scan(b"", None, limit=limit, reverse=reverse))) == limit
     assert engine.scan_counts().returned - before <= limit + 2
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("value_bytes", [1, 5_000])
+def test_stream_counts_the_state_in_which_it_was_opened(engine, value_bytes, reverse):
+    rows = new_shard_rows("shard-0", "default", 0, 1)
+    machine = Machine.create(engine, "s", new_registry(), members=Members((1,)), rows=rows)
+    put_rows(machine, range(0, 2 * ROWS, 2), value_bytes)
+    scan = ScanRange(rows_max=10_000, count_only=True, reverse=reverse)
+    cursor = StreamCursor(machine.view(), read_state(machine.view()), scan, 1, None)
+    put_rows(machine, range(1, 2 * ROWS, 2), value_bytes)
+    while not cursor.ended:
+        cursor.step()
+    assert (cursor.part.count, cursor.part.rest) == (ROWS, b"")
