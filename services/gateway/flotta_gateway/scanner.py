@@ -50,7 +50,9 @@ from flotta_gateway.page_queue import LANE_RUNNING_MAX, LaneKey, PageQueue, Perm
 from flotta_gateway.settings import SCAN_BYTES_DEFAULT
 from flotta_gateway.tenant_rates import TenantRates
 
-ROW_COUNTS_MAX: Final = 2  # of one lane; more would queue at the nodes, be cut short there, and have to count again
+COUNTED_SHARDS_MAX: Final = 16
+"""By all row counts of one lane. More would queue at the nodes, be cut short there, and have to count again."""
+ROW_COUNTS_MIN: Final = 2  # may run in one lane, however many shards each has
 _JITTER: Final = 0.5
 _NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"
 SHARDS_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
@@ -270,7 +272,7 @@ class _PageWork:
         order of the scan, at which a shard has stopped. Shards that got further count again, up to that key."""
         every = await self._residues(plan)
         piece = plan.piece(len(every))
-        running_max = LANE_RUNNING_MAX if piece.index_id or len(every) == 1 else ROW_COUNTS_MAX
+        running_max = LANE_RUNNING_MAX if piece.index_id else max(ROW_COUNTS_MIN, COUNTED_SHARDS_MAX // len(every))
         await self._reserve(every, len(every) * plan.heads_bytes, running_max)
         parts = await self._complete(every, piece)
         while (least := frontier(plan, parts)) is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
@@ -12,7 +13,8 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, KeyValue, Status
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row
-from flotta_storage.core.shard_state import new_shard_state
+from flotta_storage.core.shard_state import Stage, new_shard_state
+from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans import scan_cursor
 from flotta_storage.scans.scan_cursor import STEP_ROWS, Cursor
 from flotta_storage.scans.scan_requests import RUNNING_MAX
@@ -253,6 +255,16 @@ def test_corruption_and_faults_are_reported_and_other_scans_continue(monkeypatch
         setup.passes.pop(0)()
     assert [reply.code for reply in results] == [Status.INTERNAL, Status.INTERNAL, Status.OK]
     assert "no other replica has them" in results[0].message and "ValueError" in results[1].message
+
+
+@pytest.mark.parametrize(("stage", "open_split"), [(Stage.SERVES, "open"), (Stage.TARGET, None)])
+def test_count_leaves_out_the_keys_of_other_shards(monkeypatch, stage, open_split) -> None:
+    setup = filled(300)
+    state_of = Replica.state
+    monkeypatch.setattr(Replica, "state", lambda replica: replace(state_of(replica), shard_count=2, stage=stage))
+    monkeypatch.setattr(Replica, "open_split", lambda _: open_split)
+    (reply,) = ended(setup, scan(count_only=True, rows_max=1_000))
+    assert pb.ScanPart.FromString(reply.value).count == 150
 
 
 def test_weak_scans_need_no_barrier() -> None:

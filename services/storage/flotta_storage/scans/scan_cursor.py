@@ -11,6 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import operator
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
@@ -96,13 +97,11 @@ class Cursor:
     def step(self) -> None:
         scan = self._scan
         part = self.part
-        state = self._state
         rows, through = self._next_rows()
-        owned = state.own([row_key[_KEY_AT:] for row_key, _ in rows]) if state.shard_count > 1 or state.sealed else ()
         block, count, size, end, self.overdue = take_rows(
             rows,
             _KEY_AT,
-            owned,
+            self._owned(rows),
             self._group_time_ms,
             self._wall_ms,
             scan.rows_max - part.count,
@@ -170,6 +169,11 @@ class Cursor:
                 return rows, False
         return rows, len(rows) < wanted
 
+    def _owned(self, rows: list[Row]) -> Sequence[bool]:
+        """Whether the shard owns each row; empty if it certainly owns all."""
+        state = self._state
+        return state.own([row_key[_KEY_AT:] for row_key, _ in rows]) if state.shard_count > 1 or state.sealed else ()
+
     def _position_of(self, rows: list[Row], place: int) -> bytes:
         return self._positions[place] if self._positions else rows[place][0][_KEY_AT:]
 
@@ -189,8 +193,8 @@ class Cursor:
 
 
 class StreamCursor(Cursor):
-    """Reads the present state through one stream, which needs no Python for each row. Counts use it, because under
-    overload they replace merged counts, and must not be slower than those."""
+    """Reads the present state of a shard without foreign keys through one stream, which needs no Python for each row.
+    Counts use it, because under overload they replace merged counts, and must not be much slower than those."""
 
     def __init__(
         self, view: LiveView, state: ShardState, scan: ScanRange, group_time_ms: int, wall_ms: int | None
@@ -204,3 +208,6 @@ class StreamCursor(Cursor):
         wanted = min(STEP_ROWS, self.rows_wanted())
         rows, size = self._rows.take(wanted, STEP_BYTES)
         return rows, len(rows) < wanted and size <= STEP_BYTES
+
+    def _owned(self, rows: list[Row]) -> Sequence[bool]:
+        return ()

@@ -34,6 +34,7 @@ from flotta_replica.api import FrozenView
 from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.keys import NAMED_END
 from flotta_storage.core.limits import Refusal
+from flotta_storage.core.shard_state import Stage
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.catalog import read_catalog
@@ -260,7 +261,7 @@ class ShardScanner:
         if not _reads_index(request):
             if checks_locks:
                 scan.locked = first_unreadable(live, ledger, wanted.start, wanted.end, now_ms, reverse=wanted.reverse)
-            if wanted.count_only:
+            if wanted.count_only and state.stage is Stage.SERVES and replica.open_split() is None:
                 cursor = StreamCursor(live, state, wanted, now_ms, scan.wall_ms)
             else:
                 cursor = Cursor(view, state, wanted, now_ms, scan.wall_ms)
