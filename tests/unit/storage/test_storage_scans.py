@@ -267,6 +267,31 @@ def test_count_leaves_out_the_keys_of_other_shards(monkeypatch, stage, open_spli
     assert pb.ScanPart.FromString(reply.value).count == 150
 
 
+@pytest.mark.parametrize(("start", "waited_ms", "waits"), [(b"", 0, True), (b"0", 0, False), (b"", 600, False)])
+def test_count_waits_for_one_of_the_same_range_while_it_has_time(start, waited_ms, waits) -> None:
+    rows = 20 * STEP_ROWS
+    setup = filled(rows)
+    fields = {"shard_id": "shard-0", "count_only": True, "rows_max": 10_000, "deadline_ms": 1_000}
+    results: list[pb.Reply] = []
+
+    def run_passes(count: int) -> None:
+        for _ in range(count):
+            if setup.passes:
+                setup.passes.pop(0)()
+
+    setup.handler.handle([scan(**fields)], setup.into(results))
+    run_passes(15)
+    setup.handler.handle([scan(start=start, **{**fields, "deadline_ms": 4_000})], setup.into(results))
+    run_passes(4)
+    setup.clock.advance(waited_ms)
+    run_passes(10)
+    assert len(results) == (0 if waits else 1)
+    run_passes(20)
+    first, second = (pb.ScanPart.FromString(reply.value) for reply in results)
+    assert (first.count == rows) == (not waited_ms)
+    assert second.count == rows
+
+
 def test_weak_scans_need_no_barrier() -> None:
     setup = filled()
     before = len(setup.groups.barriers)

@@ -117,7 +117,7 @@ def _learn_up(rows: RdictIter, low: bytes, sought: bytes, high: bytes | None, lo
 def _tombstones_ns(long: _LongStep, seek: Callable[[bytes], None], far: bytes, near: bytes) -> int:
     """How much of a long step was spent on tombstones: the time by which a seek from `far` exceeds one from `near`,
     which leads to the same row. It is measured repeatedly, because caches are cold after a preemption. A false gap
-    stays, and halves the speed of every count across it."""
+    stays, and slows down every count across it."""
     took_ns, block_began_cpu_ns = long
     if min(took_ns, thread_time_ns() - block_began_cpu_ns) >= CERTAIN_NS:
         return took_ns

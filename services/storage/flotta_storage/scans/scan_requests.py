@@ -175,7 +175,23 @@ class ShardScanner:
     def _next_scan(self) -> _Scan | None:
         while self._waiting and len(self._running) < RUNNING_MAX:
             self._running.append(self._waiting.popleft())
-        return self._running[0] if self._running else None
+        if not self._running:
+            return None
+        self._synchronize_counts()
+        return self._running[0]
+
+    def _synchronize_counts(self) -> None:
+        """A count that has time gives its turn to one of the same range that is behind it. They then advance together,
+        and all but the first find the rows in the CPU's cache."""
+        first = self._running[0]
+        if not isinstance(first.cursor, StreamCursor) or self._groups.now_ms() >= first.stop_ms:
+            return
+        for place, other in enumerate(self._running):
+            is_behind = other.cursor is not None and other.cursor.part.count + STEP_ROWS < first.cursor.part.count
+            if is_behind and other.replica is first.replica and other.request.scan == first.request.scan:
+                self._running[0] = other
+                self._running[place] = first
+                return
 
     def _advance(self, scan: _Scan) -> None:
         try:
