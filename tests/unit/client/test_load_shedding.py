@@ -90,7 +90,8 @@ def test_overload_sheds_only_old_calls_that_have_not_begun():
 
 
 @pytest.mark.parametrize(
-    ("others", "age_s", "page_s", "ends"), [(99, 6, 2, True), (9, 6, 2, False), (99, 4, 2, False), (99, 60, 1, False)]
+    ("others", "age_s", "page_s", "ends"),
+    [(99, 6, 2, True), (99, 4.6, 4.6, True), (9, 6, 2, False), (99, 4.6, 2, False), (99, 60, 1, False)],
 )
 def test_count_ends_only_if_it_is_late_in_a_slow_crowd_that_keeps_growing(others, age_s, page_s, ends):
     limiter = Limiter()

@@ -78,7 +78,9 @@ class Limiter:
         """Whether an unfinished count, whose last page took `page_s`, has run out of time. Each page has its own
         timeout, and busy nodes make pages smaller. So without this, ever more counts would run, and none would end.
         A single burst of long counts may finish, so one ends only while new ones arrive and are refused."""
-        is_late = age_s > timeout_s and page_s > timeout_s * _SLOW and len(self.open) > OPEN_MIN
+        was_cut_short = page_s > timeout_s * _LATE  # the next page would show the overload only a timeout later
+        is_overdue = age_s > timeout_s and page_s > timeout_s * _SLOW
+        is_late = (was_cut_short or is_overdue) and len(self.open) > OPEN_MIN
         if is_late:
             self.record(age_s, timeout_s, now_s, is_served=False)
         return is_late and now_s - self._refused_s < timeout_s
