@@ -264,8 +264,10 @@ class ShardWorld:
                 if node.driver.machine(group).members() != members:
                     return f"group {group}: {node.name} has members {node.driver.machine(group).members()}"
                 indices.add(node.driver.machine(group).applied_index())
+                # The fast path acknowledges a put at its commit, and all replicas may apply it later.
+                indices.update(status.committed for status in node.host.status() if status.group == group)
             if idle and len(indices) != 1:
-                return f"group {group}: applied indices {sorted(indices)}"
+                return f"group {group}: applied and committed indices {sorted(indices)}"
             for node in self.processes.values():
                 replica = node.intents.get(group, (0,))[0]
                 if replica in self.configurations.ever[group] and replica not in members:
