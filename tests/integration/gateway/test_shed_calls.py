@@ -21,15 +21,23 @@ def client(address):
         yield client
 
 
+class CountedRequests(dict):
+    opened = 0
+
+    def __setitem__(self, request, may_refuse):
+        self.opened += 1
+        super().__setitem__(request, may_refuse)
+
+
 @pytest.fixture
 def admit_only(monkeypatch):
-    """Admits so many calls, and refuses all later ones of any kind."""
+    """Refuses calls of any kind once so many requests have been sent."""
 
-    def shed_after(calls):
-        answers = iter([True] * calls)
+    def shed_after(requests):
         limiter = Limiter()
+        limiter.open = CountedRequests()
         limiter.is_shedding = True
-        monkeypatch.setattr(limiter, "admits", lambda *_: next(answers, False))
+        monkeypatch.setattr(limiter, "admits", lambda *_: limiter.open.opened < requests)
         monkeypatch.setattr(Limiters, "__getitem__", lambda *_: limiter)
 
     return shed_after
