@@ -91,7 +91,12 @@ class UpgradeRequiredError(PreconditionFailedError):
     """A gateway or storage node runs a release that would ignore the request. Nothing was written."""
 
 
-class IndexWarning(UserWarning):
+class FlottaWarning(UserWarning):
+    """A call is valid, but probably does not do what the program means. The message names the call to use instead. The
+    base class of the client's warnings: make it an error in tests."""
+
+
+class IndexWarning(FlottaWarning):
     """Queries of the index named by `index` can miss or misplace rows, or are not protected by the transaction in
     which they run. `key` is one such row, if any is known. `invalid_rows` is the number of invalid rows that were
     counted, and 0 for other causes."""
