@@ -27,6 +27,7 @@ from bench.commands import command_parser
 from bench.harness.stats import spread
 from bench.harness.systems import Flotta, flotta
 from bench.throughput.cross_shard import CALLERS, VALUE, Work, key_sets, load, paced, transfers_of
+from bench.throughput.races import contended_bookings, hot_key
 
 ACCOUNTS = [b"account-%04d" % number for number in range(1_000)]
 SHARDS = 4
@@ -213,6 +214,8 @@ ROWS = {
     "uncontended": _uncontended,
     "read-only": _read_only,
     "hot-account": _hot_account,
+    "hot-key": hot_key,
+    "bookings": contended_bookings,
     "cancellation": _cancellation,
     "dead-table": _dead_table,  # last, because it kills a node
 }
