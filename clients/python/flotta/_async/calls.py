@@ -10,11 +10,9 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta._async.connections import AsyncConnections, Cluster
-from flotta._async.gateways import AsyncGateways
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.isolation import salt_request_id
-from flotta._core.load_shedding import CallAdmission
 from flotta._core.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import raise_in_doubt, renewed_id
@@ -31,7 +29,7 @@ class AsyncCalls:
     """The requests of a client or a session to one table. `ids` is None if the client gives writes no request ids,
     `session` if there is no session, `values` if the values are bytes."""
 
-    _admission: CallAdmission | None = None  # None: each request is a call of its own
+    _is_urgent = False
 
     def __init__(
         self,
@@ -62,23 +60,11 @@ class AsyncCalls:
         """Requests to another table, outside of the session."""
         return AsyncCalls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
 
-    def part_of(self, admission: CallAdmission) -> AsyncCalls:
-        """A copy whose requests are parts of one call, so that load shedding can refuse only the first."""
+    def urgent(self) -> AsyncCalls:
+        """A copy whose calls are urgent (`Attempts.is_urgent`)."""
         calls = AsyncCalls(self.connections, self.timeout_ms, self.ids, self._session, self.table, self.values)
-        calls._admission = admission
+        calls._is_urgent = True
         return calls
-
-    def in_transaction(self, admission: CallAdmission) -> AsyncCalls:
-        """Like `part_of`, for bytes, and outside of the session."""
-        calls = AsyncCalls(self.connections, self.timeout_ms, self.ids, None, self.table)
-        calls._admission = admission
-        return calls
-
-    def never_shed(self) -> AsyncCalls:
-        """A copy that is exempt from load shedding, for keeping or returning what the client holds."""
-        admission = CallAdmission()
-        admission.continues = True
-        return self.part_of(admission)
 
     def encode(self, key: object, value: object) -> bytes:
         return arguments.value(value) if self.values is None else self.values.encode(key, value)
@@ -89,8 +75,8 @@ class AsyncCalls:
     def attempts(self, timeout_ms: Duration | None) -> Attempts:
         """The attempts of a call that begins now. None: the timeout of the client."""
         attempts = Attempts(self.timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms))
-        if self._admission is not None:
-            attempts.admission = self._admission
+        if self._is_urgent:
+            attempts.is_urgent = True
         return attempts
 
     async def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
@@ -110,8 +96,6 @@ class AsyncCalls:
         """A result or an error for each request. `send_all` says when this raises."""
         given = arguments.several(operations)
         cluster = self.cluster
-        if given and isinstance(cluster, AsyncGateways):
-            cluster.admit_batch(self.table, self.attempts(timeout_ms))
         if self.values is not None:
             given = tuple(
                 replace(one, value=self.encode(one.key, one.value)) if isinstance(one, Put) else one for one in given
@@ -159,9 +143,8 @@ class AsyncCalls:
         """The results of any number of gets or deletes, in several batches. The first error is raised."""
         results: list[Any] = []
         size = BATCH_ITEMS
-        calls = self.part_of(self._admission or CallAdmission())
         while len(results) < len(operations):
-            answered = await calls.batch(operations[len(results) : len(results) + size], timeout_ms())
+            answered = await self.batch(operations[len(results) : len(results) + size], timeout_ms())
             count = next((at for at, result in enumerate(answered) if isinstance(result, FlottaError)), len(answered))
             results += answered[:count]
             size = min(BATCH_ITEMS, 2 * size)

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 _KEYS = service(pb, "KeyValueService", "namespaces")
 _REGIONS = service(memory_pb2, "MemoryService", "regions of memory")
-_NEVER_SHED = ("KeepAlive", "ReleaseLock", "ReleaseRWLock")
+_URGENT = ("KeepAlive", "ReleaseLock", "ReleaseRWLock")
 
 
 class AsyncClient(AsyncLocks):
@@ -197,7 +197,7 @@ class AsyncClient(AsyncLocks):
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"{method}: {error}") from error
         attempts = Attempts(min(self._timeout_ms + wait_ms, most_ms))
-        attempts.admission.continues = method in _NEVER_SHED
+        attempts.is_urgent = method in _URGENT
         writes: tuple[PutRequest, ...] = ()
         if changes and safe:
             request_id = secrets.token_hex(16)

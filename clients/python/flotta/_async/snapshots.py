@@ -62,7 +62,7 @@ async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts
 
 
 async def close_all(calls: AsyncCalls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:
-    attempts.admission.continues = True
+    attempts.is_urgent = True
     try:
         for snapshot in snapshots:
             await calls.cluster.exchange(_SNAPSHOTS["Close"], pb.CloseRequest(snapshot=snapshot), attempts)

@@ -8,8 +8,6 @@ from random import SystemRandom
 from flotta_cluster.backoff import backoff
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
-from flotta._core.load_shedding import CallAdmission
-
 PAUSE_MS = 25
 PAUSE_MS_MAX = 1_000
 ATTEMPT_MS_MIN = 10  # after a pause: an attempt with less time would only put the outcome in doubt
@@ -27,10 +25,11 @@ def jitter() -> float:
 class Attempts:
     """Made when the call begins. Pauses double up to a second, and vary by a quarter."""
 
+    is_urgent = False  # the call keeps or returns what the client holds, so it does not queue behind a flood of others
+
     def __init__(self, timeout_ms: float, clock: Clock = SYSTEM_CLOCK) -> None:
         self.timeout_s = timeout_ms / 1000
         self.deadline_s = time.monotonic() + self.timeout_s
-        self.admission = CallAdmission()
         self._pause_ms: float = PAUSE_MS
         self._least_ms = 0  # the shortest next pause
         self._clock = clock

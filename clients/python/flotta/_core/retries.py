@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 
 CLUSTER_FAILURES = (errors.UnavailableError, OutcomeUnknownError, errors.RateLimitedError, errors.InternalError)
 _UNANSWERED = (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
-_UNSERVED = (*_UNANSWERED, pb.Status.RATE_LIMITED)
 _PROVE_NOTHING = (
     *(errors.UnavailableError, errors.NoTableError, errors.PermissionDeniedError),
     *(errors.PreconditionFailedError, errors.PayloadTooLargeError),
@@ -102,13 +101,6 @@ def may_be_cut_off(reply: Any) -> bool:
     if type(reply) is kv_pb2.BatchResponse:
         return any(may_be_cut_off(response_of(result)) for result in reply.results)
     return (status := getattr(reply, "status", None)) is not None and status.code in _UNANSWERED
-
-
-def is_served(reply: Any) -> bool:
-    """Whether the cluster has worked on a request to its end. `reply` is None if there was none."""
-    if (status := getattr(reply, "status", None)) is not None:
-        return status.code not in _UNSERVED
-    return reply is not None and not may_be_cut_off(reply)
 
 
 def check_request_age(requests: Sequence[Request], attempts: Attempts) -> None:

@@ -13,14 +13,12 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.isolation import salt_request_id
-from flotta._core.load_shedding import CallAdmission
 from flotta._core.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import raise_in_doubt, renewed_id
 from flotta._core.session_revisions import SessionRevisions
 from flotta._core.values import UNREAD, Values
 from flotta._sync.connections import Cluster, Connections
-from flotta._sync.gateways import Gateways
 from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError
 from flotta.models import AnyRequest, Delete, Duration, Entry, Get, Put
 
@@ -32,7 +30,7 @@ class Calls:
     """The requests of a client or a session to one table. `ids` is None if the client gives writes no request ids,
     `session` if there is no session, `values` if the values are bytes."""
 
-    _admission: CallAdmission | None = None  # None: each request is a call of its own
+    _is_urgent = False
 
     def __init__(
         self,
@@ -63,23 +61,11 @@ class Calls:
         """Requests to another table, outside of the session."""
         return Calls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
 
-    def part_of(self, admission: CallAdmission) -> Calls:
-        """A copy whose requests are parts of one call, so that load shedding can refuse only the first."""
+    def urgent(self) -> Calls:
+        """A copy whose calls are urgent (`Attempts.is_urgent`)."""
         calls = Calls(self.connections, self.timeout_ms, self.ids, self._session, self.table, self.values)
-        calls._admission = admission
+        calls._is_urgent = True
         return calls
-
-    def in_transaction(self, admission: CallAdmission) -> Calls:
-        """Like `part_of`, for bytes, and outside of the session."""
-        calls = Calls(self.connections, self.timeout_ms, self.ids, None, self.table)
-        calls._admission = admission
-        return calls
-
-    def never_shed(self) -> Calls:
-        """A copy that is exempt from load shedding, for keeping or returning what the client holds."""
-        admission = CallAdmission()
-        admission.continues = True
-        return self.part_of(admission)
 
     def encode(self, key: object, value: object) -> bytes:
         return arguments.value(value) if self.values is None else self.values.encode(key, value)
@@ -90,8 +76,8 @@ class Calls:
     def attempts(self, timeout_ms: Duration | None) -> Attempts:
         """The attempts of a call that begins now. None: the timeout of the client."""
         attempts = Attempts(self.timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms))
-        if self._admission is not None:
-            attempts.admission = self._admission
+        if self._is_urgent:
+            attempts.is_urgent = True
         return attempts
 
     def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
@@ -111,8 +97,6 @@ class Calls:
         """A result or an error for each request. `send_all` says when this raises."""
         given = arguments.several(operations)
         cluster = self.cluster
-        if given and isinstance(cluster, Gateways):
-            cluster.admit_batch(self.table, self.attempts(timeout_ms))
         if self.values is not None:
             given = tuple(
                 replace(one, value=self.encode(one.key, one.value)) if isinstance(one, Put) else one for one in given
@@ -160,9 +144,8 @@ class Calls:
         """The results of any number of gets or deletes, in several batches. The first error is raised."""
         results: list[Any] = []
         size = BATCH_ITEMS
-        calls = self.part_of(self._admission or CallAdmission())
         while len(results) < len(operations):
-            answered = calls.batch(operations[len(results) : len(results) + size], timeout_ms())
+            answered = self.batch(operations[len(results) : len(results) + size], timeout_ms())
             count = next((at for at, result in enumerate(answered) if isinstance(result, FlottaError)), len(answered))
             results += answered[:count]
             size = min(BATCH_ITEMS, 2 * size)

@@ -23,11 +23,10 @@ from google.protobuf.message import Message
 
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
-from flotta._core.load_shedding import OPEN_MIN, Limiter, Limiters
 from flotta._core.messages import Request, Response, response_of
 from flotta._core.pages import ScanReply
 from flotta._core.queues.queue_state import SharedQueueState
-from flotta._core.retries import check_request_age, is_safe_to_retry, is_served, may_be_cut_off
+from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
 from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
 from flotta._core.token_file import TokenFile
 from flotta._core.tracing import add_trace, trace_headers
@@ -38,11 +37,10 @@ from flotta.errors import (
     FlottaError,
     InternalError,
     OutcomeUnknownError,
-    RateLimitedError,
     UnansweredReadError,
     UnavailableError,
 )
-from flotta.transport.calls import SHORT, Kind, Metadata, Rpc
+from flotta.transport.calls import SHORT, URGENT_LANE, Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta.transport.status import Code, RpcError
@@ -51,7 +49,7 @@ REACH_S = 1.5  # then the next gateway is tried, while connecting continues in t
 FAILOVER_REACH_S = 0.25  # the same soon after a failover: calls have lost time, and the next gateway may be dead too
 FAILOVER_LASTS_S = 5.0
 FAILOVER_BACKOFF_S = 4.0
-SHED_RETRY_AFTER_MS = 100
+_OVERLOADED = "if `flotta status` shows no fault, the cluster or this client is overloaded"
 _DEFAULT_TABLE = service(pb, "KvGateway") | service(kv_pb2, "Kv")
 _NAMED_TABLE = service(kv_tables_pb2, "Kv", "tables")
 _DEFAULT_SCAN = _DEFAULT_TABLE["Scan"]._replace(parse=ScanReply)
@@ -87,7 +85,6 @@ class Gateways:
         self._address = addresses[0]
         self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf
-        self._limiters = Limiters()
         self.queues: dict[Any, Any] = {}  # of `turn_queues`
         self.query_queues: dict[Any, Any] = {}  # of `query_turns`
         self.older_tables = OlderTables()
@@ -116,17 +113,6 @@ class Gateways:
         in_table.table = table
         getattr(in_table, field).CopyFrom(request)
         return self.exchange(_NAMED_TABLE[method], in_table, attempts, (request,), table=table)
-
-    def admit_batch(self, table: str, attempts: Attempts) -> None:
-        """Raises RateLimitedError if `call_many` would shed the batch. Building a batch takes a third of its CPU time,
-        so a client that built all those it refuses would have none left for the others."""
-        admission = attempts.admission
-        if admission.limiter or admission.continues:
-            return
-        methods = _DEFAULT_TABLE if table == DEFAULT_TABLE else _NAMED_TABLE
-        limiter = self._limiters.of(methods["Batch"].path, table, attempts.timeout_s)
-        if limiter.is_shedding and not limiter.admits(attempts.timeout_s, time.monotonic()):
-            raise _shed_error(limiter)
 
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in order."""
@@ -171,9 +157,6 @@ class Gateways:
         `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
         `retry_fields`: serialised fields that are added to the message after an attempt in doubt.
         """
-        admission = attempts.admission
-        may_refuse = not (admission.limiter or admission.continues or attempts.in_doubt)
-        limiter = admission.limiter or self._admit(method, table, attempts, waits, may_refuse)
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
         data = message.SerializeToString() if isinstance(message, Message) else message
@@ -182,6 +165,8 @@ class Gateways:
         if waits:
             kind = Kind.WAITING
         lane = "" if table == DEFAULT_TABLE else table
+        if attempts.is_urgent:
+            lane = URGENT_LANE
         metadata += trace
         is_safe = safe
         writes = False
@@ -202,16 +187,8 @@ class Gateways:
             if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                 call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
             try:
-                reply = None
-                try:
-                    limiter.open[call] = may_refuse
-                    may_refuse = False  # a retry may be in doubt
-                    answered = self._channels.call(address, call, self._reach_s, check_age)
-                    reply = method.parse(answered.reply or b"")
-                finally:
-                    limiter.open.pop(call, None)
-                    if limiter.is_shedding or len(limiter.open) >= OPEN_MIN:
-                        _record_outcome(limiter, attempts, reply)
+                answered = self._channels.call(address, call, self._reach_s, check_age)
+                reply = method.parse(answered.reply or b"")
                 if isinstance(status := getattr(reply, "status", None), pb.Status) and status.cut_off:
                     self._channels.retire(kind)  # behind a load balancer, a new connection may reach another gateway
                     self.switch_from(address, is_failover=True)
@@ -221,20 +198,9 @@ class Gateways:
                     self.switch_from(address)
                 return reply
             except RpcError as error:
-                if call.is_shed and not error.was_sent:
-                    raise _shed_error(limiter) from None
                 failovers += error.is_failover
                 traits = _Traits(is_safe, writes, changes, outlasts_overload)
                 self._prepare_retry(error, address, method, attempts, traits)
-
-    def _admit(self, method: Method, table: str, attempts: Attempts, waits: bool, may_refuse: bool) -> Limiter:
-        """The limiter of a call that begins with this request. Raises RateLimitedError if the call is shed."""
-        # A long poll is slow without any load.
-        limiter = Limiter() if waits else self._limiters.of(method.path, table, attempts.timeout_s)
-        if may_refuse and limiter.is_shedding and not limiter.admits(attempts.timeout_s, time.monotonic()):
-            raise _shed_error(limiter)
-        attempts.admission.limiter = limiter
-        return limiter
 
     def _prepare_retry(
         self, error: RpcError, address: str, method: Method, attempts: Attempts, traits: _Traits
@@ -255,7 +221,9 @@ class Gateways:
                 return
             raise self._unreachable_error(address, error, attempts.in_doubt) from None
         if not error.was_sent and not attempts.in_doubt:
-            raise UnavailableError(f"the gateway at {address} did not accept the request in time") from error
+            raise UnavailableError(
+                f"the gateway at {address} did not accept the request in time: {_OVERLOADED}"
+            ) from error
         if not (traits.is_safe and is_lost):
             outlasts_overload = traits.outlasts_overload or attempts.in_doubt  # only an answer ends the doubt
             if outlasts_overload and is_overload(error) and self.rest(attempts):
@@ -313,14 +281,3 @@ class Gateways:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
         return unreachable_error(address, error.details, error.certificate, in_doubt, self._channels.tls)
-
-
-def _shed_error(limiter: Limiter) -> RateLimitedError:
-    text = f"the cluster is overloaded: {len(limiter.open)} such calls of this client are waiting already"
-    return RateLimitedError(text, retry_after_ms=SHED_RETRY_AFTER_MS)
-
-
-def _record_outcome(limiter: Limiter, attempts: Attempts, reply: Any) -> None:
-    now_s = time.monotonic()
-    age_s = attempts.timeout_s - (attempts.deadline_s - now_s)
-    limiter.record(age_s, attempts.timeout_s, now_s, is_served=is_served(reply))

@@ -7,7 +7,6 @@ has to be requested.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from typing import Any, Generic
 
@@ -20,7 +19,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.messages import checked_offset, raise_unless_read
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta._sync.calls import Calls
-from flotta.errors import DecodeError, InvalidArgumentError, RateLimitedError
+from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Duration, Entry, Page, V
 from flotta.transport.methods import service
 
@@ -35,18 +34,16 @@ class Pager:
         self._calls = calls
         self.decoder = calls.decoder
         self._attempts = attempts
-        self._last_page: Attempts | None = None
         self._timeout_ms = timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms)
 
     def ask(self, request: ScanRequest) -> ScanReply:
-        attempts = self._page_attempts(request)
+        attempts = self._page_attempts()
         reply: ScanReply = self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         return reply
 
     def count(self, request: ScanRequest, limit: int = 0) -> int:
         limit = arguments.count("limit", limit, arguments.UINT64_MAX, "to count all rows")
         total = 0
-        began_s = time.monotonic()
         while True:
             if limit:
                 request.count_limit = limit - total
@@ -55,17 +52,7 @@ class Pager:
             total += reply.columns.count
             if not reply.columns.next_page_token:
                 return total
-            self._check_overload(began_s)
             request.page_token = reply.columns.next_page_token
-
-    def _check_overload(self, began_s: float) -> None:
-        page = self._last_page
-        if page is None or page.admission.limiter is None:
-            return
-        now_s = time.monotonic()
-        page_s = page.timeout_s - page.left_s()
-        if page.admission.limiter.ends_count(now_s - began_s, page_s, page.timeout_s, now_s):
-            raise RateLimitedError("the cluster is overloaded: the count did not finish within its timeout")
 
     def skip(self, scan: ScanRequest, rows: int) -> ScanReply:
         """A page without entries, whose token resumes the scan after so many rows."""
@@ -82,11 +69,8 @@ class Pager:
             if not request.skip or not request.page_token:
                 return reply
 
-    def _page_attempts(self, request: ScanRequest) -> Attempts:
-        attempts = self._attempts or self._calls.attempts(self._timeout_ms)
-        attempts.admission.continues |= bool(request.page_token)
-        self._last_page = attempts
-        return attempts
+    def _page_attempts(self) -> Attempts:
+        return self._attempts or self._calls.attempts(self._timeout_ms)
 
     def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         table = self._calls.table

@@ -158,14 +158,13 @@ class KeyCalls(Generic[V]):
         """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets
         the entry. A value that cannot be decoded is not deleted."""
         attempts = self._calls.attempts(timeout_ms)
-        calls = self._calls.part_of(attempts.admission)
         while not attempts.is_over():
             with nothing_written():
-                entry = calls.get(get_request(key), attempts.left_s() * 1000)
+                entry = self._calls.get(get_request(key), attempts.left_s() * 1000)
             if entry is None:
                 return None
             with suppress(VersionMismatchError):
-                if calls.delete(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
+                if self._calls.delete(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
                     return entry
         raise UnavailableError("nothing was done: other clients kept changing the key until the timeout")
 

@@ -63,7 +63,7 @@ def open_tables(calls: Calls, request: pb.OpenTablesRequest, attempts: Attempts)
 
 
 def close_all(calls: Calls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:
-    attempts.admission.continues = True
+    attempts.is_urgent = True
     try:
         for snapshot in snapshots:
             calls.cluster.exchange(_SNAPSHOTS["Close"], pb.CloseRequest(snapshot=snapshot), attempts)

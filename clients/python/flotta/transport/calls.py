@@ -1,8 +1,12 @@
 """Calls, and the queue of those that cannot be sent yet. Pure.
 
-Invariant: each lane gets its turn, so a call does not wait until another lane is empty. Each table except `default` has
-one lane for its single keys, batches and scans. All other calls have the lane of their method, so transactions of all
-tables share one.
+Invariants:
+- Each lane gets its turn, so a call does not wait until another lane is empty. Each table except `default` has one lane
+  for its single keys, batches and scans. Urgent calls have `URGENT_LANE`. All other calls have the lane of their method,
+  so transactions of all tables share one.
+- No call is refused. A lane sends its oldest call first, so a burst that fits in its timeout succeeds. Under lasting
+  overload, that order would send every call just before its deadline, and none would succeed. So while its oldest call
+  is late, a lane sends the newest first (adaptive LIFO), and the excess times out unsent.
 """
 
 from __future__ import annotations
@@ -28,6 +32,8 @@ class Kind(IntEnum):
 
 
 SHORT = Kind.SHORT  # for the path of each call: Python 3.11 is slow to look up a member of an enum
+URGENT_LANE = "/"  # the name of no table or method
+LATE_SHARE = 7 / 8  # a call is late once it has waited for this share of its time
 
 
 class Rpc:
@@ -35,7 +41,6 @@ class Rpc:
 
     may_fail_over = False  # its caller can retry it at another gateway, even after it was sent
     failover_delay_s = 0.0  # but not before it has been open for so long
-    is_shed = False  # it fails at its turn, instead of being sent; any thread may set it
     submitted_s = 0.0
     trailers: Mapping[str, str] = {}
     waiter: Any = None  # wakes the caller
@@ -94,7 +99,7 @@ class CallQueue:
         else:
             self._lanes[call.lane] = OrderedDict.fromkeys((call,))
 
-    def remove(self, call: Rpc) -> None:
+    def remove(self, call: Rpc, now_s: float) -> None:
         """If it was `first`, its lane goes to the back."""
         lanes = self._lanes
         name = call.lane
@@ -104,7 +109,9 @@ class CallQueue:
                 lanes.move_to_end(name)
             if lanes:
                 name = next(iter(lanes))
-                self.first = lanes[name].popitem(False)[0]
+                oldest = next(iter(lanes[name]))
+                is_late = now_s - oldest.submitted_s > (oldest.deadline_s - oldest.submitted_s) * LATE_SHARE
+                self.first = lanes[name].popitem(is_late)[0]
         elif name in lanes:
             lanes[name].pop(call, None)
         if name in lanes and not lanes[name]:

@@ -8,6 +8,7 @@ Invariants:
 - Once `ended` is set, no method needs to be called again, so a core that was interrupted can simply be discarded.
 - A ping shows only that the connection is alive, since a proxy answers it. Only replies show that the gateway is.
   A stream that ends as UNAVAILABLE is no reply: that is how a proxy reports a lost gateway.
+- No call is sent after its deadline.
 - A call that was sent is abandoned early only if it `may_fail_over`, and has time left for that.
 """
 
@@ -118,7 +119,7 @@ class Core:
 
     def forget(self, call: Rpc, now_s: float) -> None:
         """Remove an abandoned call, and cancel it at the server."""
-        self._queue.remove(call)
+        self._queue.remove(call, now_s)
         self._pipeline.cancel(call)
         if call.stream is not None and call.stream in self._alone:
             self.http2.end(call.stream, _CANCELLED)
@@ -138,7 +139,8 @@ class Core:
         self._uploads.tick(now_s)
         self._pipeline.tick(now_s)
         if self.is_retired:
-            self._refuse_waiting("the gateway is stopping" if self.is_leaving else "the connection was replaced")
+            reason = "the gateway is stopping" if self.is_leaving else "the connection was replaced"
+            self._refuse_waiting(reason, now_s)
         if self.is_idle:
             if self.is_retired or now_s - self._used_s > IDLE_S:
                 self.end("the connection is no longer needed")
@@ -199,10 +201,8 @@ class Core:
             http2.write(self._check, b"")
             http2.close(self._check)
         while (call := self._queue.first) is not None and not self.is_retired:
-            if call.is_shed:
-                self._queue.remove(call)
-                call.failure = RpcError(Code.RESOURCE_EXHAUSTED, "the call was shed", was_sent=False)
-                self.finished.append(call)
+            if call.deadline_s <= now_s:  # its caller is about to abandon it
+                self._queue.remove(call, now_s)
             elif self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
                 if not self._pipeline.write(self._queue, now_s):
                     break
@@ -212,7 +212,7 @@ class Core:
                 self._start(call, now_s)
             else:
                 if self._kind is not SHORT:
-                    self._refuse_waiting("the connection is full")
+                    self._refuse_waiting("the connection is full", now_s)
                 break
         if self._sending:
             for call in list(self._sending):
@@ -266,7 +266,7 @@ class Core:
             self._liveness.probe_rarely()
 
     def _start(self, call: Rpc, now_s: float) -> None:
-        self._queue.remove(call)
+        self._queue.remove(call, now_s)
         metadata = (*call.authorization, *call.metadata)
         if call.kind is not Kind.STREAM:
             timeout_ms = max(1, int((call.deadline_s - now_s) * 1000))
@@ -314,8 +314,8 @@ class Core:
             call.failure = lost("the server ended the call without a reply")
         self.finished.append(call)
 
-    def _refuse_waiting(self, reason: str) -> None:
+    def _refuse_waiting(self, reason: str, now_s: float) -> None:
         while call := self._queue.first:
-            self._queue.remove(call)
+            self._queue.remove(call, now_s)
             call.failure = not_sent(reason)
             self.finished.append(call)

@@ -87,9 +87,9 @@ class CallPipeline:
         room = leg.calls_max - len(self.open)
         add = frame.requests.add
         while (call := queue.first) and room and size < _FRAME_BYTES and call.authorization == self._authorization:
-            if call.is_shed:
-                break
-            queue.remove(call)
+            queue.remove(call, now_s)
+            if call.deadline_s <= now_s:
+                continue
             call.stream = leg.stream
             if not call.is_abandoned:  # checked after `stream` is set: see `Core.abandon`
                 added = add()

@@ -165,9 +165,8 @@ async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> b
         if response.succeeded:
             return True
         heads = [Get(compare.key, head_only=True) for compare in txn.compares]
-        reads = calls.part_of(attempts.admission)
         with nothing_written():  # across shards, an older release also reports a locked key as a conflict
-            if isinstance(response, pb.CommitResponse) or any(await reads.each(heads, lambda: attempts.left_s() * 1e3)):
+            if isinstance(response, pb.CommitResponse) or any(await calls.each(heads, lambda: attempts.left_s() * 1e3)):
                 raise AlreadyExistsError(_EXISTS, shard_id=response.status.shard_id)
         if not await calls.cluster.rest(attempts):
             raise UnavailableError("nothing was written: other transactions kept some of the keys locked")

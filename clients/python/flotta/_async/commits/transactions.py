@@ -139,7 +139,7 @@ async def clear_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, t
     attempts = calls.attempts(timeout_ms)
     clear = pb.ClearRequest(table=calls.table, start=low, end=high, everything=not low and not high)
     if (await _clear(calls, clear, attempts, changes=True)).changing:
-        await delete_range(calls.part_of(attempts.admission), prefix, start, end, int(attempts.left_s() * 1000))
+        await delete_range(calls, prefix, start, end, int(attempts.left_s() * 1000))
 
 
 async def _clear(calls: AsyncCalls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
@@ -169,7 +169,7 @@ async def _delete_chunk(calls: AsyncCalls, keys: Sequence[bytes], attempts: Atte
         return count
     count = 0
     deletes = [Delete(key) for key in keys]
-    for result in await calls.part_of(attempts.admission).batch(deletes, attempts.left_s() * 1000):
+    for result in await calls.batch(deletes, attempts.left_s() * 1000):
         if isinstance(result, FlottaError):
             raise result
         count += result is not None

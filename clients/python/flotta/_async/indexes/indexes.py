@@ -48,7 +48,7 @@ class AsyncIndexPager(AsyncPager):
         self._query = query
 
     async def ask(self, request: ScanRequest) -> ScanReply:
-        attempts = self._page_attempts(request)
+        attempts = self._page_attempts()
         query = pb.QueryRequest()
         query.scan.CopyFrom(request)
         query.MergeFrom(self._query)

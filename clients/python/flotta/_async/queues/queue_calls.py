@@ -57,7 +57,6 @@ async def with_table(calls: AsyncCalls, attempts: Attempts, send: Callable[[], A
 
 async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
     """A table without tags would accept jobs that no consumer can take. The check needs no coordinator."""
-    calls = calls.part_of(attempts.admission)
     name = calls.table
     probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
     began_s = time.monotonic()
@@ -139,7 +138,7 @@ async def read_rows(
 ) -> dict[bytes, Entry]:
     gets = [Get(key, head_only=head_only) for key in keys]
     with nothing_written():
-        entries = await calls.part_of(attempts.admission).each(gets, partial(_left_ms, attempts))
+        entries = await calls.each(gets, partial(_left_ms, attempts))
     return {entry.key: entry for entry in entries if entry is not None}
 
 

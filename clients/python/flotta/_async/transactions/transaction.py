@@ -54,7 +54,7 @@ class AsyncTransaction(Generic[V]):
 
     def __init__(self, calls: AsyncCalls, run: AsyncFunctionRun) -> None:
         # Reads stay bytes, so that a change to a value changes no later read.
-        self._calls = calls.in_transaction(run.attempts.admission)
+        self._calls = calls.of_table(calls.table)
         self._typed_calls = calls
         self._encode = calls.encode
         self._values = calls.values

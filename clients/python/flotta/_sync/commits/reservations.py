@@ -121,7 +121,7 @@ class Reservation:
             self._held = None
             request.hold_ms = 0
             attempts = Attempts(RELEASE_MS)
-            attempts.admission.continues = True
+            attempts.is_urgent = True
             with suppress(FlottaError):  # it expires by itself, and the outcome of the call must not be hidden
                 self._cluster.exchange(_RESERVE, request, attempts)
 

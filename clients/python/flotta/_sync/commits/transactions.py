@@ -140,7 +140,7 @@ def clear_range(calls: Calls, prefix: Data, start: Data, end: Data, timeout_ms: 
     attempts = calls.attempts(timeout_ms)
     clear = pb.ClearRequest(table=calls.table, start=low, end=high, everything=not low and not high)
     if (_clear(calls, clear, attempts, changes=True)).changing:
-        delete_range(calls.part_of(attempts.admission), prefix, start, end, int(attempts.left_s() * 1000))
+        delete_range(calls, prefix, start, end, int(attempts.left_s() * 1000))
 
 
 def _clear(calls: Calls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
@@ -170,7 +170,7 @@ def _delete_chunk(calls: Calls, keys: Sequence[bytes], attempts: Attempts) -> in
         return count
     count = 0
     deletes = [Delete(key) for key in keys]
-    for result in calls.part_of(attempts.admission).batch(deletes, attempts.left_s() * 1000):
+    for result in calls.batch(deletes, attempts.left_s() * 1000):
         if isinstance(result, FlottaError):
             raise result
         count += result is not None

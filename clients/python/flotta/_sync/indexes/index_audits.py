@@ -29,7 +29,6 @@ from flotta._core.indexes.index_warnings import (
     missing_field_message,
 )
 from flotta._core.indexes.missing_fields import missing_required_field
-from flotta._core.load_shedding import Limiter
 from flotta._core.messages import raise_unless_read
 from flotta._core.pages import ScanReply
 from flotta._core.values import Values
@@ -112,7 +111,7 @@ class IndexAudit:
             choice = (self._calls.table, self._query.index, values.name, conflict.path, conflict.index_part)
             if choice not in self._known.chosen_defaults:
                 timeout_s = min(LOOKUP_S, (self._deadline_s - time.monotonic()) / 2)
-                attempts = _lookup_attempts(timeout_s)
+                attempts = Attempts(max(timeout_s * 1000, 1))
                 check_default(self._calls, values, self._query, definition, conflict, attempts)
         for message in review.unstored:
             self._known.warn_once(self._calls.table, self._query.index, message)
@@ -140,7 +139,7 @@ class IndexAudit:
         is_sample = subject not in (_INVALID_ROWS, _STATUS)
         if is_sample or finding.message or finding.definition:
             finding.due_s = now_s + timeout_s
-        finding = lookup(_lookup_attempts(timeout_s))
+        finding = lookup(Attempts(max(timeout_s * 1000, 1)))
         if not self._is_forced:
             self._known.findings[slot] = finding
         else:
@@ -242,13 +241,6 @@ def _review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassRevie
     from flotta._core.indexes.class_fields import review_class  # imports pydantic
 
     return review_class(codec, owner, definition)
-
-
-def _lookup_attempts(timeout_s: float) -> Attempts:
-    """A lookup can time out behind a burst that fits in its own timeout, which must not start load shedding."""
-    attempts = Attempts(max(timeout_s * 1000, 1))
-    attempts.admission.limiter = Limiter()
-    return attempts
 
 
 def _after(seconds: float) -> float:

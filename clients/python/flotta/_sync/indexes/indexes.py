@@ -49,7 +49,7 @@ class IndexPager(Pager):
         self._query = query
 
     def ask(self, request: ScanRequest) -> ScanReply:
-        attempts = self._page_attempts(request)
+        attempts = self._page_attempts()
         query = pb.QueryRequest()
         query.scan.CopyFrom(request)
         query.MergeFrom(self._query)

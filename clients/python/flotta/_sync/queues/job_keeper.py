@@ -200,7 +200,7 @@ class JobKeeper:
             self.settle(holds, partial(self.retried, "its consumer was closed", 0))
             if lease is not None:
                 step = pb.Step(delete=pb.DeleteStep(key=self._keys.lease(lease.name)))
-                commit(self.calls, pb.Txn(success=[step]), self.calls.never_shed().attempts(None))
+                commit(self.calls, pb.Txn(success=[step]), self.calls.urgent().attempts(None))
         except FlottaError as error:
             self.warn("leaves its lease to expire", error)
         self._open_consumers.pop(self, None)
@@ -230,10 +230,11 @@ class JobKeeper:
         commit_rows: Commit = commit
         if all(hold.is_plain_ack for hold in holds):
             commit_rows = partial(commit_with_others, (self.queue.name, "ack"))
-        attempts = self.calls.never_shed().attempts(None)
+        calls = self.calls.urgent()
+        attempts = calls.attempts(None)
         while True:
             try:
-                return commit_unchanged(self.calls, holds, build, attempts, commit_rows=commit_rows)
+                return commit_unchanged(calls, holds, build, attempts, commit_rows=commit_rows)
             except PayloadTooLargeError:
                 with self.lock:
                     if not shorten_errors(holds):
@@ -343,7 +344,7 @@ class JobKeeper:
     def _renew(self, lease: ConsumerLease, timeout_ms: int | None) -> None:
         sent_s = now_s()
         ttl_ms = lease.extended_ms or self.lease_ms
-        if touch(self.calls.never_shed(), self._keys.lease(lease.name), ttl_ms, timeout_ms):
+        if touch(self.calls.urgent(), self._keys.lease(lease.name), ttl_ms, timeout_ms):
             self._confirm(lease, sent_s)
             self.may_have_orphans = True  # a delayed copy of a take can win jobs at any time
         else:
@@ -395,7 +396,7 @@ class JobKeeper:
 
     def _find_orphans(self, lease: ConsumerLease) -> None:
         # This read waits for no lock. A stale marker is harmless, because its release compares the version.
-        scan = scan_rows(self.calls.never_shed(), self._keys.held(lease.name), None, consistency=Consistency.EVENTUAL)
+        scan = scan_rows(self.calls.urgent(), self._keys.held(lease.name), None, consistency=Consistency.EVENTUAL)
         try:
             listed = [row for page in scan.pages() for row in page.entries]
         except FlottaError as error:

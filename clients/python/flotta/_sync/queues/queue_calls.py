@@ -58,7 +58,6 @@ def with_table(calls: Calls, attempts: Attempts, send: Callable[[], R]) -> R:
 
 def ensure_table(calls: Calls, attempts: Attempts) -> None:
     """A table without tags would accept jobs that no consumer can take. The check needs no coordinator."""
-    calls = calls.part_of(attempts.admission)
     name = calls.table
     probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
     began_s = time.monotonic()
@@ -140,7 +139,7 @@ def read_rows(
 ) -> dict[bytes, Entry]:
     gets = [Get(key, head_only=head_only) for key in keys]
     with nothing_written():
-        entries = calls.part_of(attempts.admission).each(gets, partial(_left_ms, attempts))
+        entries = calls.each(gets, partial(_left_ms, attempts))
     return {entry.key: entry for entry in entries if entry is not None}
 
 

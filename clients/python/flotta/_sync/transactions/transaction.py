@@ -55,7 +55,7 @@ class Transaction(Generic[V]):
 
     def __init__(self, calls: Calls, run: FunctionRun) -> None:
         # Reads stay bytes, so that a change to a value changes no later read.
-        self._calls = calls.in_transaction(run.attempts.admission)
+        self._calls = calls.of_table(calls.table)
         self._typed_calls = calls
         self._encode = calls.encode
         self._values = calls.values
