@@ -1,4 +1,4 @@
-"""Rows of `contention` in which the callers of one client conflict with each other: a hot key, and contended bookings."""
+"""The rows of `contention` in which the callers of one client race: for a hot key, and for the beds of a room."""
 
 from __future__ import annotations
 
@@ -86,4 +86,6 @@ async def _repeat(work: Callable[[], Awaitable[bool]], seconds: float) -> tuple[
 
 
 def _describe(outcomes: Counter[str], took_s: float) -> str:
-    return f"{outcomes['committed'] / took_s:.0f} commits a second, {outcomes['failed']} of {outcomes.total()} calls fail"
+    return (
+        f"{outcomes['committed'] / took_s:.0f} commits a second, {outcomes['failed']} of {outcomes.total()} calls fail"
+    )

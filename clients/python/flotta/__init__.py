@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from flotta_runtime.tls.tls_files import TlsFiles
 
+from flotta._core.transactions.running_functions import outside_transaction
 from flotta.any_of import AnyOf
 from flotta.changes import Change
 from flotta.errors import (
@@ -184,6 +185,7 @@ __all__ = [
     "VersionMismatchError",
     "Watch",
     "key",
+    "outside_transaction",
     "split_key",
     "split_url",
 ]

@@ -20,9 +20,10 @@ from flotta import (
     PayloadTooLargeError,
     Put,
     UnavailableError,
+    outside_transaction,
 )
 from flotta._sync.commits import transactions
-from flotta._sync.transactions.turn_queues import Turn
+from flotta._sync.turn_queues import Turn, TurnQueue
 from flotta_gateway.faces.flotta import scans
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
@@ -292,7 +293,7 @@ def test_threads_and_tasks_take_turns_at_a_hot_key(client, address, name):
     asyncio.run(tasks())
     assert counts.get("n").value == 320
     assert len(runs) <= 2 * 320 + 32, "without turns, nearly every run conflicts with all others"
-    assert not client._calls.cluster.queues
+    assert not client._calls.cluster.turn_queues
 
 
 def test_value_passed_between_turns_is_checked_against_other_processes(address, name):
@@ -360,22 +361,25 @@ def test_a_caller_that_never_leaves_its_turn_loses_it(client, name, monkeypatch)
     def write(t):
         t.put("n", str(t.get("n")))
 
-    monkeypatch.setattr("flotta._sync.transactions.turn_queues.TURN_S_MAX", 0.01)
-    queues = client._calls.cluster.queues
-    at_once(1, lambda _: Turn(queues, write).take((name, b"n"), math.inf, only_if_queued=False))
+    monkeypatch.setattr("flotta._sync.turn_queues.TURN_S_MAX", 0.01)
+    queues = client._calls.cluster.turn_queues
+    abandoned = Turn(queues, (name, b"n"), TurnQueue(1, 0))
+    abandoned.queue.writers.add(write.__code__)
+    at_once(1, lambda _: abandoned.wait(math.inf))
     client.table(name).transact(write)
     assert not queues
 
 
 def test_only_writers_of_the_conflicting_key_take_turns(client, name):
-    table, queues, seen = client.table(name, int), client._calls.cluster.queues, []
+    table, queues, seen = client.table(name, int), client._calls.cluster.turn_queues, []
     table.put_many({"config": 0, "own": 0, "hot": 0})
 
     def work(t):
         seen.append(list(queues))
         t.get("config"), t.put("own", t.get("own").value + 1), t.put("hot", t.get("hot").value + 1)
         if len(seen) < 4:
-            table.increment("config" if len(seen) == 1 else "hot")
+            with outside_transaction():
+                table.increment("config" if len(seen) == 1 else "hot")
         else:
             at_once(1, lambda _: table.transact(lambda reader: reader.get("hot")))
             assert len(queues[name, b"hot"].callers) == 1, "a reader has waited, and taken the turn away"

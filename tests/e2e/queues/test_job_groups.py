@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from flotta import AsyncClient, Client, InvalidArgumentError
+from flotta._async import single_flight
 from flotta._async.queues import group_positions
 from flotta._sync.queues import job_markers
 from flotta_cluster.queue_rows import QueueKeys
@@ -239,7 +240,7 @@ async def test_concurrent_puts_share_only_reads_that_began_after_them(address, m
         name = next(NAMES)
         queue = client.queue(name, int)
         await queue.put(0, group="b")
-        monkeypatch.setattr(group_positions, "SHARE_S_MAX", WAIT_MS)
+        monkeypatch.setattr(single_flight, "SHARE_S_MAX", WAIT_MS)
         monkeypatch.setattr(group_positions, "_send", send_slowly)
         slow = asyncio.create_task(queue.put(0, group="b"))
         await positions.get()

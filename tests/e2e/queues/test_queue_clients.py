@@ -23,10 +23,11 @@ from flotta import (
     PermissionDeniedError,
     PreconditionFailedError,
     UnavailableError,
+    outside_transaction,
 )
 from flotta._sync import table_admin
-from flotta._sync.commits import cross_shard
-from flotta._sync.queues import job_keeper, job_merges, job_polls, shared_commits
+from flotta._sync.commits import cross_shard, shared_commits
+from flotta._sync.queues import job_keeper, job_merges, job_polls
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queues_pb2 import TakeRequest
 from flotta_proto.flotta.queues_pb2_grpc import QueuesStub
@@ -385,7 +386,8 @@ def test_only_the_committed_run_enqueues_and_acknowledges(client, queue):
     def work(t):
         t.increment(queue.name)
         if (run := next(runs)) < 4:
-            client.put(queue.name, f"{run}0")
+            with outside_transaction():
+                client.put(queue.name, f"{run}0")
         t.ack(job)
         return [t.enqueue(queue, run, dedup=dedup) for dedup in ("", "new", "new", "old")]
 

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 import pytest
 from flotta import AsyncClient, DuplicateError, InvalidArgumentError, OutcomeUnknownError
+from flotta._async import batching
 from flotta._async.channels import AsyncChannels
-from flotta._async.commits import blind_commits
-from flotta._core.transactions import commit_groups
+from flotta._async.commits import shared_commits
 from flotta.transport.status import Code, RpcError, lost
 from flotta_proto.flotta.txn_pb2 import CrossShardResponse
 
@@ -35,13 +35,13 @@ def address(tmp_path_factory):
 
 @pytest.fixture
 async def client(address, monkeypatch):
-    monkeypatch.setattr(commit_groups, "DEADLINES_APART_S", 10)  # a busy machine must not separate callers
-    monkeypatch.setattr(commit_groups, "DEADLINES_APART_SHARE", 1)
+    monkeypatch.setattr(shared_commits, "DEADLINES_APART_S", 10)  # a busy machine must not separate callers
+    monkeypatch.setattr(shared_commits, "DEADLINES_APART_SHARE", 1)
     async with AsyncClient(address, timeout_ms=WAIT_MS) as client:
         await put(client, "first")  # the client learns the layout
         yield client
-        groups = client._calls.cluster.commit_groups
-        assert not groups.unsent and not groups.sending
+        batcher = client._calls.cluster.batcher
+        assert not (batcher.unsent or batcher.senders or batcher.open_commits)
 
 
 async def put(table, key, value="1", **options):
@@ -118,7 +118,7 @@ async def test_request_ids_traces_and_token_functions_do_not_share(client, addre
         await put(other, "first")
         await asyncio.gather(*(put(other, key) for key in KEYS))
     assert await commit_count(client) == 3
-    monkeypatch.setattr(blind_commits, "trace_headers", lambda: (("traceparent", "any"),))
+    monkeypatch.setattr(batching, "trace_headers", lambda: (("traceparent", "any"),))
     await asyncio.gather(*(put(client, key) for key in KEYS))
     assert await commit_count(client) == 3
 
@@ -181,7 +181,7 @@ async def test_a_forked_child_neither_joins_nor_sends_the_commit_of_its_parent(c
 
     async def fork():
         async with asyncio.timeout(WAIT_MS / 1000):
-            while not client._calls.cluster.commit_groups.unsent:  # noqa: ASYNC110 - it lasts for one turn
+            while not client._calls.cluster.batcher.unsent:  # noqa: ASYNC110 - it lasts for one turn
                 await asyncio.sleep(0)
         child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(in_child()), daemon=True)
         child.start()

@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 from flotta import AsyncClient, LeaseLostError, OutcomeUnknownError, PayloadTooLargeError
+from flotta._async.commits import shared_commits
 from flotta._async.primitives import spawn
-from flotta._async.queues import shared_commits
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_native import simple_txn_keys
 
@@ -28,7 +28,8 @@ def address(tmp_path_factory):
 async def client(address):
     async with AsyncClient(address, timeout_ms=WAIT_MS) as client:
         yield client
-        assert not client.queue("any")._calls.cluster.job_queues.committing
+        batcher = client._calls.cluster.batcher
+        assert not (batcher.unsent or batcher.senders or batcher.open_commits)
 
 
 @pytest.fixture
@@ -50,6 +51,7 @@ def sent(queue, monkeypatch):
 
     monkeypatch.setattr(shared_commits, "commit", record)
     monkeypatch.setattr(shared_commits, "DEADLINES_APART_S", 10)
+    monkeypatch.setattr(shared_commits, "DEADLINES_APART_SHARE", 1)
     return txns
 
 
@@ -71,7 +73,7 @@ async def test_concurrent_puts_and_acks_share_simple_transactions(queue, sent):
 
 
 async def test_a_full_transaction_is_followed_by_another(queue, sent, monkeypatch):
-    monkeypatch.setattr(shared_commits, "SIMPLE_TXN_ITEMS_MAX", 16)
+    monkeypatch.setattr(shared_commits.SharedCommit, "ITEMS_MAX", 16)
     await asyncio.gather(*(queue.put(b"") for _ in range(21)))
     assert [len(txn.success) // 2 for txn in sent] == [1, 8, 8, 4]
 

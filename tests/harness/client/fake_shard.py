@@ -12,9 +12,8 @@ from typing import Any, cast
 from flotta._async.calls import AsyncCalls
 from flotta._async.tables import AsyncTable
 from flotta._core.pages import ScanReply
-from flotta._core.queues.queue_state import SharedQueueState
-from flotta._core.transactions.commit_groups import CommitGroups
 from flotta._sync.calls import Calls
+from flotta._sync.client_state import ClientState
 from flotta._sync.tables import Table
 from flotta.errors import InvalidArgumentError
 from flotta_cluster.ranges import bounds_of
@@ -87,18 +86,13 @@ class FakeShard:
         return response
 
 
-class _Connection:
+class _Connection(ClientState):
     """Hands each request to `send`, which blocks or is awaited, as the client's calls are."""
 
     def __init__(self, send: Callable[[Any], Any], rest: Callable[[Any], Any]) -> None:
         self._send = send
         self.rest = rest
-        self.queues: dict[Any, Any] = {}
-        self.query_queues: dict[Any, Any] = {}
-        self.hot_keys: dict[object, int] = {}
-        self.job_queues = SharedQueueState()
-        self.commit_groups = CommitGroups()
-        self.layouts: dict[str, tuple[str, int]] = {}
+        super().__init__()
 
     def here(self) -> _Connection:
         return self

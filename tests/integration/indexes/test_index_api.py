@@ -9,7 +9,15 @@ from unittest import mock
 import flotta
 import grpc
 import pytest
-from flotta import DuplicateError, IndexField, IndexWarning, InvalidArgumentError, NoIndexError, PreconditionFailedError
+from flotta import (
+    DuplicateError,
+    IndexField,
+    IndexWarning,
+    InvalidArgumentError,
+    NoIndexError,
+    PreconditionFailedError,
+    outside_transaction,
+)
 from flotta._core.retries import raise_in_doubt
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_proto.kvdb import gateway_pb2 as kv
@@ -232,7 +240,8 @@ def test_duplicate_that_comes_from_a_stale_read_is_a_conflict(new_table):
     def take_number(t):
         runs.append(number := t.get("{a}next").value.score)
         if len(runs) == 1:
-            users.put_many({"{a}next": User(None, 2), "{b}rival": User(None, 1)})
+            with outside_transaction():
+                users.put_many({"{a}next": User(None, 2), "{b}rival": User(None, 1)})
         t.put("{a}next", User(None, number + 1))
         t.put("{b}mine", User(None, number))
 

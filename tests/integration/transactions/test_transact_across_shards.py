@@ -6,7 +6,14 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
 import pytest
-from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError, UnavailableError
+from flotta import (
+    Client,
+    InvalidArgumentError,
+    NoTableError,
+    OutcomeUnknownError,
+    UnavailableError,
+    outside_transaction,
+)
 from flotta._sync.commits.transactions import COMMIT
 from flotta_cluster.errors import InvalidArgument, Unauthenticated
 from flotta_gateway.app import start as start_gateway
@@ -100,7 +107,8 @@ def test_error_on_stale_rows_of_another_table_reruns_function(client):
         t.get("a")
         state = t.table("orders").get("state").value
         if state == b"old":
-            orders.put("state", "new")
+            with outside_transaction():
+                orders.put("state", "new")
         valid.append(t.commit(write=False))
         t.delete("a")
         raise ValueError(state)

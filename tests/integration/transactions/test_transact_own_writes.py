@@ -6,7 +6,7 @@ from collections import Counter
 from contextlib import suppress
 
 import pytest
-from flotta import AnyOf, Client, DuplicateError, IndexField, InvalidArgumentError
+from flotta import AnyOf, Client, DuplicateError, IndexField, InvalidArgumentError, outside_transaction
 
 from tests.harness.cluster.whole_cluster import running_in_thread
 
@@ -68,7 +68,8 @@ def results_of_runs(table, function, meanwhile=lambda: None):
         assert len(results) < 2, "the transaction conflicts with itself"
         results.append(function(t))
         if len(results) == 1:
-            meanwhile()
+            with outside_transaction():
+                meanwhile()
 
     table.transact(run)
     return results
@@ -180,7 +181,8 @@ def test_any_of_finishes_on_a_snapshot_despite_writers(table):
     def count(t):
         day = next(days)
         counted = t.index("by_room").count(AnyOf(["blue", "red"]))
-        table.put(str(day), booking("red", day))
+        with outside_transaction():
+            table.put(str(day), booking("red", day))
         return counted
 
     assert table.transact(count) == table.count() - 1
@@ -207,7 +209,8 @@ def test_repeated_query_with_another_result_is_a_conflict(table, writes):
             t.put("x", booking("red", 1))
         before = t.index("by_room").count("blue")
         if not before:
-            table.put("a", booking("blue", 1))
+            with outside_transaction():
+                table.put("a", booking("blue", 1))
         return before, t.index("by_room").count("blue")
 
     assert results_of_runs(table, count_twice) == [(0, 1), (1, 1)]
@@ -279,7 +282,8 @@ def test_update_of_a_returned_row_needs_no_read_and_loses_no_write(table, sent, 
 
     assert results_of_runs(table, postpone, lambda: table.put("b", booking("blue", 1) | {"paid": 1})) == [[2] * 3] * 2
     _, commit = sent[-1]
-    assert all(compare.HasField("range_end") for compare in commit.tables[0].txn.compares)
+    keys = [compare.key for compare in commit.tables[0].txn.compares if not compare.HasField("range_end")]
+    assert keys == [b"a"], "the shard of the first updated row must decide, and the others need no compare"
     assert table.get("b").value == booking("blue", 2) | {"paid": 1}
 
 

@@ -5,7 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from flotta import AlreadyExistsError, Client, InvalidArgumentError
+from flotta import AlreadyExistsError, Client, InvalidArgumentError, outside_transaction
 
 from tests.harness.cluster.whole_cluster import running_in_thread
 
@@ -74,7 +74,8 @@ def test_scan_of_all_shards_has_no_phantoms(table, options):
         def store_count(t, key=key, seen=seen):
             seen.append(len(t.scan("row:", **options)))
             if len(seen) == 1:
-                table.put(key, 1)
+                with outside_transaction():
+                    table.put(key, 1)
             t.put("count", seen[-1])
 
         table.transact(store_count)
@@ -83,7 +84,7 @@ def test_scan_of_all_shards_has_no_phantoms(table, options):
 
 
 def test_scan_beyond_the_limit_is_reported(table, monkeypatch):
-    monkeypatch.setattr("flotta._sync.transactions.function_runs.SCANNED_ROWS_MAX", 3)
+    monkeypatch.setattr("flotta._core.transactions.txn_accesses.SCANNED_ROWS_MAX", 3)
     table.put_many(dict.fromkeys("abcd", 1))
     with pytest.raises(InvalidArgumentError, match=f"a scan covers all 4 shards of table {table._calls.table}.*10000"):
         table.transact(lambda t: t.put("count", len(t.scan())))
@@ -121,7 +122,8 @@ def test_request_id_stays_unused_after_an_error_or_a_conflict(table):
 
     def lose_once(t):
         if (number := t.increment("k")) == 1:
-            table.put("k", 10)
+            with outside_transaction():
+                table.put("k", 10)
         return number
 
     assert table.transact(lose_once, request_id="id") == table.get("k").value == 11

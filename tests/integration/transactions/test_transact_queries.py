@@ -17,6 +17,7 @@ from flotta import (
     IndexField,
     IndexWarning,
     NoIndexError,
+    outside_transaction,
 )
 from flotta._sync.commits import cross_shard
 
@@ -76,7 +77,8 @@ def results_of_runs(table, query, meanwhile, **options):
     def function(t):
         results.append(query(t))
         if len(results) == 1:
-            meanwhile()
+            with outside_transaction():
+                meanwhile()
         t.put("written", Booking("other", 0))
 
     table.transact(function, **options)
@@ -166,7 +168,8 @@ def test_get_raises_for_duplicates_only_if_they_still_exist(bookings):
         try:
             return t.index("by_room").get("blue", 1).key
         finally:
-            bookings.delete_range(start="b")
+            with outside_transaction():
+                bookings.delete_range(start="b")
 
     assert bookings.transact(get) == b"a"
 
@@ -181,7 +184,8 @@ def test_a_decode_error_of_a_replaced_row_is_a_conflict(client, bookings):
         try:
             return t.index("by_room").scan("blue")
         finally:
-            raw.delete("b")
+            with outside_transaction():
+                raw.delete("b")
 
     assert bookings.transact(scan) == []
 
@@ -192,7 +196,8 @@ def test_a_query_of_another_table_may_follow_a_write(client, bookings):
     def store_count(t):
         t.put("count", "?")
         counts.append(count_blue(t.table(bookings)))
-        bookings.put("b", Booking("blue", 1)) if len(counts) == 1 else None
+        with outside_transaction():
+            bookings.put("b", Booking("blue", 1)) if len(counts) == 1 else None
         t.put("count", str(counts[-1]))
 
     client.transact(store_count)
@@ -274,7 +279,8 @@ def test_a_run_that_writes_nothing_passes_its_own_reservation(client, tables, mo
 
     def lose_twice(t):
         if (count := read(t)) < 2:
-            bookings.put(f"b{count}", Booking("blue", 1))
+            with outside_transaction():
+                bookings.put(f"b{count}", Booking("blue", 1))
             t.put("written", Booking("red", 1))
 
     bookings = tables[8]
@@ -293,7 +299,8 @@ def test_a_function_that_only_reads_finishes_on_its_snapshot(bookings):
     def count_twice(t):
         before = count_blue(t)
         day = next(days)
-        bookings.put(f"b{day}", Booking("blue", day))
+        with outside_transaction():
+            bookings.put(f"b{day}", Booking("blue", day))
         return before, len(t.index("by_room").scan("blue", limit=99))
 
     before, after = bookings.transact(count_twice)
@@ -383,8 +390,9 @@ def test_a_duplicate_from_an_outdated_query_is_a_conflict(client, bookings):
     def register(t):
         runs.append(count_blue(t))
         if len(runs) == 1:
-            bookings.put("b", Booking("blue", 1))
-            guests.put("ann", Booking("blue", 1))
+            with outside_transaction():
+                bookings.put("b", Booking("blue", 1))
+                guests.put("ann", Booking("blue", 1))
         if not runs[-1]:
             t.table(guests).put("bob", Booking("blue", 1))
 
@@ -422,7 +430,8 @@ def test_an_error_filter_stops_every_unprotected_query(address, bookings):
 )
 def test_an_invalid_row_is_a_conflict_only_where_a_query_finds_it(client, bookings, bounds, counts):
     def put_invalid_row():
-        client.table(name_of(bookings)).put("invalid", json.dumps({"room": "blue", "day": "today"}))
+        with outside_transaction():
+            client.table(name_of(bookings)).put("invalid", json.dumps({"room": "blue", "day": "today"}))
 
     assert results_of_runs(bookings, lambda t: t.index("by_room").count("blue", **bounds), put_invalid_row) == counts
 

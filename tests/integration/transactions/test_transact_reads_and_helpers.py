@@ -2,7 +2,14 @@
 `put_many`."""
 
 import pytest
-from flotta import AlreadyExistsError, Client, InvalidArgumentError, PayloadTooLargeError, PreconditionFailedError
+from flotta import (
+    AlreadyExistsError,
+    Client,
+    InvalidArgumentError,
+    PayloadTooLargeError,
+    PreconditionFailedError,
+    outside_transaction,
+)
 from flotta._sync.transactions import snapshot_reads
 from flotta_gateway.cross_shard import parts
 
@@ -26,9 +33,10 @@ def test_a_reader_finishes_although_every_run_is_overtaken(client):
 
     def audit(t):
         number = int(t.get("a").value)
-        newest = client.increment("a")
-        orders.put_many({"total": newest, f"at:{newest}": newest})
-        orders.delete(f"at:{newest - 1}")
+        with outside_transaction():
+            newest = client.increment("a")
+            orders.put_many({"total": newest, f"at:{newest}": newest})
+            orders.delete(f"at:{newest - 1}")
         seen = [t.table(orders).get(f"at:{number}"), *t.table(orders).scan("total")]
         return {entry.value - number for entry in seen}, [entry is not None for entry in t.get_many(keys)]
 
@@ -37,7 +45,8 @@ def test_a_reader_finishes_although_every_run_is_overtaken(client):
 
 def test_an_error_on_a_snapshot_is_raised(client):
     def fail(t):
-        raise KeyError(t.get("a"), client.increment("a"))
+        with outside_transaction():
+            raise KeyError(t.get("a"), client.increment("a"))
 
     with pytest.raises(KeyError):
         client.transact(fail)
@@ -58,7 +67,8 @@ def test_a_run_that_leaves_its_snapshot_is_validated(client, monkeypatch, leave)
         if (number := int(t.get("a").value)) == 101:
             leave(t)
         if number < 102:
-            client.increment("a")
+            with outside_transaction():
+                client.increment("a")
         return number
 
     open_tables = snapshot_reads.open_tables

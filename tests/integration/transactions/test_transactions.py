@@ -12,7 +12,7 @@ from pathlib import Path
 
 import flotta
 import pytest
-from flotta import Client, Transaction
+from flotta import Client, Transaction, outside_transaction
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
@@ -150,7 +150,8 @@ def test_phantom_row_reruns_the_function(client: Client) -> None:
     def count(t: Transaction) -> None:
         count = len(t.scan("row-"))
         if not runs:
-            table.put("row-1", "")  # another client
+            with outside_transaction():
+                table.put("row-1", "")  # another client
         runs.append(count)
         t.put("count", str(count))
 

@@ -57,7 +57,7 @@ def test_call_has_grpc_headers(wired):
     assert wired.core.is_idle and not stream.is_reset
 
 
-@pytest.mark.parametrize(("timeout_s", "header"), [(-1, "1m"), (99_999, "99999000m"), (100_000, "100000S")])
+@pytest.mark.parametrize(("timeout_s", "header"), [(0.0001, "1m"), (99_999, "99999000m"), (100_000, "100000S")])
 def test_a_timeout_is_positive_and_has_at_most_eight_digits(wired, timeout_s, header):
     assert wired.start(timeout_s=timeout_s)[1].headers["grpc-timeout"] == header
 

@@ -5,10 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 from flotta import AsyncClient, InvalidArgumentError
+from flotta._async import single_flight
 from flotta._async.commits import cross_shard
 from flotta._async.gateways import AsyncGateways
 from flotta._async.queues import queue_calls
-from flotta._async.transactions import table_checks, txn_jobs
+from flotta._async.transactions import txn_jobs
 from flotta._core.queues.queue_state import RECENT_CHECK_S
 from flotta_cluster.hashing import shard_name
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, CrossShardRequest, CrossShardResponse
@@ -47,7 +48,7 @@ class Gateway:
 def gateway(monkeypatch):
     gateway = Gateway()
     monkeypatch.setattr(AsyncGateways, "exchange", gateway.exchange)
-    for module in (cross_shard, queue_calls, table_checks, txn_jobs):
+    for module in (cross_shard, queue_calls, single_flight, txn_jobs):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: gateway.now_s))
     return gateway
 

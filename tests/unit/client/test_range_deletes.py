@@ -5,14 +5,13 @@ from __future__ import annotations
 from typing import Any, cast
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.client_state import ClientState
 from flotta._async.commits import transactions
 from flotta._async.connections import AsyncConnections
 from flotta._async.transactions.transact import transact
 from flotta._async.transactions.transaction import AsyncTransaction
 from flotta._core.attempts import Attempts
 from flotta._core.pages import ScanReply
-from flotta._core.queues.queue_state import SharedQueueState
-from flotta._core.transactions.commit_groups import CommitGroups
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status
@@ -20,16 +19,12 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status
 PAGES = 3
 
 
-class PagedConnections:
+class PagedConnections(ClientState):
     """A table with a key on each of its pages. `deadlines_s` has that of each request."""
 
     def __init__(self) -> None:
         self.deadlines_s: list[float] = []
-        self.queues = {}
-        self.query_queues = {}
-        self.layouts = {}
-        self.job_queues = SharedQueueState()
-        self.commit_groups = CommitGroups()
+        super().__init__()
 
     def here(self) -> PagedConnections:
         return self

@@ -45,7 +45,9 @@ def calls(count, lane="rows", timeout_ms=TIMEOUT_MS):
 
 
 def failures(outcomes, lane="rows", from_s=0):
-    return sum(n for (name, second, is_done), n in outcomes.items() if name == lane and second >= from_s and not is_done)
+    return sum(
+        n for (name, second, is_done), n in outcomes.items() if name == lane and second >= from_s and not is_done
+    )
 
 
 def test_burst_that_fits_its_timeout_succeeds_beside_later_and_hasty_calls():

@@ -21,17 +21,23 @@ from flotta_runtime.tls.process_tls import Tls
 from google.protobuf.message import Message
 
 from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
+from flotta._async.client_state import ClientState
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response, response_of
 from flotta._core.pages import ScanReply
-from flotta._core.queues.queue_state import SharedQueueState
 from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
-from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
+from flotta._core.rpc_failures import (
+    ADVICE,
+    LOST,
+    UNANSWERED,
+    is_overload,
+    is_refusal,
+    raise_transport,
+    unreachable_error,
+)
 from flotta._core.token_file import TokenFile
 from flotta._core.tracing import add_trace, trace_headers
-from flotta._core.transactions.commit_groups import CommitGroups
-from flotta._core.transactions.extended_puts import OlderTables
 from flotta.errors import (
     FlottaError,
     InternalError,
@@ -48,7 +54,6 @@ REACH_S = 1.5  # then the next gateway is tried, while connecting continues in t
 FAILOVER_REACH_S = 0.25  # the same soon after a failover: calls have lost time, and the next gateway may be dead too
 FAILOVER_LASTS_S = 5.0
 FAILOVER_BACKOFF_S = 4.0
-_OVERLOADED = "if `flotta status` shows no fault, the cluster or this client is overloaded"
 _DEFAULT_TABLE = service(pb, "KvGateway") | service(kv_pb2, "Kv")
 _NAMED_TABLE = service(kv_tables_pb2, "Kv", "tables")
 _DEFAULT_SCAN = _DEFAULT_TABLE["Scan"]._replace(parse=ScanReply)
@@ -70,10 +75,11 @@ class _Traits(NamedTuple):
     outlasts_overload: bool
 
 
-class AsyncGateways:
+class AsyncGateways(ClientState):
     """The gateways of a client, and the connections to them."""
 
     def __init__(self, addresses: Sequence[str], tls: Tls | None, token: Token = "") -> None:
+        super().__init__(has_one_credential=not callable(token) or isinstance(token, TokenFile))
         self._addresses = tuple(addresses)
         self._token = token
         self._authorization = None if callable(token) else auth_metadata(token)
@@ -84,14 +90,6 @@ class AsyncGateways:
         self._address = addresses[0]
         self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf
-        self.queues: dict[Any, Any] = {}  # of `turn_queues`
-        self.query_queues: dict[Any, Any] = {}  # of `query_turns`
-        self.older_tables = OlderTables()
-        self.commit_groups = CommitGroups()
-        self.expiries: dict[object, int] = {}  # of `update`
-        self.hot_keys: dict[object, int] = {}  # of `reservations`: how long to reserve each
-        self.job_queues = SharedQueueState(has_one_credential=not callable(token) or isinstance(token, TokenFile))
-        self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table
 
     @property
     def are_closed(self) -> bool:
@@ -220,7 +218,8 @@ class AsyncGateways:
                 return
             raise self._unreachable_error(address, error, attempts.in_doubt) from None
         if not error.was_sent and not attempts.in_doubt:
-            raise UnavailableError(f"the gateway at {address} did not accept the request in time: {_OVERLOADED}") from error
+            problem = f"the gateway at {address} did not accept the request in time"
+            raise UnavailableError(f"{problem}; {ADVICE}") from error
         if not (traits.is_safe and is_lost):
             outlasts_overload = traits.outlasts_overload or attempts.in_doubt  # only an answer ends the doubt
             if outlasts_overload and is_overload(error) and await self.rest(attempts):

@@ -29,11 +29,11 @@ from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
+from flotta._async.client_state import ClientState
 from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
-from flotta._core.queues.queue_state import SharedQueueState
 from flotta._core.routing import (
     Item,
     Outcome,
@@ -43,8 +43,6 @@ from flotta._core.routing import (
     next_frame,
     settle,
 )
-from flotta._core.transactions.commit_groups import CommitGroups
-from flotta._core.transactions.extended_puts import OlderTables
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
@@ -153,24 +151,17 @@ class AsyncNodeStream:
                 take(None)
 
 
-class AsyncLeaders:
+class AsyncLeaders(ClientState):
     """The shard map and the connections to storage nodes."""
 
     def __init__(self, coordinators: Sequence[str], internal_token: str, tls: Tls | None) -> None:
+        super().__init__()
         self._metadata = ((TOKEN_HEADER, internal_token), CHECKS) if internal_token else ()
         self._channels = AsyncChannels(tls)
         self.rest = self._channels.rest
         self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
-        self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
-        self.query_queues: dict[Any, Any] = {}
-        self.older_tables = OlderTables()
-        self.commit_groups = CommitGroups()
-        self.expiries: dict[object, int] = {}
-        self.hot_keys: dict[object, int] = {}
-        self.job_queues = SharedQueueState()
-        self.layouts: dict[str, tuple[str, int]] = {}
         self.map = AsyncMapWatch(coordinators, self._channels)
 
     async def close(self) -> None:

@@ -76,11 +76,6 @@ async def returned_by(function: Callable[[G], Awaitable[T]], given: G) -> T:
     return result
 
 
-async def next_turn() -> None:
-    """Let all tasks that are ready run."""
-    await asyncio.sleep(0)
-
-
 async def run_all(work: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     """The results of all functions, which run at the same time."""
     if len(work) < 2:

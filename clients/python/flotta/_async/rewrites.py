@@ -32,6 +32,7 @@ from flotta._async.transactions.transaction import AsyncTransaction
 from flotta._core import arguments
 from flotta._core.messages import PAGE_ROWS, raise_unless_ok
 from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
+from flotta._core.transactions.running_functions import outside_transaction
 from flotta._interruptions import is_interruption
 from flotta.errors import DuplicateError, FlottaError, InvalidArgumentError, OutcomeUnknownError, RewriteError
 from flotta.models import Duration, Entry, Get
@@ -164,7 +165,8 @@ class AsyncRewrite:
     async def _write_alone(self, key: bytes) -> None:
         async def write(t: AsyncTransaction[bytes]) -> Edit | Exception | None:
             row = await t.get(key)
-            outcome = None if row is None else self._try_convert(row)
+            with outside_transaction():  # the program's function knows of no transaction
+                outcome = None if row is None else self._try_convert(row)
             if isinstance(outcome, Edit):
                 await t.update(key, lambda _: outcome.value)
             return outcome

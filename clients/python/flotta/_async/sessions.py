@@ -12,6 +12,7 @@ from flotta._core import arguments
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.retries import nothing_written
+from flotta._core.transactions.running_functions import check_write
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
 
@@ -123,6 +124,7 @@ class AsyncKeyCalls(Generic[V]):
         minutes, it gets the same result and the write is applied only once.
         """
         calls = self._calls
+        check_write("put", calls.table, (key,))
         data = value if calls.values is None else calls.values.encode(key, value)
         if calls.values is not None and is_check_due(calls):
             timeout_ms = await check_class(calls, timeout_ms)
@@ -138,6 +140,7 @@ class AsyncKeyCalls(Generic[V]):
         self, key: Data, *, if_version: int | None = None, request_id: str = "", timeout_ms: Duration | None = None
     ) -> int | None:
         """Delete `key`. Returns the version of the deletion, or None if the key did not exist."""
+        check_write("delete", self._calls.table, (key,))
         return await self._calls.delete(Delete(key, if_version, request_id), timeout_ms)
 
     async def get_many(
@@ -150,12 +153,15 @@ class AsyncKeyCalls(Generic[V]):
     async def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
         error, some keys may have been deleted."""
-        versions = await self._calls.each([Delete(key) for key in arguments.keys(keys)], lambda: timeout_ms)
+        names = arguments.keys(keys)
+        check_write("delete_many", self._calls.table, names)
+        versions = await self._calls.each([Delete(key) for key in names], lambda: timeout_ms)
         return sum(version is not None for version in versions)
 
     async def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets
         the entry. A value that cannot be decoded is not deleted."""
+        check_write("pop", self._calls.table, (key,))
         attempts = self._calls.attempts(timeout_ms)
         while not attempts.is_over():
             with nothing_written():
@@ -184,9 +190,10 @@ class AsyncKeyCalls(Generic[V]):
         PayloadTooLargeError and has no effect. The response holds about 17 MiB of values; a `Get` whose value does not
         fit has PayloadTooLargeError as its result.
         """
-        if is_check_due(self._calls):
-            operations = arguments.several(operations)
-            if any(isinstance(operation, Put) for operation in operations):
+        operations = arguments.several(operations)
+        if written := [operation.key for operation in operations if isinstance(operation, Put | Delete)]:
+            check_write("batch", self._calls.table, written)
+            if is_check_due(self._calls) and any(isinstance(operation, Put) for operation in operations):
                 timeout_ms = await check_class(self._calls, timeout_ms)
         return await self._calls.batch(operations, timeout_ms)
 

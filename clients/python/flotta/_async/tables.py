@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from flotta_cluster.ranges import bounds_of
+
 from flotta._async.calls import AsyncCalls
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._core.arguments import callback, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
+from flotta._core.transactions.running_functions import check_write
 from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
 from flotta.rewrite_progress import RewriteProgress
@@ -280,6 +283,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.transactions import transact  # most programs have none
 
+        check_write("transact")
         if request_id and self._calls.connections.salts_request_ids():
             request_id = salt_request_id(request_id)
         return await transact.transact(self._calls, function, timeout_ms, request_id)
@@ -325,6 +329,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.transactions import transact
 
+        check_write("update")
         updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
 
@@ -385,7 +390,10 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.rewrites import AsyncRewrite
 
         rewrite = AsyncRewrite(self._calls, function, on_error, timeout_ms)
-        return await rewrite.run(scan_request(prefix, start, end), flag("dry_run", dry_run), rate, on_progress)
+        request = scan_request(prefix, start, end)
+        if not dry_run:
+            check_write("rewrite", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
+        return await rewrite.run(request, flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> AsyncConditional[V]:
         """Build a conditional commit, which needs no prior read:
@@ -458,6 +466,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.commits import bulk_puts
 
+        if isinstance(entries, Mapping):
+            check_write("put_many", self._calls.table, entries)
         await bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
 
     async def increment(
@@ -470,12 +480,14 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.commits import transactions
 
+        check_write("increment", self._calls.table, (key,))
         return await transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
     async def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
         """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
         from flotta._async.commits import transactions
 
+        check_write("touch", self._calls.table, (key,))
         return await transactions.touch(self._calls, key, ttl_ms, timeout_ms)
 
     @overload
@@ -530,6 +542,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.commits import transactions
 
+        request = scan_request(prefix, start, end)
+        check_write("delete_range", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
         if not count:
             await transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
             return None

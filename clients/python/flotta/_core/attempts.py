@@ -22,6 +22,12 @@ def jitter() -> float:
     return _JITTER.random()
 
 
+def time_for_rerun_s(run_s: float) -> float:
+    """The time that a wait must leave to a transaction whose function takes `run_s`. A quick one gets none, because so
+    late a commit would only put the outcome in doubt."""
+    return 2 * run_s if 2 * run_s > LAST_ATTEMPT_MS / 1000 else 0.0
+
+
 class Attempts:
     """Made when the call begins. Pauses double up to a second, and vary by a quarter."""
 

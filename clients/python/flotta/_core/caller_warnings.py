@@ -8,10 +8,21 @@ from __future__ import annotations
 
 import sys
 import warnings
+from types import FrameType
 from typing import Any, Final
 
 _ENTRIES_MAX: Final = 1_024
 _REGISTRIES: Final[dict[str, dict[Any, Any]]] = {}  # by file name
+
+
+def is_called_by_program(depth: int) -> bool:
+    """Whether the SDK's method, so many calls up, was called from outside of the SDK and its adapters."""
+    caller = sys._getframe(depth).f_back
+    return caller is None or not _is_in_sdk(caller)
+
+
+def _is_in_sdk(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__", "")).startswith("flotta.")
 
 
 def warn(warning: Warning) -> None:
@@ -21,7 +32,7 @@ def warn(warning: Warning) -> None:
     so they go to registries with a bound.
     """
     frame = sys._getframe()
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("flotta."):
+    while frame.f_back is not None and _is_in_sdk(frame):
         frame = frame.f_back
     filename = frame.f_code.co_filename
     registry = _REGISTRIES.setdefault(filename, {})

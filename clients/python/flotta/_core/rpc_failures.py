@@ -12,6 +12,7 @@ from flotta_runtime.tls.process_tls import Tls, tls_hint
 from flotta import errors
 from flotta.transport.status import Code, RpcError
 
+ADVICE = "if `flotta status` shows no fault, the cluster or this client is overloaded"  # after a timeout
 LOST = (Code.UNAVAILABLE, Code.CANCELLED)  # the connection, or the server calls itself unavailable: a retry may succeed
 UNANSWERED = (*LOST, Code.DEADLINE_EXCEEDED)  # another server may answer
 _PERHAPS_PASSING = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INTERNAL, Code.UNKNOWN)
@@ -107,7 +108,7 @@ def raise_transport(
     if code is Code.RESOURCE_EXHAUSTED:
         raise errors.RateLimitedError(details) from error
     if code is Code.DEADLINE_EXCEEDED and "Deadline Exceeded" in details:  # the client's own deadline
-        details = "the call timed out; if `flotta status` shows no fault, the cluster or this client is overloaded"
+        details = f"the call timed out; {ADVICE}"
     if is_refusal(error) and not in_doubt and not changes:
         raise errors.UnavailableError(f"the gateway at {address} cannot serve this now: {details}") from error
     if code in UNANSWERED:

@@ -31,7 +31,6 @@ from flotta_runtime.tls.process_tls import Tls
 
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
-from flotta._core.queues.queue_state import SharedQueueState
 from flotta._core.routing import (
     Item,
     Outcome,
@@ -41,9 +40,8 @@ from flotta._core.routing import (
     next_frame,
     settle,
 )
-from flotta._core.transactions.commit_groups import CommitGroups
-from flotta._core.transactions.extended_puts import OlderTables
 from flotta._sync.channels import CLOSED, Channels, Stream
+from flotta._sync.client_state import ClientState
 from flotta._sync.map_watch import MapWatch
 from flotta._sync.primitives import Background, Event, Lock, run_all
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
@@ -154,24 +152,17 @@ class NodeStream:
                 take(None)
 
 
-class Leaders:
+class Leaders(ClientState):
     """The shard map and the connections to storage nodes."""
 
     def __init__(self, coordinators: Sequence[str], internal_token: str, tls: Tls | None) -> None:
+        super().__init__()
         self._metadata = ((TOKEN_HEADER, internal_token), CHECKS) if internal_token else ()
         self._channels = Channels(tls)
         self.rest = self._channels.rest
         self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
-        self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
-        self.query_queues: dict[Any, Any] = {}
-        self.older_tables = OlderTables()
-        self.commit_groups = CommitGroups()
-        self.expiries: dict[object, int] = {}
-        self.hot_keys: dict[object, int] = {}
-        self.job_queues = SharedQueueState()
-        self.layouts: dict[str, tuple[str, int]] = {}
         self.map = MapWatch(coordinators, self._channels)
 
     def close(self) -> None:

@@ -75,10 +75,6 @@ def returned_by(function: Callable[[G], T], given: G) -> T:
     return result
 
 
-def next_turn() -> None:
-    """Threads have no turns."""
-
-
 def run_all(work: Sequence[Callable[[], T]]) -> list[T]:
     """The results of all functions, which run at the same time."""
     if len(work) < 2:

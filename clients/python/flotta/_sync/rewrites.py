@@ -25,6 +25,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta._core import arguments
 from flotta._core.messages import PAGE_ROWS, raise_unless_ok
 from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
+from flotta._core.transactions.running_functions import outside_transaction
 from flotta._interruptions import is_interruption
 from flotta._sync.calls import Calls
 from flotta._sync.commits.bulk_puts import SHARDS_AT_ONCE
@@ -165,7 +166,8 @@ class Rewrite:
     def _write_alone(self, key: bytes) -> None:
         def write(t: Transaction[bytes]) -> Edit | Exception | None:
             row = t.get(key)
-            outcome = None if row is None else self._try_convert(row)
+            with outside_transaction():  # the program's function knows of no transaction
+                outcome = None if row is None else self._try_convert(row)
             if isinstance(outcome, Edit):
                 t.update(key, lambda _: outcome.value)
             return outcome

@@ -6,9 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from flotta_cluster.ranges import bounds_of
+
 from flotta._core.arguments import callback, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
+from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
@@ -281,6 +284,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.transactions import transact  # most programs have none
 
+        check_write("transact")
         if request_id and self._calls.connections.salts_request_ids():
             request_id = salt_request_id(request_id)
         return transact.transact(self._calls, function, timeout_ms, request_id)
@@ -326,6 +330,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.transactions import transact
 
+        check_write("update")
         updated: V | None = transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
 
@@ -386,7 +391,10 @@ class Table(KeyCalls[V]):
         from flotta._sync.rewrites import Rewrite
 
         rewrite = Rewrite(self._calls, function, on_error, timeout_ms)
-        return rewrite.run(scan_request(prefix, start, end), flag("dry_run", dry_run), rate, on_progress)
+        request = scan_request(prefix, start, end)
+        if not dry_run:
+            check_write("rewrite", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
+        return rewrite.run(request, flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> Conditional[V]:
         """Build a conditional commit, which needs no prior read:
@@ -459,6 +467,8 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.commits import bulk_puts
 
+        if isinstance(entries, Mapping):
+            check_write("put_many", self._calls.table, entries)
         bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
 
     def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration = 0, timeout_ms: Duration | None = None) -> int:
@@ -469,12 +479,14 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.commits import transactions
 
+        check_write("increment", self._calls.table, (key,))
         return transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
     def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
         """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
         from flotta._sync.commits import transactions
 
+        check_write("touch", self._calls.table, (key,))
         return transactions.touch(self._calls, key, ttl_ms, timeout_ms)
 
     @overload
@@ -529,6 +541,8 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.commits import transactions
 
+        request = scan_request(prefix, start, end)
+        check_write("delete_range", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
         if not count:
             transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
             return None

@@ -2,8 +2,8 @@
 
 Invariants:
 - Each lane gets its turn, so a call does not wait until another lane is empty. Each table except `default` has one lane
-  for its single keys, batches and scans. Urgent calls have `URGENT_LANE`. All other calls have the lane of their method,
-  so transactions of all tables share one.
+  for its single keys, batches and scans. Urgent calls have `URGENT_LANE`. All others have the lane of their method, so
+  transactions of all tables share one.
 - No call is refused. A lane sends its oldest call first, so a burst that fits in its timeout succeeds. Under lasting
   overload, that order would send every call just before its deadline, and none would succeed. So while its oldest call
   is late, a lane sends the newest first (adaptive LIFO), and the excess times out unsent.

@@ -21,7 +21,7 @@ from flotta import (
     RateLimitedError,
     UnavailableError,
 )
-from flotta._core.transactions import commit_groups
+from flotta._async import batching
 from flotta.transport.status import lost
 from flotta_sim.checkers import LivenessViolation, SafetyViolation
 from flotta_sim.clock import stream
@@ -84,7 +84,7 @@ class SharingWorld(CommitSite):
         with (
             simulated_sdk(self),
             self.short_times(),
-            patch.object(commit_groups, "PAUSE_S", 0),
+            patch.object(batching, "PAUSE_S", 0),
             patch.object(CommitGateway, "serve", observed),
         ):
             self.run_phase(self._main(), SETTLE_S)

@@ -14,8 +14,8 @@ from contextlib import suppress
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN, point_keys
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._async.calls import AsyncCalls
-from flotta._core.attempts import Attempts
+from flotta._async.connections import Cluster
+from flotta._core.attempts import Attempts, time_for_rerun_s
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.txn_accesses import Place, TableQueries
@@ -34,8 +34,8 @@ class AsyncReservation:
     the first read, which saves a run that would lose. The key is forgotten once it has no queue.
     """
 
-    def __init__(self, calls: AsyncCalls, attempts: Attempts, code: object) -> None:
-        self._cluster = calls.cluster
+    def __init__(self, cluster: Cluster, attempts: Attempts, code: object) -> None:
+        self._cluster = cluster
         self._attempts = attempts
         self._code = code
         self._held: pb.CrossShardRequest | None = None
@@ -61,7 +61,8 @@ class AsyncReservation:
             request.tables.add(name=name, txn=_writing([step.put.key or step.delete.key for step in txn.success]))
             request.tables[-1].txn.compares.extend(txn.compares)
             request.tables[-1].queries.extend(queries.get(name, ()))
-        await self._reserve(request, max(HOLD_MS_MIN + int(2_000 * run_s), 2 * self._hold_ms))
+        hold_ms = max(HOLD_MS_MIN + int(2_000 * run_s), 2 * self._hold_ms)
+        await self._reserve(request, hold_ms, time_for_rerun_s(run_s))
 
     async def take_if_hot(self, table: str, keys: Sequence[bytes]) -> None:
         known = self._cluster.hot_keys
@@ -80,8 +81,11 @@ class AsyncReservation:
             known.clear()
         known.update(((self._code, *place), self._hold_ms) for place in contended[:HOT_KEYS_MAX] if self._hold_ms)
 
-    async def _reserve(self, request: pb.CrossShardRequest, hold_ms: int) -> None:
-        if self._is_refused:
+    async def _reserve(self, request: pb.CrossShardRequest, hold_ms: int, spare_s: float = 0) -> None:
+        """If the wait would leave less than `spare_s`, the function runs without a reservation."""
+        attempts = copy.copy(self._attempts)
+        attempts.deadline_s -= spare_s
+        if self._is_refused or (spare_s and attempts.is_over()):
             return
         request.ticket = int.from_bytes(os.urandom(8)) | 1
         request.hold_ms = min(hold_ms, HOLD_MS_MAX)
@@ -90,13 +94,13 @@ class AsyncReservation:
         self.has_queued = False
         try:
             with nothing_written():
-                response = await self._cluster.exchange(_RESERVE, request, copy.copy(self._attempts))
+                response = await self._cluster.exchange(_RESERVE, request, attempts)
                 raise_unless_ok(response.status)
             self.has_queued = response.queued
         except FlottaError as error:
             self._held = None
             self._is_refused = True
-            if isinstance(error, UnavailableError):
+            if isinstance(error, UnavailableError) and not spare_s:
                 raise
 
     def with_hot_key_first(self, txns: dict[str, pb.Txn]) -> dict[str, pb.Txn]:

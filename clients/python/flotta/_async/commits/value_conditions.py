@@ -25,7 +25,7 @@ _ATTEMPTS_AT_ONCE = 3
 
 
 async def commit(calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
-    reservation = AsyncReservation(calls, attempts, None)
+    reservation = AsyncReservation(calls.cluster, attempts, None)
     try:
         return await _commit(calls, values, txn, attempts, reservation)
     finally:

@@ -27,10 +27,10 @@ from flotta_cluster.queues.consumer_names import consumer_name, is_shared_lease
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.commits.shared_commits import commit_with_others
 from flotta._async.commits.transactions import commit, touch
 from flotta._async.primitives import Background, Event
 from flotta._async.queues.queue_calls import Commit, commit_unchanged, in_commits, scan_rows, with_table
-from flotta._async.queues.shared_commits import commit_with_others
 from flotta._core import arguments
 from flotta._core.attempts import jitter
 from flotta._core.lock_lease import TRUSTED_SHARE, now_s

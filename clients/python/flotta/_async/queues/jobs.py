@@ -17,6 +17,7 @@ from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._core import arguments
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, JobHold
+from flotta._core.transactions.running_functions import check_write
 from flotta.models import Duration, V
 
 _LOG = logging.getLogger("flotta")
@@ -71,6 +72,7 @@ class AsyncJob(Generic[V]):
 
     async def ack(self) -> None:
         """Delete the job, because it is done."""
+        check_write("job.ack")
         await self._settle(lambda _: FINISHED)
 
     @tracked

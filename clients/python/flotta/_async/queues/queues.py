@@ -16,6 +16,7 @@ from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.commits.shared_commits import commit_with_others
 from flotta._async.queues.consumers import AsyncConsumer
 from flotta._async.queues.group_positions import read_position
 from flotta._async.queues.job_markers import AsyncJobMarkers, due_ms_of
@@ -24,7 +25,6 @@ from flotta._async.queues.queue_calls import commit_new_rows, commit_unchanged, 
 from flotta._async.queues.queue_limits import change_limits
 from flotta._async.queues.queue_stats import read_queue_stats
 from flotta._async.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
-from flotta._async.queues.shared_commits import commit_with_others
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS_MAX
@@ -38,6 +38,7 @@ from flotta._core.queues.schedule_spec import (
     warn_of_long_steps,
 )
 from flotta._core.request_ids import WriteIds
+from flotta._core.transactions.running_functions import check_write
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, Schedule, ScheduleInfo, V
 
@@ -107,6 +108,7 @@ class AsyncQueue(Generic[V]):
         Jobs with the same `group` run one at a time, in the order in which they were added. They have no `priority`.
         """
         group = checked_group(group, priority)
+        check_write("queue.put")
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
         return job_id if await self._add(txn, group, timeout_ms) else None
 
@@ -150,6 +152,7 @@ class AsyncQueue(Generic[V]):
             raise InvalidArgumentError(f"values has {len(listed)} items; the limit is {jobs_max}")
         job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", 0)
         if job_ids:
+            check_write("queue.put_many")
             await self._add(txn, group, timeout_ms)
         return job_ids
 

@@ -1,21 +1,120 @@
-"""The turn, snapshot and reservation of a contended `transact` call. A call without reads rarely needs them."""
+"""The contention policy: what a `transact` call does so that its next run wins.
+
+- Callers of one client that race take turns (`turn_queues`), and those that keep losing reserve what they use.
+- A function that only reads runs again on a snapshot, and so waits for no writer.
+
+All of this serves progress only: `function_runs` validates every run.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.reservations import AsyncReservation
 from flotta._async.connections import Cluster
-from flotta._async.transactions.query_turns import AsyncQueryTurn
 from flotta._async.transactions.snapshot_reads import AsyncSnapshotReads
-from flotta._async.transactions.turn_queues import AsyncTurn
+from flotta._async.turn_queues import AsyncTurn, TurnQueue
 from flotta._core.attempts import Attempts
+from flotta._core.function_inspection import identity_of
+from flotta._core.transactions.txn_accesses import Place, RunAccesses
+from flotta.errors import UnavailableError
+from flotta.models import Entry
+
+CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
+CONFLICTS_TO_RESERVE = 2
+FIRST_WIDTH = 4  # callers with the same queries that commit at once, until they are known to race or not to race
+WIDTH_MAX = 256
 
 
 class AsyncContention:
-    """Shared by all runs of a call."""
+    """Shared by all runs of a call. `end` must be called."""
+
+    hot_key: Place | None = None  # set if the turn is at a key, and not at queries
+    _turn: AsyncTurn | None = None
 
     def __init__(self, calls: AsyncCalls, cluster: Cluster, attempts: Attempts, function: object) -> None:
-        self.turn = AsyncTurn(cluster.queues, function)
-        self.query_turn = AsyncQueryTurn(cluster.query_queues)
+        self._cluster = cluster
+        self._attempts = attempts
+        self._code = identity_of(function)
         self.snapshot = AsyncSnapshotReads(calls, attempts)
-        self.reservation = AsyncReservation(calls, attempts, self.turn.code)
+        self.reservation = AsyncReservation(cluster, attempts, self._code)
+
+    async def before_read(self, table: str, keys: Sequence[bytes]) -> Entry | None:
+        """Wait if the function has had to queue for one of the keys. Returns that key's entry, if the caller before
+        this one has just committed it."""
+        if self.snapshot.is_consistent or self.reservation.ticket:
+            return None
+        for key in keys:
+            queue = self._cluster.turn_queues.get((table, key))
+            if queue is not None and self._code in queue.writers:
+                await self._wait_at_key((table, key), queue)
+        await self.reservation.take_if_hot(table, keys)
+        if self._turn is None or self.hot_key not in [(table, key) for key in keys]:
+            return None
+        return self._take_entry(self._turn.queue)
+
+    def _take_entry(self, queue: TurnQueue) -> Entry | None:
+        """With a reservation, another client has probably written the key since."""
+        entry = queue.entry
+        queue.entry = None
+        return None if self.reservation.ticket else entry
+
+    async def _wait_at_key(self, place: Place, queue: TurnQueue) -> None:
+        if self._turn is None:
+            self._turn = AsyncTurn(self._cluster.turn_queues, place, queue)
+            self._turn.queue.writers.add(self._code)
+            self.hot_key = place
+            await self._turn.wait(self._attempts.deadline_s)
+
+    async def may_commit(self, run: RunAccesses) -> bool:
+        """False: the run's queries are probably outdated, so it runs again without a commit. A lost race for a range
+        costs several requests in every shard, so callers with the same queries queue before their first commit."""
+        if self.hot_key is not None or self.reservation.ticket:  # others wait for this one
+            return True
+        if self._turn is not None:
+            queue = self._turn.queue
+            if (reads := run.queries()) != queue.newest_reads:
+                queue.newest_reads = reads
+                queue.width = 1
+            return True
+        if not any(table.queries and table.written for table in run.tables.values()):
+            return True
+        place = frozenset((name, frozenset(table.query_places)) for name, table in run.tables.items())
+        self._turn = AsyncTurn(self._cluster.turn_queues, place, TurnQueue(FIRST_WIDTH, run.took_s))
+        has_waited = await self._turn.wait(self._attempts.deadline_s)
+        return not has_waited or self._turn.queue.newest_reads in (None, run.queries())
+
+    async def release(self) -> None:
+        await self.reservation.release()
+        await self.snapshot.close()
+
+    async def before_rerun(self, lost: RunAccesses, before: RunAccesses, conflicts: int) -> None:
+        """A queue at the commit shows contention at once. But those who have lost a race for an empty range mostly
+        write nothing in their next run, and reservations in all shards of a query are slow."""
+        if conflicts > CONFLICTS_AT_ONCE and not await self._cluster.rest(self._attempts):
+            raise UnavailableError("nothing was done")
+        for place in lost.contended(before)[:1]:
+            await self._wait_at_key(place, TurnQueue(1, lost.took_s))
+        if lost.only_reads():
+            await self.snapshot.open(name for name, table in lost.tables.items() if table.has_reads())
+        elif conflicts >= CONFLICTS_TO_RESERVE or (self.reservation.has_queued and not lost.queries()):
+            await self.reservation.take(lost.txns(write=True), lost.listed_rows(), lost.queries_by_table(), lost.took_s)
+
+    async def end(self, run: RunAccesses, hot_entry: Entry | None, *, is_committed: bool) -> None:
+        """`hot_entry`: the hot key as the last run has committed it, if that is known."""
+        if (turn := self._turn) is not None:
+            queue = turn.queue
+            if self.hot_key is not None:
+                queue.entry = hot_entry
+                if self.hot_key[1] not in run.written_in(self.hot_key):
+                    queue.writers.discard(self._code)
+            elif run.queries() and run.only_reads():  # the race is probably over, as when a quota is full
+                queue.newest_reads = run.queries()
+                queue.width = WIDTH_MAX
+            elif is_committed:
+                if run.queries() == queue.committed_reads:  # these writes are outside of the queried ranges
+                    queue.width = WIDTH_MAX
+                queue.committed_reads = run.queries()
+            turn.leave(run.took_s)
+        await self.release()

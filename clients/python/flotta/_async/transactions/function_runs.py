@@ -12,7 +12,7 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
-from flotta_cluster.requests.txn_checks import SCANNED_ROWS_MAX, STEPS_MAX
+from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
@@ -72,6 +72,7 @@ class AsyncFunctionRun(RunAccesses):
 
     jobs: AsyncTxnJobs | None = None
     earlier_conflicts = 0
+    was_bypassed = False  # this run or an earlier one has written without the transaction
     used_contention: AsyncContention | None = None  # None: no run of the call has needed it yet
 
     def __init__(self, calls: AsyncCalls, attempts: Attempts, request_id: str, function: object) -> None:
@@ -82,8 +83,6 @@ class AsyncFunctionRun(RunAccesses):
         self._function = function
         self.cluster = calls.cluster
         self.kept_result = NO_RESULT if request_id else b""
-        self.scanned: list[pb.CrossShardRequest.Rows] = []
-        self.took_s = 0.0  # without the commit
         self.passed_on: Entry | None = None  # the key of the turn after the commit
         self.open_calls: OpenCalls = {}
         self.lock = threading.RLock()  # for `tables` and all below; never held during a request
@@ -107,6 +106,7 @@ class AsyncFunctionRun(RunAccesses):
         run = AsyncFunctionRun(self.calls, self.attempts, self.request_id, self._function)
         run.used_contention = self.contention
         run.earlier_conflicts = self.earlier_conflicts + 1
+        run.was_bypassed = self.was_bypassed
         return run
 
     async def merge_duplicates(self, attempts: Attempts) -> None:
@@ -121,10 +121,6 @@ class AsyncFunctionRun(RunAccesses):
             return False
         has_other_home = bool(self.request_id or self.queries())
         return not has_other_home or self.earlier_conflicts >= CONFLICTS_TO_LOCK_DEDUP
-
-    def listed_rows(self) -> list[pb.CrossShardRequest.Rows]:
-        """What a gateway needs to validate scans of several shards. Without it, it refuses only those."""
-        return self.scanned if sum(len(rows.keys) for rows in self.scanned) <= SCANNED_ROWS_MAX else []
 
     def close_for_commit(self) -> None:
         """For the function's own call of `commit`."""
@@ -220,7 +216,7 @@ class AsyncFunctionRun(RunAccesses):
                 txns = self.jobs.begin_commit(txns)
             self.commit_state = CommitState.IN_DOUBT  # stays if the commit is interrupted
             if txns and self._is_blind():
-                succeeded = await commit_blind(self.calls, self.cluster, txns, self.tables, self.new_attempts())
+                succeeded = await commit_blind(self.calls, txns, self.tables, self.new_attempts())
             else:
                 succeeded = await self._send(txns, self.kept_result)
             self.commit_state = CommitState.COMMITTED if succeeded else CommitState.CONFLICT
@@ -248,27 +244,14 @@ class AsyncFunctionRun(RunAccesses):
         return self.jobs is None or self.jobs.are_plain()
 
     def txns(self, *, write: bool) -> dict[str, pb.Txn]:
-        """The compares and steps of each table that has any, or a query."""
-        txns = {}
-        count = 0
         with self.lock:
-            for name, table in self.tables.items():
-                txn = table.txn(write=write)
-                steps = len(txn.compares) + len(txn.success)
-                count += steps
-                if steps or table.queries:
-                    txns[name] = txn
-        if count > STEPS_MAX:
-            raise InvalidArgumentError(
-                f"the function reads and writes {count} keys and ranges; the limit is {STEPS_MAX}"
-            )
-        return txns
+            return super().txns(write=write)
 
     async def _send(self, txns: dict[str, pb.Txn], kept_result: bytes = b"") -> bool:
         if not txns and not kept_result:
             return True
         writes = any(txn.success for txn in txns.values())
-        place = self.contention.turn.place
+        place = self.contention.hot_key
         put: pb.PutStep | None = None  # of the key that is passed on
         if writes and place is not None and step_count(txns) < STEPS_MAX:
             step = self.written_in(place).get(place[1])

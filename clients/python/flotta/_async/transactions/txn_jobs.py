@@ -30,9 +30,8 @@ from flotta._async.queues.group_positions import read_position
 from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._async.queues.job_merges import merge_jobs
 from flotta._async.queues.jobs import AsyncJob, hold_of, keeper_of
-from flotta._async.queues.queue_calls import read_rows, unchanged, with_table
+from flotta._async.queues.queue_calls import ensure_table, read_rows, unchanged, with_table
 from flotta._async.queues.queues import AsyncQueue, calls_of, new_job, spec_of
-from flotta._async.transactions.table_checks import check_table
 from flotta._core.attempts import Attempts
 from flotta._core.queues.job_lease import JobHold
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
@@ -138,8 +137,7 @@ class AsyncTxnJobs:
     async def prepare(self, attempts: Attempts, *, may_delegate: bool) -> list[Place]:
         """Create missing tables, and read positions. Returns the deduplication rows that the caller has to `drop`."""
         for name in self._tables_to_check():
-            if await check_table(self._calls.of_table(name), attempts):
-                self._tables[name] = True
+            await self._calls.cluster.table_checks.share(name, partial(self._check_table, name, attempts), attempts)
         await self._read_positions(attempts)
         while may_delegate and self._delegable:
             name, row = self._delegable.pop()
@@ -157,6 +155,13 @@ class AsyncTxnJobs:
                 self._versions[name, row] = stored[row].version if row in stored else 0
             duplicates += [(name, row) for row in stored]
         return duplicates
+
+    async def _check_table(self, name: str, attempts: Attempts) -> bool:
+        """Create the table if necessary, and check that it has tags. The answer to a commit also shows that, so a busy
+        client rarely needs a check."""
+        await ensure_table(self._calls.of_table(name), attempts)
+        self._tables[name] = True
+        return True
 
     async def _read_positions(self, attempts: Attempts) -> None:
         positions: dict[tuple[str, str], int] = {}  # by table and queue

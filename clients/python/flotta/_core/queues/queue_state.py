@@ -35,18 +35,14 @@ class UpgradedQueues:
 
 
 class SharedQueueState:
-    def __init__(self, *, has_one_credential: bool = True) -> None:
-        self.has_one_credential = has_one_credential  # a token function may give each task another one
+    def __init__(self) -> None:
         self.checked_tables: set[str] = set()  # they existed, with tags
         self._checked_s: dict[str, float] = {}
-        self.table_checks: dict[str, Any] = {}  # the newest one of transactions, by table
         self.upgraded = UpgradedQueues()
         self.consumers: dict[object, Any] = {}  # by heartbeat; the client closes them
         self.shared_takes: WeakValueDictionary[object, Any] = WeakValueDictionary()  # their consumers keep them
         self.contended = ContendedDedup()
         self._position = 0
-        self.position_reads: dict[tuple[str, str], Any] = {}  # those in flight, by table and queue
-        self.committing: dict[object, Any] = {}  # the callers of `commit_with_others`, by what they may share
         self.lock = threading.RLock()
 
     def note_checked(self, table: str, began_s: float) -> None:

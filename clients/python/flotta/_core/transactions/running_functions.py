@@ -1,26 +1,149 @@
-"""Tracks whether the calling thread or task is within the function of a transaction."""
+"""Tracks which function of a transaction the calling thread or task is within, and warns of writes that bypass it.
+
+Such a write commits at once, and again in each run. If it changes what the function has read, it causes those runs.
+"""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, Protocol
+
+from flotta._core.caller_warnings import is_called_by_program, warn
+from flotta.errors import FlottaError, FlottaWarning
+from flotta.models import Data
 
 _INNERMOST: Final[ContextVar[RunningFunction | None]] = ContextVar("flotta_transaction", default=None)
+_EXEMPT: Final[ContextVar[RunningFunction | None]] = ContextVar("flotta_outside_transaction", default=None)
+_NO_EFFECT: Final = re.compile("nothing was (done|written)")
+_RIGHT_CALLS: Final = {
+    "put": "t.put",
+    "put_many": "t.put for each entry",
+    "delete": "t.delete",
+    "delete_many": "t.delete for each key",
+    "delete_range": "t.scan and t.delete",
+    "pop": "t.get and t.delete",
+    "batch": "t.put and t.delete",
+    "increment": "t.increment",
+    "touch": "t.update with ttl_ms",
+    "update": "t.update",
+    "rewrite": "t.scan and t.update",
+    "transact": "the same t in the inner function",
+    "commit": "t.get and t.put",
+    "queue.put": "t.enqueue",
+    "queue.put_many": "t.enqueue for each job",
+    "job.ack": "t.ack",
+}
+
+
+class WatchedRun(Protocol):
+    closed_by: str  # set once the run has committed or ended
+    was_bypassed: bool
+
+    def read_keys(self, table: str) -> Collection[bytes]: ...
 
 
 class RunningFunction:
-    """Created when a function begins. Its end is a flag, because tasks that it starts keep copies of its context."""
+    """Created when a function begins. `run` is None after its end: tasks that it starts keep copies of its context."""
 
-    __slots__ = ("is_running", "outer")
+    __slots__ = ("_caller", "_current_caller", "outer", "run")
 
-    def __init__(self) -> None:
-        self.is_running = True
-        self.outer = running_function()
+    def __init__(self, run: WatchedRun, current_caller: Callable[[], object]) -> None:
+        self.run: WatchedRun | None = run
+        self.outer = _innermost()
+        self._current_caller = current_caller
+        self._caller = current_caller()
         _INNERMOST.set(self)
+
+    def end(self) -> None:
+        self.run = None
+        self._caller = None
+
+    def is_caller(self) -> bool:
+        """False in a task or thread that the function has started."""
+        try:
+            return self._current_caller() is self._caller
+        except RuntimeError:  # a thread without an event loop
+            return False
+
+
+def _innermost() -> RunningFunction | None:
+    function = _INNERMOST.get()
+    while function is not None and function.run is None:
+        function = function.outer
+    return function
 
 
 def running_function() -> RunningFunction | None:
-    function = _INNERMOST.get()
-    while function is not None and not function.is_running:
-        function = function.outer
-    return function
+    """None also within `outside_transaction`."""
+    function = _innermost()
+    return None if function is _EXEMPT.get() else function
+
+
+@contextmanager
+def outside_transaction() -> Iterator[None]:
+    """Use `with outside_transaction():` in a transaction's function, around calls that are meant to bypass the
+    transaction, such as counting attempts. They then give no warning. They still take effect at once, in every run of
+    the function, and also if the transaction fails."""
+    token = _EXEMPT.set(_innermost())
+    try:
+        yield
+    finally:
+        _EXEMPT.reset(token)
+
+
+def check_write(
+    call: str, table: str = "", keys: Iterable[object] = (), bounds: tuple[bytes, bytes] | None = None
+) -> None:
+    """For a public method that writes these keys, or this range. The method must call this directly."""
+    if _INNERMOST.get() is None or (function := _innermost()) is None:
+        return
+    may_be_mistake = _note_write(function) and is_called_by_program(2)
+    if may_be_mistake and (function.is_caller() or _has_read(function, table, keys, bounds)):
+        _warn_of_bypass(call)
+
+
+def check_inner_writes(outer: RunningFunction, written: Iterable[tuple[str, Iterable[bytes]]]) -> None:
+    """For a transaction in a task that the `outer` function has started. Its keys are known only before its commit."""
+    if not outer.is_caller() and _note_write(outer) and any(_has_read(outer, *each, None) for each in written):
+        _warn_of_bypass("transact")
+
+
+def _note_write(function: RunningFunction) -> bool:
+    """Returns whether the write may be a mistake."""
+    if (run := function.run) is None:
+        return False
+    run.was_bypassed = True
+    return function is not _EXEMPT.get() and not run.closed_by
+
+
+def _has_read(
+    function: RunningFunction, table: str, keys: Iterable[object], bounds: tuple[bytes, bytes] | None
+) -> bool:
+    read = () if (run := function.run) is None else run.read_keys(table)
+    if bounds is not None:
+        low, high = bounds
+        return any(low <= key and (not high or key < high) for key in read)
+    valid_keys = (key for key in keys if isinstance(key, Data))
+    return any((key.encode(errors="replace") if isinstance(key, str) else bytes(key)) in read for key in valid_keys)
+
+
+def _warn_of_bypass(call: str) -> None:
+    """The text has no key or table, so that Python shows it once for each line of the program."""
+    message = (
+        f"{call}() bypasses the transaction in whose function it is called. It takes effect at once, again each time "
+        f"the function is retried, and also if the transaction fails. Use {_RIGHT_CALLS[call]}, where t is the "
+        "argument of `transact`'s function, or t.table(...) of it. If this is meant, put the call in "
+        "`with flotta.outside_transaction():`"
+    )
+    warn(FlottaWarning(message))
+
+
+def mention_bypass(error: FlottaError) -> None:
+    """Correct the error of a transaction whose function has written without it."""
+    text = _NO_EFFECT.sub("the transaction wrote nothing", str(error))
+    error.args = (f"{text}; writes that its function made outside of the transaction remain",)
+    if notes := getattr(error, "__notes__", None):
+        error.__notes__ = [_NO_EFFECT.sub("the transaction wrote nothing", note) for note in notes]

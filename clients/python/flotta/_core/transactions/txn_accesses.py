@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import ChainMap
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.queue_rows import QUEUE_PREFIX
+from flotta_cluster.requests.txn_checks import SCANNED_ROWS_MAX, STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core.transactions.txn_fields import describe
 from flotta._core.transactions.txn_routing import step_key
+from flotta.errors import InvalidArgumentError
 from flotta.models import Entry
 
 Place = tuple[str, bytes]
@@ -99,12 +103,22 @@ class TableAccesses:
             compares.extend(self.ranges)
         return txn
 
+    def compare_updated_row(self, txn: pb.Txn) -> None:
+        """Give the first scanned row that was also written a compare of its own. Its shard then decides, and so takes
+        no lock on the row that others most likely want too."""
+        for key in self.written if self.range_rows else ():
+            if (entry := self.read.get(key)) is not None and entry is self.range_rows.get(key):
+                txn.compares.insert(0, pb.Compare(key=key, target=_VERSION, version=entry.version))
+                return
+
 
 class RunAccesses:
     """The same for all tables."""
 
     def __init__(self) -> None:
         self.tables: dict[str, TableAccesses] = {}
+        self.scanned: list[pb.CrossShardRequest.Rows] = []
+        self.took_s = 0.0  # without the commit, and without waits for a turn
 
     def table(self, name: str) -> TableAccesses:
         if name not in self.tables:
@@ -126,11 +140,35 @@ class RunAccesses:
             self.tables[name].written.pop(key, None)
             self.tables[name].guards.pop(key, None)
 
+    def txns(self, *, write: bool) -> dict[str, pb.Txn]:
+        """The compares and steps of each table that has any, or a query."""
+        txns = {}
+        for name, table in self.tables.items():
+            txn = table.txn(write=write)
+            if txn.compares or txn.success or table.queries:
+                txns[name] = txn
+        if (count := step_count(txns)) > STEPS_MAX:
+            raise InvalidArgumentError(
+                f"the function reads and writes {count} keys and ranges; the limit is {STEPS_MAX}"
+            )
+        if write and count + len(txns) <= STEPS_MAX:
+            for name, txn in txns.items():
+                self.tables[name].compare_updated_row(txn)
+        return txns
+
+    def read_keys(self, table: str) -> Collection[bytes]:
+        accesses = self.tables.get(table or DEFAULT_TABLE)
+        return () if accesses is None else ChainMap[bytes, Any](accesses.read, accesses.range_rows)
+
     def queries(self) -> list[pb.IndexRead]:
         return [query for table in self.tables.values() for query in table.queries]
 
     def queries_by_table(self) -> TableQueries:
         return {name: list(table.queries) for name, table in self.tables.items() if table.queries}
+
+    def listed_rows(self) -> list[pb.CrossShardRequest.Rows]:
+        """What a gateway needs to validate scans of several shards. Without it, it refuses only those."""
+        return self.scanned if sum(len(rows.keys) for rows in self.scanned) <= SCANNED_ROWS_MAX else []
 
     def only_reads(self) -> bool:
         return not any(table.written for table in self.tables.values())

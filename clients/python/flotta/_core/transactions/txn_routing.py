@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from itertools import chain
 
 from flotta_cluster.hashing import has_tags, is_within_one_tag, key_with_tag, table_key_hash, table_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
+
+Shards = tuple[tuple[str, int], ...]
+"""Tables and indexes of shards. The first one decides, and the others are sorted."""
 
 
 def participant_txn(txn: pb.Txn, *, reorder: bool) -> pb.Txn:
@@ -52,6 +56,19 @@ def spans_shards(txn: pb.Txn, table_id: str, shard_count: int) -> bool:
     shards = (table_key_hash(table_id, key) % shard_count for key in keys)
     first = next(shards)
     return any(shard != first for shard in shards)
+
+
+def shards_of(places: Iterable[tuple[str, bytes]], layouts: Mapping[str, tuple[str, int]]) -> Shards | None:
+    """None: the layout of a table is not known yet."""
+    shards: dict[tuple[str, int], None] = {}
+    for table, key in places:
+        if table not in layouts:
+            return None
+        table_id, shard_count = layouts[table]
+        index = table_key_hash(table_id, key) % shard_count if shard_count > 1 else 0
+        shards[table, index] = None
+    home, *others = shards
+    return home, *sorted(others)
 
 
 def is_refused_as_spread(txn: pb.Txn, response: pb.CommitResponse) -> bool:

@@ -15,11 +15,11 @@ from contextlib import suppress
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN, point_keys
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._core.attempts import Attempts
+from flotta._core.attempts import Attempts, time_for_rerun_s
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.txn_accesses import Place, TableQueries
-from flotta._sync.calls import Calls
+from flotta._sync.connections import Cluster
 from flotta.errors import FlottaError, UnavailableError
 from flotta.transport.methods import service
 
@@ -35,8 +35,8 @@ class Reservation:
     the first read, which saves a run that would lose. The key is forgotten once it has no queue.
     """
 
-    def __init__(self, calls: Calls, attempts: Attempts, code: object) -> None:
-        self._cluster = calls.cluster
+    def __init__(self, cluster: Cluster, attempts: Attempts, code: object) -> None:
+        self._cluster = cluster
         self._attempts = attempts
         self._code = code
         self._held: pb.CrossShardRequest | None = None
@@ -62,7 +62,8 @@ class Reservation:
             request.tables.add(name=name, txn=_writing([step.put.key or step.delete.key for step in txn.success]))
             request.tables[-1].txn.compares.extend(txn.compares)
             request.tables[-1].queries.extend(queries.get(name, ()))
-        self._reserve(request, max(HOLD_MS_MIN + int(2_000 * run_s), 2 * self._hold_ms))
+        hold_ms = max(HOLD_MS_MIN + int(2_000 * run_s), 2 * self._hold_ms)
+        self._reserve(request, hold_ms, time_for_rerun_s(run_s))
 
     def take_if_hot(self, table: str, keys: Sequence[bytes]) -> None:
         known = self._cluster.hot_keys
@@ -81,8 +82,11 @@ class Reservation:
             known.clear()
         known.update(((self._code, *place), self._hold_ms) for place in contended[:HOT_KEYS_MAX] if self._hold_ms)
 
-    def _reserve(self, request: pb.CrossShardRequest, hold_ms: int) -> None:
-        if self._is_refused:
+    def _reserve(self, request: pb.CrossShardRequest, hold_ms: int, spare_s: float = 0) -> None:
+        """If the wait would leave less than `spare_s`, the function runs without a reservation."""
+        attempts = copy.copy(self._attempts)
+        attempts.deadline_s -= spare_s
+        if self._is_refused or (spare_s and attempts.is_over()):
             return
         request.ticket = int.from_bytes(os.urandom(8)) | 1
         request.hold_ms = min(hold_ms, HOLD_MS_MAX)
@@ -91,13 +95,13 @@ class Reservation:
         self.has_queued = False
         try:
             with nothing_written():
-                response = self._cluster.exchange(_RESERVE, request, copy.copy(self._attempts))
+                response = self._cluster.exchange(_RESERVE, request, attempts)
                 raise_unless_ok(response.status)
             self.has_queued = response.queued
         except FlottaError as error:
             self._held = None
             self._is_refused = True
-            if isinstance(error, UnavailableError):
+            if isinstance(error, UnavailableError) and not spare_s:
                 raise
 
     def with_hot_key_first(self, txns: dict[str, pb.Txn]) -> dict[str, pb.Txn]:

@@ -26,7 +26,7 @@ _ATTEMPTS_AT_ONCE = 3
 
 
 def commit(calls: Calls, values: Values, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
-    reservation = Reservation(calls, attempts, None)
+    reservation = Reservation(calls.cluster, attempts, None)
     try:
         return _commit(calls, values, txn, attempts, reservation)
     finally:

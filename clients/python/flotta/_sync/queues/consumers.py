@@ -26,7 +26,6 @@ from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.retries import CLUSTER_FAILURES
-from flotta._core.tracing import trace_headers
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._sync.queues.job_keeper import JobKeeper
@@ -258,7 +257,7 @@ class Consumer(Generic[V]):
         """Let the poll join the takes of other consumers, unless that could delay it beyond its end."""
         if self._shared_takes is None or self._shared_takes.is_closed:
             self._shared_takes = shared_takes_for(self._keeper)
-        if self._shared_takes is None or trace_headers() or not self._keeper.has_valid_lease():
+        if self._shared_takes is None or not self._keeper.has_valid_lease():
             return False
         if poll.until_s < time.monotonic() + BUSY_POLL_MS / 1000:
             return False

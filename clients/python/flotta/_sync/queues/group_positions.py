@@ -15,58 +15,15 @@ from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
-from flotta._sync.primitives import Event
 from flotta.errors import UpgradeRequiredError
 from flotta.transport.methods import service
 
 _POSITION = service(pb, "JobGroups", "groups of jobs")["Position"]
-SHARE_S_MAX = 1.0  # how long a caller waits for others' reads, which may have longer timeouts, or be interrupted
-
-
-class _SharedRead:
-    def __init__(self) -> None:
-        self.position = 0  # until it has succeeded
-        self.ended = Event()
-
-
-class _QueueReads:
-    """At most one shared read of a queue is in flight, and one is next."""
-
-    def __init__(self) -> None:
-        self.sent: _SharedRead | None = None
-        self.next: _SharedRead | None = None
 
 
 def read_position(calls: Calls, queue: str, attempts: Attempts) -> int:
-    state = calls.cluster.job_queues
-    place = (calls.table, queue)
-    with state.lock:
-        reads: _QueueReads = state.position_reads.setdefault(place, _QueueReads())
-        is_sender = reads.next is None
-        read = reads.next or _SharedRead()
-        reads.next = read
-        earlier = reads.sent
-    if not is_sender:
-        read.ended.wait(min(2 * SHARE_S_MAX, attempts.left_s() / 2))
-        with state.lock:
-            if reads.next is read:  # an interrupt may have stopped its sender
-                reads.next = None
-        return read.position or _send(calls, queue, attempts)
-    try:
-        if earlier is not None:
-            earlier.ended.wait(min(SHARE_S_MAX, attempts.left_s() / 2))
-        with state.lock:
-            reads.next = None
-            reads.sent = read
-        read.position = _send(calls, queue, attempts)
-        return read.position
-    finally:
-        with state.lock:
-            if reads.next is read:
-                reads.next = None
-            if reads.next is None and state.position_reads.get(place) is reads:
-                del state.position_reads[place]
-        read.ended.set()
+    send = partial(_send, calls, queue, attempts)
+    return calls.cluster.position_reads.share((calls.table, queue), send, attempts)
 
 
 def _send(calls: Calls, queue: str, attempts: Attempts) -> int:

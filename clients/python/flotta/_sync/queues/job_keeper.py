@@ -42,10 +42,10 @@ from flotta._core.request_ids import WriteIds
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.txn_accesses import put_step
 from flotta._sync.calls import Calls
+from flotta._sync.commits.shared_commits import commit_with_others
 from flotta._sync.commits.transactions import commit, touch
 from flotta._sync.primitives import Background, Event
 from flotta._sync.queues.queue_calls import Commit, commit_unchanged, in_commits, scan_rows, with_table
-from flotta._sync.queues.shared_commits import commit_with_others
 from flotta.errors import FlottaError, LeaseLostError, NoTableError, OutcomeUnknownError, PayloadTooLargeError
 from flotta.models import Consistency, Duration, Entry
 

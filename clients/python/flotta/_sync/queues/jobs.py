@@ -16,6 +16,7 @@ from flotta_cluster.queue_txns import FINISHED, NextMarker
 from flotta._core import arguments
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, JobHold
+from flotta._core.transactions.running_functions import check_write
 from flotta._sync.open_calls import OpenCalls, tracked
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta.models import Duration, V
@@ -72,6 +73,7 @@ class Job(Generic[V]):
 
     def ack(self) -> None:
         """Delete the job, because it is done."""
+        check_write("job.ack")
         self._settle(lambda _: FINISHED)
 
     @tracked

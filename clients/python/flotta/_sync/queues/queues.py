@@ -29,7 +29,9 @@ from flotta._core.queues.schedule_spec import (
     warn_of_long_steps,
 )
 from flotta._core.request_ids import WriteIds
+from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
+from flotta._sync.commits.shared_commits import commit_with_others
 from flotta._sync.queues.consumers import Consumer
 from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_markers import JobMarkers, due_ms_of
@@ -38,7 +40,6 @@ from flotta._sync.queues.queue_calls import commit_new_rows, commit_unchanged, i
 from flotta._sync.queues.queue_limits import change_limits
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
-from flotta._sync.queues.shared_commits import commit_with_others
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, Schedule, ScheduleInfo, V
 
@@ -108,6 +109,7 @@ class Queue(Generic[V]):
         Jobs with the same `group` run one at a time, in the order in which they were added. They have no `priority`.
         """
         group = checked_group(group, priority)
+        check_write("queue.put")
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
         return job_id if self._add(txn, group, timeout_ms) else None
 
@@ -151,6 +153,7 @@ class Queue(Generic[V]):
             raise InvalidArgumentError(f"values has {len(listed)} items; the limit is {jobs_max}")
         job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", 0)
         if job_ids:
+            check_write("queue.put_many")
             self._add(txn, group, timeout_ms)
         return job_ids
 

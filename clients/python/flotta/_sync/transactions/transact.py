@@ -20,50 +20,29 @@ from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
 from flotta._core import arguments
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
+from flotta._core.transactions.running_functions import mention_bypass
 from flotta._interruptions import is_interruption
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import cancellations
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta._sync.transactions.transaction import Transaction, call_function
-from flotta.errors import InvalidArgumentError, UnavailableError
+from flotta.errors import FlottaError, InvalidArgumentError, UnavailableError
 from flotta.models import Data, Duration
 
 R = TypeVar("R")
-CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
-CONFLICTS_TO_RESERVE = 2
-
-
-def _needs_reservation(lost: FunctionRun, conflicts: int) -> bool:
-    """A queue at the commit shows contention at once. But those who have lost a race for an empty range mostly write
-    nothing in their next run, and turns in all shards of a query are slow."""
-    return conflicts >= CONFLICTS_TO_RESERVE or (lost.contention.reservation.has_queued and not lost.queries())
 
 
 def _may_commit(run: FunctionRun) -> bool:
-    """A run with a reservation or a turn at a key does not wait again, because others wait for it."""
     contention = run.used_contention
-    if contention is None or run.commit_state is not CommitState.NOT_BEGUN:
-        return True
-    if contention.reservation.ticket or contention.turn.place is not None:
-        return True
-    return contention.query_turn.admits(run, run.attempts.deadline_s)
+    return contention is None or run.commit_state is not CommitState.NOT_BEGUN or contention.may_commit(run)
 
 
 def _prepare_rerun(run: FunctionRun, before: FunctionRun, conflicts: int) -> None:
-    contention = run.contention
-    contention.snapshot.close()
-    contention.reservation.release()
+    run.contention.release()
     if run.jobs is not None:
         run.jobs.check_held(run.new_attempts())
         run.jobs.note_conflict(run, run.new_attempts())
-    if conflicts > CONFLICTS_AT_ONCE and not run.calls.cluster.rest(run.attempts):
-        raise UnavailableError("nothing was done")
-    for place in run.contended(before)[:1]:
-        contention.turn.take(place, run.attempts.deadline_s, only_if_queued=False)
-    if run.only_reads():
-        contention.snapshot.open(name for name, table in run.tables.items() if table.has_reads())
-    elif _needs_reservation(run, conflicts):
-        contention.reservation.take(run.txns(write=True), run.listed_rows(), run.queries_by_table(), run.took_s)
+    run.contention.before_rerun(run, before, conflicts)
 
 
 def transact(
@@ -81,8 +60,8 @@ def transact(
     run = FunctionRun(calls, attempts, request_id, function)
     conflicts = 0
     losses = ""
-    groups = run.cluster.commit_groups
-    groups.open_calls += 1
+    batcher = run.cluster.batcher
+    batcher.open_commits += 1
     try:
         while True:
             before = run
@@ -106,16 +85,17 @@ def transact(
             _prepare_rerun(run, before, conflicts)
     except AlreadyCommitted as earlier:
         return cast("R", decode_result(earlier.kept_result))
-    except UnavailableError as error:
-        error.args = (f"{error}: {losses}",) if losses else error.args
+    except FlottaError as error:
+        if losses and isinstance(error, UnavailableError):
+            error.args = (f"{error}: {losses}",)
+        if run.was_bypassed:
+            mention_bypass(error)
         raise
     finally:
-        groups.open_calls -= 1
-        if (contention := run.used_contention) is not None:
-            contention.turn.leave(run.passed_on, run.written_in(contention.turn.place))
-            contention.query_turn.leave(run)
-            contention.reservation.release()
-            contention.snapshot.close()
+        batcher.open_commits -= 1
+        if run.used_contention is not None:
+            is_committed = run.commit_state is CommitState.COMMITTED
+            run.used_contention.end(run, run.passed_on, is_committed=is_committed)
         run.merge_duplicates(attempts)
 
 

@@ -22,7 +22,7 @@ from flotta._core import arguments
 from flotta._core.messages import get_request, scan_request
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
-from flotta._core.transactions.running_functions import RunningFunction
+from flotta._core.transactions.running_functions import RunningFunction, check_inner_writes
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
@@ -30,7 +30,7 @@ from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta._sync.open_calls import tracked, tracked_read
-from flotta._sync.primitives import returned_by
+from flotta._sync.primitives import current_caller, returned_by
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.tables import Table, calls_of_table
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
@@ -122,11 +122,10 @@ class Transaction(Generic[V]):
             with self._lock:
                 self._run.check_open()
                 self._accesses.read_range_rows(keys)
-        contention = self._run.contention
-        snapshot = contention.snapshot
-        cluster = self._calls.cluster
-        if (cluster.queues or cluster.hot_keys) and not snapshot.is_consistent and not contention.reservation.ticket:
-            self._take_turn([key for key in keys if key not in self._read])
+        snapshot = self._run.contention.snapshot
+        cluster = self._run.cluster
+        if cluster.turn_queues or cluster.hot_keys:
+            self._wait_for_turn([key for key in keys if key not in self._read])
         with self._lock:
             self._run.check_open()
             found = {key: written_entry(self._written[key]) for key in keys if own_writes and key in self._written}
@@ -144,20 +143,14 @@ class Transaction(Generic[V]):
             stored = [found[key] if key in found else self._read[key] for key in keys]
         return [self._decoded(entry) if decode and entry is not None else entry for entry in stored]
 
-    def _take_turn(self, keys: list[bytes]) -> None:
-        """Wait if transactions queue at one of the keys. If all of them are of this client, take over what the last one
-        has committed."""
-        turn = self._run.contention.turn
-        reservation = self._run.contention.reservation
-        for key in keys:
-            turn.take((self._table, key), self._run.attempts.deadline_s, only_if_queued=True)
-        reservation.take_if_hot(self._table, keys)
-        if turn.place is not None and turn.place[0] == self._table and (key := turn.place[1]) in keys:
-            entry, turn.queue.entry = turn.queue.entry, None
-            if entry is not None and not reservation.ticket:
-                with self._lock:
-                    self._run.check_open()
-                    self._read.setdefault(key, entry)
+    def _wait_for_turn(self, keys: list[bytes]) -> None:
+        began_s = time.monotonic()
+        entry = self._run.contention.before_read(self._table, keys)
+        with self._lock:
+            self._run.took_s -= time.monotonic() - began_s
+            if entry is not None:
+                self._run.check_open()
+                self._read.setdefault(entry.key, entry)
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
         return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
@@ -434,10 +427,12 @@ def call_function(function: Callable[[Transaction[V]], R], run: FunctionRun) -> 
     """The result of the function. Calls that are still in flight afterwards raise an error."""
     transaction: Transaction[V] = Transaction(run.calls, run)
     began_s = time.monotonic()
-    running = RunningFunction()
+    running = RunningFunction(run, current_caller)
     try:
         result = arguments.finished(returned_by(function, transaction), transaction)
         run.check_writes_finished()
+        if running.outer is not None:
+            check_inner_writes(running.outer, ((name, list(table.written)) for name, table in run.tables.items()))
         transaction._prepare()
         if run.request_id and run.commit_state is CommitState.NOT_BEGUN:
             run.kept_result = encode_result(result)
@@ -447,7 +442,7 @@ def call_function(function: Callable[[Transaction[V]], R], run: FunctionRun) -> 
             run.closed_by = run.closed_by or _RETURNED
         return result
     finally:
-        running.is_running = False
-        run.took_s = time.monotonic() - began_s
+        running.end()
+        run.took_s = max(0.0, run.took_s + time.monotonic() - began_s)
         with run.lock:
             run.closed_by = run.closed_by or _RETURNED

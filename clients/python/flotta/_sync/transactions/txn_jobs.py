@@ -36,9 +36,8 @@ from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta._sync.queues.job_merges import merge_jobs
 from flotta._sync.queues.jobs import Job, hold_of, keeper_of
-from flotta._sync.queues.queue_calls import read_rows, unchanged, with_table
+from flotta._sync.queues.queue_calls import ensure_table, read_rows, unchanged, with_table
 from flotta._sync.queues.queues import Queue, calls_of, new_job, spec_of
-from flotta._sync.transactions.table_checks import check_table
 from flotta.errors import FlottaError, InvalidArgumentError
 from flotta.models import Data, Duration
 
@@ -139,8 +138,7 @@ class TxnJobs:
     def prepare(self, attempts: Attempts, *, may_delegate: bool) -> list[Place]:
         """Create missing tables, and read positions. Returns the deduplication rows that the caller has to `drop`."""
         for name in self._tables_to_check():
-            if check_table(self._calls.of_table(name), attempts):
-                self._tables[name] = True
+            self._calls.cluster.table_checks.share(name, partial(self._check_table, name, attempts), attempts)
         self._read_positions(attempts)
         while may_delegate and self._delegable:
             name, row = self._delegable.pop()
@@ -158,6 +156,13 @@ class TxnJobs:
                 self._versions[name, row] = stored[row].version if row in stored else 0
             duplicates += [(name, row) for row in stored]
         return duplicates
+
+    def _check_table(self, name: str, attempts: Attempts) -> bool:
+        """Create the table if necessary, and check that it has tags. The answer to a commit also shows that, so a busy
+        client rarely needs a check."""
+        ensure_table(self._calls.of_table(name), attempts)
+        self._tables[name] = True
+        return True
 
     def _read_positions(self, attempts: Attempts) -> None:
         positions: dict[tuple[str, str], int] = {}  # by table and queue

@@ -1,0 +1,24 @@
+"""What all calls of a client share within one process or event loop, besides its connections."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+
+from flotta._async.batching import CallBatcher
+from flotta._async.single_flight import SingleFlight
+from flotta._async.turn_queues import TurnQueue
+from flotta._core.queues.queue_state import RECENT_CHECK_S, SharedQueueState
+from flotta._core.transactions.extended_puts import OlderTables
+
+
+class ClientState:
+    def __init__(self, *, has_one_credential: bool = True) -> None:
+        self.batcher = CallBatcher(has_one_credential=has_one_credential)
+        self.position_reads: SingleFlight[int] = SingleFlight()
+        self.table_checks: SingleFlight[bool] = SingleFlight(RECENT_CHECK_S)
+        self.job_queues = SharedQueueState()
+        self.turn_queues: dict[Hashable, TurnQueue] = {}
+        self.hot_keys: dict[Hashable, int] = {}  # of `reservations`: how long to reserve each
+        self.older_tables = OlderTables()
+        self.expiries: dict[object, int] = {}  # of `update`
+        self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table
