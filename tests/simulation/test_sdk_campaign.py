@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.campaign import run_campaign
+from tests.simulation.worlds.sdk.functions import FUNCTION_EVENTS, has_functions
 from tests.simulation.worlds.sdk.simulator import SIMULATOR
 
 pytestmark = pytest.mark.slow
@@ -19,3 +20,11 @@ def test_sdk_guarantees_hold_on_faulty_networks_and_runs_are_deterministic() -> 
     assert campaign.results[0].digest == campaign.results[-1].digest
     for event in ("connections_forgotten", "pings_for_the_dead", "gateways_stopped", "streams_above_goaway"):
         assert campaign.counts[event], campaign.summary()
+
+
+def test_healthy_cluster_refuses_no_slow_cancelled_or_nested_function() -> None:
+    seeds = list(filter(has_functions, range(100, 180)))
+    campaign = run_campaign(SIMULATOR, [*seeds, seeds[0]], print)
+    assert not campaign.failures(), campaign.summary()
+    assert campaign.results[0].digest == campaign.results[-1].digest
+    assert all(campaign.counts[event] for event in FUNCTION_EVENTS), campaign.summary()
