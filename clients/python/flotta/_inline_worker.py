@@ -20,6 +20,7 @@ from flotta._core import arguments
 from flotta._core.queues.handlers import REGISTERED, JobHandler
 from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks, run_start_hooks, run_stop_hooks
 from flotta._hooks.registry import HOOKS
+from flotta._hooks.repeated_setups import remove_earlier_setups
 from flotta._sync.queues.queues import Queue
 from flotta.errors import InvalidArgumentError
 
@@ -39,6 +40,7 @@ class InlineWorker:
         self._handler_task: asyncio.Task[Any] | None = None
 
     def run(self) -> int:
+        remove_earlier_setups()
         run_start_hooks(self._run_on_loop)
         with ExitStack() as stack:
             stack.callback(run_stop_hooks, self._run_on_loop)
@@ -117,7 +119,7 @@ class InlineWorker:
 def _select_handlers(queues: Sequence[object]) -> list[JobHandler]:
     """A queue's last handler counts, because a test suite may set up its application many times."""
     handlers = {(handler.queue.table, handler.queue.name): handler for handler in REGISTERED}
-    advice = "import the module that has the @queue.handler()"
+    advice = "import the module that has the @queue.handler(), or call your application's factory in this test"
     selected = []
     for queue in queues:
         if not isinstance(queue, Queue | AsyncQueue):

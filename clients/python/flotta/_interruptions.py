@@ -5,7 +5,8 @@ are recognised by their tracebacks. The client must never answer one with a retr
 
 docs/reference/transactions.md promises both that they propagate, and that `transact` reruns a function that raised
 because of stale rows. They strike inside the program's own function, which the SDK cannot shield, so only frames and
-bytecode distinguish the two. `test_transaction_outcomes.py` raises each kind.
+bytecode distinguish the two. `test_transaction_outcomes.py` raises each kind. Likewise, docs/reference/workers.md
+promises that a job's own `sys.exit(0)` acknowledges it, and that a signal handler's does not.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from itertools import pairwise
 from types import FrameType
 
 _RAISE = dis.opmap["RAISE_VARARGS"]
+_SIGNAL_MARK = "_flotta_is_signal_exit"
 
 
 def is_interruption(error: BaseException, handled: BaseException | None, *, is_cancelled: bool) -> bool:
@@ -47,11 +49,35 @@ def is_interruption(error: BaseException, handled: BaseException | None, *, is_c
     return False
 
 
+def is_signal_exit(error: BaseException) -> bool:
+    """Whether `error` is a SystemExit or KeyboardInterrupt that a signal has caused, or was raised in response to one.
+    A signal handler's other exceptions, such as a timeout by SIGALRM, do not count: code may recover from them."""
+    seen: set[int] = set()
+    cause: BaseException | None = error
+    while cause is not None and id(cause) not in seen:
+        seen.add(id(cause))
+        if isinstance(cause, KeyboardInterrupt) and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            return True  # that handler has no frame
+        is_exit = isinstance(cause, SystemExit | KeyboardInterrupt)
+        if is_exit and (hasattr(cause, _SIGNAL_MARK) or is_from_signal_handler(cause)):
+            return True
+        cause = cause.__context__
+    return False
+
+
+def remember_signal_exit(error: BaseException) -> None:
+    """Keep the result of `is_signal_exit`. gevent's `Greenlet.get` raises the same object with other frames."""
+    if is_signal_exit(error):
+        setattr(error, _SIGNAL_MARK, True)
+
+
 def is_from_signal_handler(error: BaseException) -> bool:
     """Whether a signal handler is in the traceback. Both tests are needed: a handler may have been uninstalled by now,
     and one that is still installed may have deleted its arguments."""
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    installed = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
+    handlers = filter(callable, map(signal.getsignal, signal.valid_signals()))
+    # A decorator's code also runs for the other functions that it wraps.
+    installed = {getattr(inspect.unwrap(handler), "__code__", None) for handler in handlers}
     return any(frame.f_code in installed or _has_handler_arguments(frame, caller) for caller, frame in pairwise(frames))
 
 

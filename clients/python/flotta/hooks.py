@@ -8,11 +8,12 @@ from collections.abc import Callable
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
-from flotta._hooks.registry import HOOKS, check_parameters, check_plain_hook
+from flotta._core.registrations import register, unregister
+from flotta._hooks.registry import HOOKS, Hook, check_parameters, check_plain_hook
 from flotta.errors import InvalidArgumentError
 from flotta.models import JobInfo
 
-__all__ = ["around_job", "on_dead", "on_start", "on_stop"]
+__all__ = ["around_job", "on_dead", "on_start", "on_stop", "remove"]
 
 _ProcessHook = TypeVar("_ProcessHook", bound=Callable[[], object])
 _JobHook = TypeVar("_JobHook", bound=Callable[[Any], object])
@@ -22,7 +23,7 @@ _DeadHook = TypeVar("_DeadHook", bound=Callable[[str, JobInfo[Any]], object])
 def on_start(function: _ProcessHook) -> _ProcessHook:
     """Call `function()` in each process that runs jobs, before its first job. If it raises, the process takes none."""
     check_plain_hook("on_start", function)
-    HOOKS.start.append(function)
+    register(HOOKS.start, Hook(function, function))
     return function
 
 
@@ -30,7 +31,7 @@ def on_stop(function: _ProcessHook) -> _ProcessHook:
     """Call `function()` after a process's last job, unless the process is killed. The last one registered runs
     first."""
     check_plain_hook("on_stop", function)
-    HOOKS.stop.append(function)
+    register(HOOKS.stop, Hook(function, function))
     return function
 
 
@@ -48,7 +49,7 @@ def around_job(function: _JobHook) -> _JobHook:
         hook = contextmanager(hook)
     elif inspect.isasyncgenfunction(hook):
         hook = asynccontextmanager(hook)
-    HOOKS.around_job.append(hook)
+    register(HOOKS.around_job, Hook(function, hook))
     return function
 
 
@@ -58,5 +59,17 @@ def on_dead(function: _DeadHook) -> _DeadHook:
     A job whose lease ends during its last attempt is made dead by the cluster, and fires no hook.
     """
     check_plain_hook("on_dead", function, "queue", "job")
-    HOOKS.dead.append(function)
+    register(HOOKS.dead, Hook(function, function))
     return function
+
+
+def remove(function: Callable[..., object]) -> None:
+    """Remove every hook that was registered with `function`. Jobs that have started still finish inside it.
+
+    Raises InvalidArgumentError if there is none.
+    """
+    matches = [(hooks, hook) for hooks in HOOKS.by_kind().values() for hook in hooks if hook.function == function]
+    if not matches:
+        raise InvalidArgumentError(f"function {function!r} is not a registered hook")
+    for hooks, hook in matches:
+        unregister(hooks, hook)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Coroutine
 from contextlib import closing
 from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from flotta._inline_worker import InlineWorker
@@ -28,7 +29,7 @@ def run_jobs(*queues: Queue[Any] | AsyncQueue[Any], limit: int | None = None) ->
         raise InvalidArgumentError("run_jobs would block the event loop; use `await run_jobs_async()`")
     # With a factory, the runner leaves the thread's current loop alone, which other tests may use.
     with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
-        return InlineWorker(queues, limit, lambda work: runner.run(work, context=copy_context())).run()
+        return InlineWorker(queues, limit, partial(_run_to_end, runner)).run()
 
 
 async def run_jobs_async(*queues: Queue[Any] | AsyncQueue[Any], limit: int | None = None) -> int:
@@ -54,6 +55,31 @@ async def run_jobs_async(*queues: Queue[Any] | AsyncQueue[Any], limit: int | Non
         worker.cancel()
         await result  # the thread needs this loop to give its job back
         raise
+
+
+def _run_to_end(runner: asyncio.Runner, work: Coroutine[Any, Any, Any]) -> Any:
+    """Unlike `runner.run`, it resumes the loop if a handler stops it, as a worker does."""
+    loop = runner.get_loop()
+    task = loop.create_task(work, context=copy_context())
+    has_ended = False
+
+    def stop_loop(_: object) -> None:
+        nonlocal has_ended
+        has_ended = True
+        loop.stop()
+
+    task.add_done_callback(stop_loop)
+    try:
+        while not has_ended:
+            loop.run_forever()
+    except BaseException:  # such as Ctrl-C; the handler must end before its job is retried
+        task.cancel()
+        while not has_ended:
+            loop.run_forever()
+        if not task.cancelled():
+            task.exception()  # or asyncio would log it
+        raise
+    return task.result()
 
 
 def _is_in_event_loop() -> bool:

@@ -49,6 +49,11 @@ def kill_worker():
 
 
 @task
+def raise_signal(number):
+    signal.raise_signal(number)
+
+
+@task
 def run_children():
     def exit_code(target, *args):
         child = multiprocessing.get_context("fork").Process(target=target, args=args)

@@ -215,6 +215,14 @@ class Checks(unittest.TestCase):
             worker.TaskWorker(backend).run("default", job)
         self.assertEqual(status(result), "READY")
 
+    def test_exit_of_a_signal_handler_leaves_no_result(self):
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: sys.exit(0)))
+        result = tasks.raise_signal.enqueue(int(signal.SIGUSR1))
+        job = self.enterContext(backend.queue("default").consume()).take()[0]
+        self.assertRaises(SystemExit, worker.TaskWorker(backend).run, "default", job)
+        job.release()
+        self.assertEqual(status(result), "READY")
+
     def test_result_above_the_value_limit_does_not_repeat_the_task(self):
         result, table = tasks.echo.enqueue(), type(backend.shared.table)
         outcomes = [mock.DEFAULT, PayloadTooLargeError("the value is too large")]

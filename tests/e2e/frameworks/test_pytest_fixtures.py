@@ -60,3 +60,55 @@ def test_schema_is_kept_until_a_test_changes_it(gateway, tmp_path):
         client.delete_range()
     output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}")
     assert "\n6 passed in" in output, output
+
+
+REGISTERING_TESTS = """
+import pytest
+from flotta import Client, hooks
+from flotta.testing import run_jobs
+
+client = Client()
+ran = []
+
+def add_hook(name):
+    return hooks.on_start(lambda: ran.append(name))
+
+def run_hooks():
+    ran.clear()
+    run_jobs()
+    return ran
+
+imported = add_hook("import")
+client.queue("mail").handler()(id)
+
+@pytest.fixture(scope="class")
+def shared():
+    add_hook("class")
+
+@pytest.fixture
+def own():
+    add_hook("fixture")
+
+def test_without_a_server(own):
+    client.queue("other").handler()(id)
+
+class TestWithSharedFixture:
+    @pytest.mark.parametrize("name", ["first", "second"])
+    def test_it(self, flotta_client, own, shared, name):
+        add_hook(name)
+        assert run_hooks() == ["import", "class", "fixture", name]
+        hooks.remove(imported)
+
+def test_afterwards(flotta_client):
+    client.queue("other").put("job")
+    assert run_hooks() == ["import"]
+    assert client.queue("other").peek()
+"""
+
+
+def test_registrations_end_with_their_test_or_fixture(gateway, tmp_path):
+    (tmp_path / "test_user.py").write_text(REGISTERING_TESTS)
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        client.delete("account")
+    output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}")
+    assert "\n4 passed in" in output, output

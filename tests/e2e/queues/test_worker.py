@@ -173,6 +173,60 @@ def test_only_runners_run_the_applications_code(site):
     assert "the vault is down" in errors
 
 
+GEVENT_MODULE = """
+from gevent import monkey, spawn
+monkey.patch_all()
+import os, signal, sys
+from flotta import Client
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+queue = Client(timeout_ms=60_000).queue("threads", table=os.environ["WORKER_TABLE"], backoff_ms=0)
+
+@queue.handler()
+def run(job):
+    if job.attempt == 2:
+        sys.exit(0)
+    if b"greenlet" in job.value:
+        spawn(lambda: signal.raise_signal(signal.SIGTERM)).get()
+    signal.raise_signal(signal.SIGTERM)
+"""
+
+
+def test_exit_of_a_signal_handler_under_gevent_retries_the_job_in_a_new_process(site):
+    (site.folder / "jobs.py").write_text(GEVENT_MODULE)
+    ids = [site.put(place, attempts_max=2) for place in ("handler", "greenlet")]
+    site.start(module="jobs")
+    wait_until(lambda: not any(map(site.queue().get, ids)))
+    for job_id in ids:
+        lines = re.findall(rf"\[(\d+)] threads {job_id} attempt \d/2 (\w+) after \S+ s(.*)", site.log())
+        pids, outcomes, reasons = zip(*lines, strict=True)
+        assert outcomes == ("retried", "done")
+        assert reasons[0] == ": a signal interrupted it: SystemExit: 0"
+        assert pids[0] != pids[1]
+
+
+DJANGO_MODULE = """
+import os
+import django.db
+from django.conf import settings
+from flotta import Client
+
+database = {"ENGINE": "django.db.backends.postgresql"}
+settings.configure(DATABASES={"default": {}, "shop": database, "pooled": database | {"OPTIONS": {"pool": True}}})
+
+@Client(timeout_ms=60_000).queue("mail", table=os.environ["WORKER_TABLE"]).handler(concurrency=30)
+async def send(job):
+    pass
+"""
+
+
+def test_worker_warns_once_if_jobs_can_exhaust_a_databases_connections(site):
+    (site.folder / "jobs.py").write_text(DJANGO_MODULE)
+    for processes in ("1", "2"):
+        assert site.start("--burst", "--processes", processes, module="jobs").wait(90) == 0, site.log()
+    assert re.findall(r"up to (\d+) jobs run at once.* database (.*) holds", site.log()) == [("60", "'shop'")]
+
+
 def manual_blocks():
     """The first block in each language."""
     folder = Path(__file__).parents[3] / "docs/how-to/jobs"

@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import io
 import pdb
+import signal
 import sys
 import threading
 import uuid
@@ -102,6 +103,60 @@ def test_jobs_that_handlers_add_run_too(client, queue, run):
     assert run(limit=1) == 1
     assert run() == 3
     assert [job.value for job in queue.dead()] == [1, 2]
+
+
+def test_job_that_a_signal_handler_interrupts_is_retried(queue, handle):
+    handle(lambda job: signal.raise_signal(signal.SIGUSR1))
+    job_id = queue.put(1)
+    previous = signal.signal(signal.SIGUSR1, lambda *_: sys.exit(0))
+    try:
+        with pytest.raises(SystemExit):
+            run_jobs()
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert queue.get(job_id).state == "ready"
+
+
+def test_interrupt_ends_a_waiting_handler_before_its_job_is_retried(queue):
+    states = []
+
+    @queue.handler()
+    async def hang(job):
+        asyncio.get_running_loop().call_soon(signal.default_int_handler, signal.SIGINT, None)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            states.append(queue.get(job.id).state)
+
+    job_id = queue.put(1)
+    with pytest.raises(KeyboardInterrupt):
+        run_jobs()
+    assert (states, queue.get(job_id).state) == (["running"], "ready")
+
+
+def test_handler_may_stop_its_loop(queue):
+    @queue.handler()
+    async def stop_loop(job):
+        asyncio.get_running_loop().stop()
+        for _ in range(job.value):
+            await asyncio.sleep(0)
+
+    queue.put_many([2, 0])
+    assert run_jobs() == 2
+    assert queue.peek() == []
+
+
+def test_only_the_hooks_of_the_last_application_run(queue):
+    events = []
+
+    def create_app(name):
+        hooks.on_start(lambda: events.append(name))
+        queue.handler()(id)
+
+    create_app("first")
+    create_app("second")
+    run_jobs()
+    assert events == ["second"]
 
 
 def test_undecodable_job_raises(client, queue):

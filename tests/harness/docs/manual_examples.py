@@ -19,6 +19,7 @@ from unittest.mock import patch
 
 import flotta
 from flotta._core.queues.handlers import REGISTERED
+from flotta._core.registrations import RegistrationScope
 from flotta.testing import run_jobs
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -56,14 +57,15 @@ def write_functions(folder: Path) -> dict[str, str]:
 
 def run_program(name: str, code: str) -> None:
     variables: dict[str, Any] = {"__name__": "__main__"}
-    earlier_handlers = len(REGISTERED)
+    earlier_handlers = REGISTERED.copy()
+    registrations = RegistrationScope()
     try:
-        with redirect_stdout(io.StringIO()) as output:
+        with registrations.recording(), redirect_stdout(io.StringIO()) as output:
             exec(compile(code, name, "exec", dont_inherit=True), variables)
-            for handler in REGISTERED[earlier_handlers:]:
+            for handler in [handler for handler in REGISTERED if handler not in earlier_handlers]:
                 assert run_jobs(handler.queue), f"a handler of {name} gets no job"
     finally:
-        del REGISTERED[earlier_handlers:]
+        registrations.undo()
         if "client" in variables:
             variables["client"].close()
     assert output.getvalue().splitlines() == EXPECTED.findall(code), f"{name} printed:\n{output.getvalue()}"

@@ -2,12 +2,14 @@
 
 import asyncio
 import contextvars
+import functools
+import signal
 import subprocess
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
-from flotta import InvalidArgumentError, hooks
+from flotta import FlottaWarning, InvalidArgumentError, hooks
 from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks, run_start_hooks, run_stop_hooks
 
 from tests.harness.queues.registrations import no_registrations
@@ -25,7 +27,7 @@ def run():
 def call(request, run):
     def call_in_task(function):
         async def handler(job):
-            function(job)
+            return function(job)
 
         run(await_with_hooks(handler, "job"))
 
@@ -81,6 +83,127 @@ def test_exception_passes_through_every_hook(call, events):
 def test_successful_exit_is_no_error_for_hooks(call, events):
     call(lambda job: sys.exit(0))
     assert events == ["c", "b", "a"]
+
+
+@contextmanager
+def signal_handler(number, handler):
+    previous = signal.signal(number, handler)
+    try:
+        yield
+    finally:
+        signal.signal(number, previous)
+
+
+def exit_at_signal(number, frame):
+    sys.exit(0)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1])
+def test_exit_of_a_signal_handler_is_an_error(call, events, number):
+    with signal_handler(number, exit_at_signal), pytest.raises(SystemExit):
+        call(lambda job: signal.raise_signal(number))
+    assert events == ["c SystemExit", "b SystemExit", "a SystemExit"]
+
+
+@pytest.mark.parametrize("on_signal", [exit_at_signal, signal.default_int_handler])
+def test_exit_in_response_to_a_signals_exit_is_an_error(run, on_signal):
+    def handler(job):
+        try:
+            signal.raise_signal(signal.SIGINT)
+        except (SystemExit, KeyboardInterrupt):
+            sys.exit(0)
+
+    with signal_handler(signal.SIGINT, on_signal), pytest.raises(SystemExit):
+        call_with_hooks(handler, "job", run)
+
+
+def test_exit_after_a_handled_alarm_is_the_handlers_own(call, events):
+    def handler(job):
+        try:
+            signal.raise_signal(signal.SIGUSR1)
+        except ZeroDivisionError:
+            sys.exit(0)
+
+    with signal_handler(signal.SIGUSR1, lambda *_: 1 / 0):
+        call(handler)
+    assert events == ["c", "b", "a"]
+
+
+def test_handler_may_share_a_decorator_with_a_signal_handler(call, events):
+    def traced(function):
+        return functools.wraps(function)(lambda *arguments: function(*arguments))
+
+    with signal_handler(signal.SIGTERM, traced(exit_at_signal)):
+        call(traced(lambda job: sys.exit(0)))
+    assert events == ["c", "b", "a"]
+
+
+def generate(*_):
+    yield
+
+
+async def generate_async(*_):
+    yield
+
+
+@pytest.mark.parametrize("hidden", [generate, generate_async, lambda job: asyncio.sleep(0)])
+def test_job_fails_if_a_decorator_hides_code_that_has_not_run(call, events, hidden):
+    with pytest.raises(InvalidArgumentError, match="the handler returned a"):
+        call(hidden)
+    assert events == [f"{name} InvalidArgumentError" for name in "cba"]
+
+
+def test_handler_that_has_run_may_return_a_generator(call, events):
+    def exhaust(job):
+        steps = generate()
+        list(steps)
+        return steps
+
+    call(exhaust)
+    call(lambda job: (letter for letter in job))
+    assert events == ["c", "b", "a"] * 2
+
+
+@pytest.mark.parametrize("hidden", [generate, generate_async])
+def test_hook_that_hides_a_generator_warns(run, hidden):
+    hooks.on_start(lambda: hidden())
+    with pytest.warns(FlottaWarning, match="returned a generator"):
+        run_start_hooks(run)
+
+
+def test_removed_hook_is_not_called(call, run):
+    calls = []
+
+    def note(*_):
+        calls.append("note")
+        return nullcontext()
+
+    for register in (hooks.on_start, hooks.on_stop, hooks.around_job, hooks.around_job, hooks.on_dead):
+        register(note)
+    hooks.on_stop(lambda: calls.append("other"))
+    hooks.remove(note)
+    run_start_hooks(run)
+    call(calls.append)
+    run_dead_hooks("mail", None, run)
+    run_stop_hooks(run)
+    assert calls == ["job", "other"]
+    with pytest.raises(InvalidArgumentError, match="not a registered hook"):
+        hooks.remove(note)
+
+
+def test_hook_that_removes_itself_does_not_skip_the_next(call):
+    calls = []
+
+    @hooks.around_job
+    def once(job):
+        hooks.remove(once)
+        calls.append("once")
+        yield
+
+    hooks.around_job(lambda job: calls.append("always") or nullcontext())
+    call(calls.append)
+    call(calls.append)
+    assert calls == ["once", "always", "job", "always", "job"]
 
 
 def test_hook_can_suppress_an_exception(call, events):

@@ -200,3 +200,39 @@ def test_job_that_cancels_all_tasks_spares_the_loop_and_jobs_that_have_not_start
     finally:
         loop.stop()
     assert finished.empty()
+
+
+def test_loop_resumes_after_a_job_has_stopped_it():
+    finished = SimpleQueue()
+
+    async def stop_loop():
+        asyncio.get_running_loop().stop()
+        await asyncio.sleep(0.01)
+        finished.put("resumed")
+
+    loop = LoopThread()
+    try:
+        loop.start([stop_loop, stop_loop])
+        assert [finished.get(timeout=30) for _ in range(2)] == ["resumed"] * 2
+    finally:
+        loop.stop()
+
+
+@pytest.mark.parametrize(
+    "start",
+    ["inbox = ThreadInbox('jobs', interrupt); inbox.start(); inbox.put(1); inbox.close()", "LoopThread().call(task())"],
+    ids=["thread", "task"],
+)
+def test_signal_exit_outside_a_handler_ends_the_process_under_gevent(start):
+    program = f"""
+from gevent import monkey; monkey.patch_all()
+import signal, sys
+from flotta._workers.runner.inboxes import ThreadInbox
+from flotta._workers.runner.loop_thread import LoopThread
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+def interrupt(_): signal.raise_signal(signal.SIGTERM)
+async def task(): interrupt(1)
+{start}
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=100)
+    assert (done.returncode, done.stderr.splitlines()[:1]) == (1, ["a signal handler has ended the process"])

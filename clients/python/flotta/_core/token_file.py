@@ -21,19 +21,26 @@ _LOG = logging.getLogger("flotta")
 
 
 class TokenFile:
-    """Call it for the token. `read` returns the token in the file at `path`. Only the first read may raise an error."""
+    """Call it for the token. `read` returns the token in the file at `path`. Only the first read may raise an error,
+    and only without `last_token`, which another process has read from the file."""
 
-    def __init__(self, path: str, read: Callable[[str], str]) -> None:
-        self._path = path
-        self._read = read
-        self._token = read(path)
+    def __init__(self, path: str, read: Callable[[str], str], last_token: str | None = None) -> None:
+        self.path = path
+        self.read = read
+        self._trouble = ""
+        try:
+            self._token = read(path)
+        except InvalidArgumentError as error:
+            if last_token is None:
+                raise
+            self._token = last_token
+            self._trouble = str(error)
         self._checked_s = time.monotonic()
         self._changed_s = -math.inf
-        self._trouble = ""
 
     def __reduce__(self) -> tuple[type[TokenFile], tuple[str, Callable[[str], str]]]:
         """The process that receives a pickled client reads the file itself."""
-        return TokenFile, (self._path, self._read)
+        return TokenFile, (self.path, self.read)
 
     def __call__(self) -> str:
         if time.monotonic() - self._checked_s >= CHECK_S:
@@ -49,7 +56,7 @@ class TokenFile:
     def _check(self) -> None:
         self._checked_s = time.monotonic()
         try:
-            token = self._read(self._path)
+            token = self.read(self.path)
             self._trouble = ""
         except InvalidArgumentError as error:
             if str(error) != self._trouble:

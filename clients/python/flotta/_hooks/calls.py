@@ -8,15 +8,17 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Asyn
 from functools import partial
 from typing import Any
 
+from flotta._core.caller_warnings import warn
 from flotta._hooks.async_blocks import RunOnLoop, call_inside
-from flotta._hooks.registry import HOOKS
-from flotta.errors import InvalidArgumentError
+from flotta._hooks.registry import HOOKS, Hook
+from flotta._interruptions import is_signal_exit
+from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import JobInfo
 
 
 def run_start_hooks(run: RunOnLoop) -> None:
     """Stops at the first that raises."""
-    for hook in HOOKS.start:
+    for hook in HOOKS.start.copy():
         _call(hook, run)
 
 
@@ -31,12 +33,12 @@ def run_dead_hooks(queue: str, job: JobInfo[Any], run: RunOnLoop) -> None:
     """All run, even if one raises."""
     with ExitStack() as stack:
         for hook in reversed(HOOKS.dead):
-            stack.callback(_call, partial(hook, queue, job), run)
+            stack.callback(_call, hook, run, queue, job)
 
 
 def call_with_hooks(handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
     """Call a synchronous handler in this thread."""
-    _call_from(0, handler, job, run)
+    _call_nested(HOOKS.around_job.copy(), handler, job, run)
 
 
 async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
@@ -45,8 +47,8 @@ async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: obj
         await _await_handler(handler, job)
         return
     async with AsyncExitStack() as stack:
-        for hook in HOOKS.around_job:
-            manager = hook(job)
+        for hook in HOOKS.around_job.copy():
+            manager = hook.call(job)
             if isinstance(manager, AbstractAsyncContextManager):
                 await stack.enter_async_context(manager)
             elif isinstance(manager, AbstractContextManager):
@@ -56,13 +58,13 @@ async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: obj
         await _await_handler(handler, job)
 
 
-def _call_from(index: int, handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
-    if index == len(HOOKS.around_job):
+def _call_nested(hooks: list[Hook], handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
+    if not hooks:
         _call_handler(handler, job)
         return
-    hook = HOOKS.around_job[index]
-    manager = hook(job)
-    call_rest = partial(_call_from, index + 1, handler, job, run)
+    hook = hooks[0]
+    manager = hook.call(job)
+    call_rest = partial(_call_nested, hooks[1:], handler, job, run)
     if isinstance(manager, AbstractContextManager):
         with manager:
             call_rest()
@@ -74,7 +76,9 @@ def _call_from(index: int, handler: Callable[[Any], object], job: object, run: R
 
 def _call_handler(handler: Callable[[Any], object], job: object) -> None:
     try:
-        _refuse_awaitable(handler(job))
+        if (result := handler(job)) is not None:
+            _refuse_awaitable(result)
+            _refuse_generator(result)
     except SystemExit as error:
         if not _is_success(error):
             raise
@@ -82,21 +86,27 @@ def _call_handler(handler: Callable[[Any], object], job: object) -> None:
 
 async def _await_handler(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     try:
-        await handler(job)
+        if (result := await handler(job)) is not None:
+            _refuse_coroutine(result)
+            _refuse_generator(result)
     except SystemExit as error:
         if not _is_success(error):
             raise
 
 
 def _is_success(error: SystemExit) -> bool:
-    """Hooks must not see such an exit: they would roll back the work of a job that is then acknowledged."""
-    return error.code in (0, None)
+    """Hooks must not see such an exit: they would roll back the work of a job that is then acknowledged.
+
+    Under gevent and in tests, a job runs in the main thread, so a signal handler can exit in the middle of it."""
+    return error.code in (0, None) and not is_signal_exit(error)
 
 
-def _call(hook: Callable[[], object], run: RunOnLoop) -> None:
-    result = hook()
+def _call(hook: Hook, run: RunOnLoop, *arguments: object) -> None:
+    result = hook.call(*arguments)
     if inspect.isawaitable(result):
         run(_wait_for(result))
+    elif _is_unfinished_generator(result):
+        warn(FlottaWarning(f"hook {_name_of(hook)} returned a generator, whose code has not run; remove its `yield`"))
 
 
 async def _wait_for(result: Awaitable[object]) -> None:
@@ -111,7 +121,30 @@ def _refuse_awaitable(result: object) -> None:
         raise InvalidArgumentError("the handler returned an awaitable; make its outermost function an `async def`")
 
 
-def _no_manager_error(hook: object, result: object) -> InvalidArgumentError:
-    name = getattr(hook, "__qualname__", type(hook).__qualname__)
+def _refuse_coroutine(result: object) -> None:
+    """An asynchronous decorator has omitted its `await`. A returned task is accepted, because it runs."""
+    if inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
+        result.close()
+        raise InvalidArgumentError("the handler returned a coroutine, whose code has not run; `await` it")
+
+
+def _refuse_generator(result: object) -> None:
+    if _is_unfinished_generator(result):
+        raise InvalidArgumentError("the handler returned a generator, whose code has not run; remove its `yield`")
+
+
+def _is_unfinished_generator(result: object) -> bool:
+    """A generator expression does not count: the function that has returned it has run."""
+    if inspect.isgenerator(result):
+        return result.__name__ != "<genexpr>" and inspect.getgeneratorstate(result) != inspect.GEN_CLOSED
+    return inspect.isasyncgen(result) and result.__name__ != "<genexpr>"
+
+
+def _no_manager_error(hook: Hook, result: object) -> InvalidArgumentError:
+    name = _name_of(hook)
     kind = type(result).__name__
     return InvalidArgumentError(f"around_job hook {name} returned {kind}; it must yield, or return a context manager")
+
+
+def _name_of(hook: Hook) -> str:
+    return getattr(hook.function, "__qualname__", type(hook.function).__qualname__)

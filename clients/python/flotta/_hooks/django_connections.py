@@ -15,6 +15,7 @@ from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hook
 from flotta.models import JobInfo
 
 _LOG = logging.getLogger("flotta.worker")
+_NO_ENGINES = (None, "", "django.db.backends.dummy")
 
 
 def call_as_request(handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
@@ -39,6 +40,19 @@ def run_dead_hooks_as_request(queue: str, job: JobInfo[Any], run: RunOnLoop) -> 
         run_dead_hooks(queue, job, lambda work: run(_await_with_own_connections(work)))
     finally:
         _refresh_connections()
+
+
+def list_unpooled_databases() -> list[str]:
+    """The aliases of the databases whose connections Django does not limit."""
+    if not _is_django_loaded():
+        return []
+    from django.conf import settings
+
+    return [
+        alias
+        for alias, database in settings.DATABASES.items()
+        if database.get("ENGINE") not in _NO_ENGINES and not database.get("OPTIONS", {}).get("pool")
+    ]
 
 
 def _refresh_connections() -> None:

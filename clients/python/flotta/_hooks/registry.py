@@ -5,18 +5,28 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
 
+from flotta._core.registrations import Registration
 from flotta.errors import InvalidArgumentError
-from flotta.models import JobInfo
+
+
+@dataclass(frozen=True)
+class Hook(Registration):
+    function: Callable[..., object]  # as the application has passed it
+    call: Callable[..., object]
 
 
 @dataclass
 class RegisteredHooks:
-    start: list[Callable[[], object]] = field(default_factory=list)
-    stop: list[Callable[[], object]] = field(default_factory=list)
-    around_job: list[Callable[[Any], object]] = field(default_factory=list)
-    dead: list[Callable[[str, JobInfo[Any]], object]] = field(default_factory=list)
+    """A hook may change these lists, so callers iterate over a copy."""
+
+    start: list[Hook] = field(default_factory=list)
+    stop: list[Hook] = field(default_factory=list)
+    around_job: list[Hook] = field(default_factory=list)
+    dead: list[Hook] = field(default_factory=list)
+
+    def by_kind(self) -> dict[str, list[Hook]]:
+        return dict(vars(self))
 
 
 HOOKS = RegisteredHooks()

@@ -5,20 +5,33 @@ Invariant: a report holds no object of the application's classes, because unpick
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
 from flotta_cluster.queue_txns import NextMarker
-from flotta_runtime.tls.tls_files import TlsFiles
+from flotta_runtime.tls.process_tls import TlsContent, TlsFiles
 
 from flotta._core.queues.queue_spec import QueueSpec
-from flotta._core.token_file import TokenFile
 
 
-class ClientSpec(NamedTuple):
+class TlsSpec(NamedTuple):
+    files: TlsFiles
+    content: TlsContent  # what the client has loaded; the files may have been temporary
+
+
+class TokenFileSpec(NamedTuple):
+    path: str
+    read: Callable[[str], str]
+    last_token: str
+
+
+@dataclass(frozen=True, repr=False)  # a repr would show the token and the private key
+class ClientSpec:
     addresses: tuple[str, ...]
-    tls: TlsFiles | None
-    token: str | TokenFile | None  # None: the application has a function, which `GetToken` calls
+    tls: TlsSpec | None
+    token: str | TokenFileSpec | None  # None: the application has a function, which `GetToken` calls
 
 
 class HandlerSpec(NamedTuple):
@@ -43,6 +56,7 @@ class Ready(NamedTuple):
     clients: list[ClientSpec]
     handlers: list[HandlerSpec]
     has_dead_hooks: bool
+    unpooled_databases: list[str]  # Django's aliases to which each running job opens a connection of its own
 
 
 class StartFault(Enum):
@@ -76,7 +90,8 @@ class Finished(NamedTuple):
     is_settled: bool  # the handler has sent the decision and got an answer; otherwise the supervisor commits it
     is_lost: bool  # that answer was that the job is no longer held
     may_be_settled: bool  # the handler has sent a request whose outcome is unknown
-    was_cancelled: bool  # at its time limit, which does not stop the threads and subprocesses of a task
+    # A signal handler has tried to exit, or a time limit has cancelled a task but not its threads and subprocesses.
+    needs_new_process: bool
 
 
 class GetToken(NamedTuple):

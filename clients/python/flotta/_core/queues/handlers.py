@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from flotta_cluster.queue_rows import LEASE_MS_MAX, LEASE_MS_MIN
 
-from flotta._core import arguments
+from flotta._core import arguments, registrations
 from flotta.errors import InvalidArgumentError
 from flotta.models import Duration
 
@@ -18,7 +18,7 @@ F = TypeVar("F", bound=Callable[..., object])
 
 
 @dataclass(frozen=True)
-class JobHandler:
+class JobHandler(registrations.Registration):
     queue: Any  # a Queue or an AsyncQueue
     function: Callable[[Any], Any]
     concurrency: int
@@ -54,7 +54,7 @@ def handler_decorator(queue: Any, concurrency: int, lease_ms: Duration, run_ms_m
         handler = JobHandler(queue, function, concurrency, checked_lease_ms, checked_run_ms_max)
         if handler.has_async_client and not handler.runs_in_tasks:
             raise InvalidArgumentError(f"handler {handler.name} must be an `async def`, which an AsyncClient needs")
-        REGISTERED.append(handler)
+        registrations.register(REGISTERED, handler)
         return function
 
     return register

@@ -22,6 +22,7 @@ from flotta._workers.logs import guard_logging, log_safely
 from flotta._workers.messages import DeadJob, GetToken, LogLine, NoticeHandled, Report, RunnerNotice, TokenReply
 from flotta._workers.runner.descriptions import list_clients, plain_text, spec_of
 from flotta._workers.runner.inboxes import ThreadInbox
+from flotta._workers.runner.signal_exits import exit_if_signalled
 from flotta.errors import DecodeError
 from flotta.models import JobInfo
 
@@ -72,6 +73,7 @@ class ApplicationCallbacks:
         try:
             run_dead_hooks_as_request(queue.name, _describe(queue, dead), self._run_on_loop)
         except BaseException as error:
+            exit_if_signalled(error)  # so that the hooks run again
             log_safely(logging.ERROR, f"an on_dead hook failed for job {dead.job_id} of queue {queue.name!r}", error)
 
 

@@ -11,14 +11,16 @@ from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.queues import queues as async_queues
+from flotta._core.arguments import Token
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.queues.handlers import JobHandler
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.token_file import TokenFile
+from flotta._hooks.django_connections import list_unpooled_databases
 from flotta._hooks.registry import HOOKS
 from flotta._sync.calls import Calls
 from flotta._sync.queues import queues as sync_queues
-from flotta._workers.messages import ClientSpec, HandlerSpec, Ready
+from flotta._workers.messages import ClientSpec, HandlerSpec, Ready, TlsSpec, TokenFileSpec
 from flotta._workers.options import LoadError
 
 
@@ -46,8 +48,9 @@ def list_clients(handlers: list[JobHandler]) -> list[GatewayAccess]:
 def describe_application(handlers: list[JobHandler]) -> Ready:
     clients = list_clients(handlers)
     specs = [_describe_handler(handler, clients.index(_access_of(handler))) for handler in handlers]
+    ready = Ready(list(map(_describe_client, clients)), specs, bool(HOOKS.dead), list_unpooled_databases())
     pickled = io.BytesIO()
-    _PlainPickler(pickled).dump(Ready(list(map(_describe_client, clients)), specs, bool(HOOKS.dead)))
+    _PlainPickler(pickled).dump(ready)
     plain: Ready = pickle.loads(pickled.getvalue())
     return plain
 
@@ -93,22 +96,30 @@ def _describe_handler(handler: JobHandler, client_index: int) -> HandlerSpec:
 
 
 def _describe_client(access: GatewayAccess) -> ClientSpec:
-    tls = None if access.tls is None else _with_absolute_paths(access.tls.files)
-    token = access.token if isinstance(access.token, str | TokenFile) else None
-    return ClientSpec(tuple(access.addresses), tls, token)
+    tls = None if access.tls is None else TlsSpec(_with_portable_paths(access.tls.files), access.tls.content)
+    return ClientSpec(tuple(access.addresses), tls, _describe_token(access.token))
 
 
-def _with_absolute_paths(files: TlsFiles) -> TlsFiles:
-    """The application may have changed its directory, before or after it made the client."""
+def _describe_token(token: Token) -> str | TokenFileSpec | None:
+    if isinstance(token, TokenFile):
+        return TokenFileSpec(_portable_path(token.path), token.read, token())
+    return token if isinstance(token, str) else None
 
-    def resolve(path: str | os.PathLike[str] | None) -> str | None:
-        if path is None:
-            return None
-        return os.path.abspath(path) if os.path.exists(path) else os.fspath(path)
 
+def _with_portable_paths(files: TlsFiles) -> TlsFiles:
     return TlsFiles(
-        cert_file=resolve(files.cert_file),
-        key_file=resolve(files.key_file),
-        ca_file=resolve(files.ca_file),
+        cert_file=files.cert_file and _portable_path(files.cert_file),
+        key_file=files.key_file and _portable_path(files.key_file),
+        ca_file=files.ca_file and _portable_path(files.ca_file),
         server_name=files.server_name,
     )
+
+
+def _portable_path(path: str | os.PathLike[str]) -> str:
+    """A path for the same file in the supervisor, which has other descriptors, and perhaps another directory. Other
+    symbolic links stay, because a rotation replaces them."""
+    folder, name = os.path.split(path)
+    if (real_folder := os.path.realpath(folder)).startswith("/proc/"):  # /dev/fd or /proc/self/fd
+        return os.path.join(real_folder, name)
+    # The application may have changed its directory, before or after it made the client.
+    return os.path.abspath(path) if os.path.exists(path) else os.fspath(path)

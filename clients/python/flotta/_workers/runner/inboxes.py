@@ -10,6 +10,8 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Generic, TypeVar
 
+from flotta._workers.runner.signal_exits import exit_if_signalled
+
 T = TypeVar("T")
 
 
@@ -43,7 +45,11 @@ class ThreadInbox(Generic[T]):
             thread.join()
 
     def _serve(self) -> None:
-        while (message := self._messages.get()) is not None:
-            self._handle(message)
+        try:
+            while (message := self._messages.get()) is not None:
+                self._handle(message)
+        except (SystemExit, KeyboardInterrupt) as error:
+            exit_if_signalled(error)
+            raise
         if self._on_exit is not None:
             self._on_exit()

@@ -23,6 +23,7 @@ from flotta._core.queues.handlers import JobHandler
 from flotta._core.queues.job_lease import ConsumerLease, JobHold
 from flotta._hooks.async_blocks import RunOnLoop
 from flotta._hooks.django_connections import await_as_request, call_as_request
+from flotta._interruptions import is_signal_exit
 from flotta._sync.queues import jobs as sync_jobs
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta._workers.lease_deadlines import LeaseDeadlines
@@ -90,7 +91,7 @@ class JobCaller:
         try:
             received.job.value = self._queue.decode(delivery.job_id, delivery.body)
             call_as_request(self._call_function, received.job, self._run_on_loop)
-        except BaseException as error:  # signals go to the main thread, so even SystemExit is the handler's own
+        except BaseException as error:
             return self._conclude(received, error)
         return self._conclude(received, None)
 
@@ -126,6 +127,9 @@ class JobCaller:
             _exit_forked_process(error)
         hold = received.hold
         reason = received.find_unfinished_work() if error is None else _describe(error)
+        was_interrupted = error is not None and is_signal_exit(error)
+        if was_interrupted:
+            reason = f"a signal interrupted it: {reason}"
         with keeper.lock:
             is_settled = (hold.key, hold.version) not in keeper.ledger.holds
             if hold.decision is None:
@@ -133,7 +137,8 @@ class JobCaller:
             keeper.ledger.remove(hold, is_lost=False)
         log_job(self._queue, hold, hold.decision, now_s() - hold.started_s, reason, error)
         may_be_settled = hold.is_in_doubt or hold.sends > 0
-        return Finished(received.slot, hold.decision, is_settled, hold.is_lost, may_be_settled, was_cancelled)
+        needs_new_process = was_cancelled or was_interrupted
+        return Finished(received.slot, hold.decision, is_settled, hold.is_lost, may_be_settled, needs_new_process)
 
 
 def _new_keeper(handler: JobHandler) -> JobKeeper | AsyncJobKeeper:

@@ -13,6 +13,7 @@ from socket import socket
 from flotta._core.queues.handlers import JobHandler
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta._hooks.calls import run_start_hooks, run_stop_hooks
+from flotta._interruptions import remember_signal_exit
 from flotta._workers.channel import MessageChannel
 from flotta._workers.lease_deadlines import LeaseDeadlines
 from flotta._workers.logs import enable_loggers, log_safely, set_up_logging
@@ -49,10 +50,14 @@ class JobRunner:
             except (Exception, SystemExit) as error:
                 self._channel.send(_describe_failure(error))
                 return
-            for command in chain.from_iterable(self._channel.receive()):
-                if command is Shutdown.EXIT:
-                    return
-                self._execute(command)
+            try:
+                for command in chain.from_iterable(self._channel.receive()):
+                    if command is Shutdown.EXIT:
+                        return
+                    self._execute(command)
+            except SystemExit as error:  # gevent raises it here first, if it has ended a greenlet that a job waits for
+                remember_signal_exit(error)
+                raise
             if on_disconnect is not None:
                 on_disconnect()
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import suppress
 from threading import Lock, Thread
 from typing import Any, TypeVar
+
+from flotta._workers.runner.signal_exits import exit_if_signalled
 
 T = TypeVar("T")
 TaskFunction = Callable[[], Coroutine[Any, Any, None]]
@@ -18,7 +19,7 @@ class LoopThread:
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._start_lock = Lock()
-        self._stopped = asyncio.Event()
+        self._is_stopped = False
         self._tasks: set[asyncio.Task[None]] = set()  # the loop has only weak references
         self._thread = Thread(target=self._run, name="flotta-loop", daemon=True)
 
@@ -34,7 +35,7 @@ class LoopThread:
     def stop(self) -> None:
         """Cancel the remaining tasks."""
         if self._loop is not None:
-            self._loop.call_soon_threadsafe(self._stopped.set)
+            self._loop.call_soon_threadsafe(self._stop_in_loop)
             self._thread.join(STOP_TIMEOUT_S)
 
     def _ensure_loop(self) -> asyncio.AbstractEventLoop:
@@ -59,17 +60,22 @@ class LoopThread:
 
         def on_done(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
-            if not has_started and not self._stopped.is_set():
+            if not has_started and not self._is_stopped:
                 self._create_task(function)
 
         task = asyncio.create_task(run())
         self._tasks.add(task)
         task.add_done_callback(on_done)
 
+    def _stop_in_loop(self) -> None:
+        self._is_stopped = True
+        asyncio.get_running_loop().stop()
+
     def _run(self) -> None:
+        """All jobs share the loop, so it resumes if one of them stops it."""
         with asyncio.Runner(loop_factory=self._ensure_loop) as runner:
-            while not self._stopped.is_set():
-                # asyncio stops its loop if any task raises the first two, which are also raised where it is awaited.
-                # A job that cancels all tasks causes the third.
-                with suppress(SystemExit, KeyboardInterrupt, asyncio.CancelledError):
-                    runner.run(self._stopped.wait())
+            while not self._is_stopped:
+                try:
+                    runner.get_loop().run_forever()
+                except (SystemExit, KeyboardInterrupt) as error:  # a task's own is also raised where it is awaited
+                    exit_if_signalled(error)

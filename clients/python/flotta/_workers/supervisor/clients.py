@@ -6,11 +6,13 @@ import math
 from collections.abc import Callable
 from threading import Condition
 
-from flotta._core.arguments import tls_of
+from flotta._core.arguments import Token
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.lock_lease import now_s
+from flotta._core.token_file import TokenFile
 from flotta._sync.connections import Connections
-from flotta._workers.messages import ClientSpec
+from flotta._workers.messages import ClientSpec, TokenFileSpec
+from flotta._workers.supervisor.client_tls import load_tls
 from flotta.errors import UnavailableError
 
 FRESH_S = 1.0  # a token is reused this long
@@ -59,5 +61,10 @@ class SupervisorClient:
     def __init__(self, spec: ClientSpec, request_token: Callable[[], object]) -> None:
         self.has_token_function = spec.token is None
         self.runner_token = RunnerToken(request_token)
-        token = self.runner_token if spec.token is None else spec.token
-        self.connections = Connections.to_gateways(GatewayAccess(spec.addresses, tls_of(spec.tls), token))
+        access = GatewayAccess(spec.addresses, load_tls(spec.tls), self._open_token(spec.token))
+        self.connections = Connections.to_gateways(access)
+
+    def _open_token(self, token: str | TokenFileSpec | None) -> Token:
+        if isinstance(token, TokenFileSpec):
+            return TokenFile(token.path, token.read, token.last_token)
+        return self.runner_token if token is None else token

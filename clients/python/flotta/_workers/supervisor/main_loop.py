@@ -15,6 +15,7 @@ from flotta._workers.options import WorkerError, WorkerOptions
 from flotta._workers.signals import FORCING_SIGNALS, catch_stop_signals
 from flotta._workers.supervisor.background_consumer import BackgroundConsumer
 from flotta._workers.supervisor.clients import SupervisorClient
+from flotta._workers.supervisor.database_limits import warn_of_many_connections
 from flotta._workers.supervisor.feeds import FeedPhase, QueueFeed
 from flotta._workers.supervisor.health import WorkerHealth, serve_probes
 from flotta._workers.supervisor.notices import NoticeOutbox, forwarded_logs
@@ -76,6 +77,7 @@ class _Supervisor:
             return
         post = self._events.put
         self._has_dead_hooks = application.has_dead_hooks
+        warn_of_many_connections(application, self._options.processes)
         for index, spec in enumerate(application.clients):
             self._clients.append(SupervisorClient(spec, partial(post, partial(self._pool.request_token, index))))
         for index, handler in enumerate(application.handlers):

@@ -107,7 +107,7 @@ class RunnerState:
             return
         run = self._end_run(report.slot)
         run.feed.finish(run.job, report)
-        if report.was_cancelled:  # only the end of the process stops the job's threads and subprocesses
+        if report.needs_new_process:
             self.jobs_left = 0
 
     def ask_to_exit(self) -> None:

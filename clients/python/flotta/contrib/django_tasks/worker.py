@@ -22,6 +22,7 @@ from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
+from flotta._interruptions import is_signal_exit
 from flotta._workers.frameworks import JobHandler
 from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
@@ -85,7 +86,9 @@ class TaskWorker:
             value = normalize_json(task.call(*context, *result.args, **result.kwargs))
             if (size := len(json.dumps(value))) > RETURN_BYTES_MAX:
                 raise ValueError(f"the return value has {size:,} bytes as JSON; the limit is {RETURN_BYTES_MAX:,}")
-        except BaseException as error:  # signals go to the main thread, so even SystemExit is the task's own
+        except BaseException as error:
+            if is_signal_exit(error):  # like a crash, it leaves no result, so the task runs again without `RETRIES`
+                raise
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             traceback = "".join(format_exception(error))[:TRACEBACK_CHARACTERS_MAX]
             # Django's `attempts` counts runs; the job's also count deliveries to workers that lack the task's code.

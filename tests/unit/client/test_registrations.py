@@ -1,0 +1,92 @@
+"""Which handlers and hooks remain after a test, or after the application has been set up again."""
+
+import importlib
+import sys
+from contextlib import contextmanager
+
+import pytest
+from flotta import Client, hooks
+from flotta._core.queues.handlers import REGISTERED
+from flotta._core.registrations import RegistrationScope
+from flotta._hooks.calls import run_start_hooks
+from flotta._hooks.registry import HOOKS
+from flotta._hooks.repeated_setups import remove_earlier_setups
+
+from tests.harness.queues.registrations import no_registrations
+
+CLIENT = Client("unix:/no/such/socket")  # nothing here connects
+
+
+@pytest.fixture(autouse=True)
+def registry():
+    with no_registrations():
+        yield
+
+
+@contextmanager
+def scope():
+    registrations = RegistrationScope()
+    with registrations.recording():
+        yield
+    registrations.undo()
+
+
+def test_scope_restores_handlers_and_hooks_in_order():
+    hooks.on_start(list)
+    hooks.on_start(dict)
+    with scope():
+        CLIENT.queue("mail").handler()(id)
+        hooks.on_start(set)
+        hooks.remove(list)
+        hooks.remove(hooks.on_start(tuple))
+        assert [hook.function for hook in HOOKS.start] == [dict, set]
+    assert [hook.function for hook in HOOKS.start] == [list, dict]
+    assert REGISTERED == []
+
+
+def test_scope_keeps_only_what_an_import_registers(tmp_path, monkeypatch):
+    source = "from flotta import hooks\ndef create(name): hooks.on_start(lambda: name)\ncreate('import')"
+    (tmp_path / "late_app.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    with scope():
+        importlib.import_module("late_app").create("test")
+    del sys.modules["late_app"]
+    assert [hook.function() for hook in HOOKS.start] == ["import"]
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ("aQ aQ aQ", "a2"),
+        ("Qa Qa Qa", "a2"),
+        ("aaQ aaQ", "a1 a1"),
+        ("aQa aQa", "a1 a1"),
+        ("aQaR aQaR", "a1 a1"),
+        ("b aQ aQ", "b0 a2"),
+        ("aQ b aQ", "b1 a2"),
+        ("aa Q Q", "a0 a0"),
+        ("aQ Q", "a0"),
+        ("aQ aR", "a0 a1"),
+    ],
+)
+def test_only_hooks_that_a_new_setup_repeats_are_removed(steps, expected):
+    """Each word is one call. A small letter registers the hook of that name, and a capital a handler for that queue."""
+    calls = []
+
+    def create_hook(name, number):
+        def hook():
+            calls.append(f"{name}{number}")
+
+        hook.__qualname__ = name
+        return hook
+
+    for number, word in enumerate(steps.split()):
+        for letter in word:
+            if letter.isupper():
+                CLIENT.queue(letter).handler()(id)
+            else:
+                hooks.on_start(create_hook(letter, number))
+    for _ in range(2):
+        remove_earlier_setups()
+    run_start_hooks(None)
+    assert calls == expected.split()
