@@ -119,7 +119,7 @@ class InlineWorker:
 def _select_handlers(queues: Sequence[object]) -> list[JobHandler]:
     """A queue's last handler counts, because a test suite may set up its application many times."""
     handlers = {(handler.queue.table, handler.queue.name): handler for handler in REGISTERED}
-    advice = "import the module that has the @queue.handler(), or call your application's factory in this test"
+    advice = "import the module that has the @queue.handler(), or call your application's factory"
     selected = []
     for queue in queues:
         if not isinstance(queue, Queue | AsyncQueue):

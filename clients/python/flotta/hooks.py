@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
-from flotta._core.registrations import register, unregister
 from flotta._hooks.registry import HOOKS, Hook, check_parameters, check_plain_hook
 from flotta.errors import InvalidArgumentError
 from flotta.models import JobInfo
@@ -23,7 +22,7 @@ _DeadHook = TypeVar("_DeadHook", bound=Callable[[str, JobInfo[Any]], object])
 def on_start(function: _ProcessHook) -> _ProcessHook:
     """Call `function()` in each process that runs jobs, before its first job. If it raises, the process takes none."""
     check_plain_hook("on_start", function)
-    register(HOOKS.start, Hook(function, function))
+    HOOKS.start.append(Hook(function, function))
     return function
 
 
@@ -31,7 +30,7 @@ def on_stop(function: _ProcessHook) -> _ProcessHook:
     """Call `function()` after a process's last job, unless the process is killed. The last one registered runs
     first."""
     check_plain_hook("on_stop", function)
-    register(HOOKS.stop, Hook(function, function))
+    HOOKS.stop.append(Hook(function, function))
     return function
 
 
@@ -49,7 +48,7 @@ def around_job(function: _JobHook) -> _JobHook:
         hook = contextmanager(hook)
     elif inspect.isasyncgenfunction(hook):
         hook = asynccontextmanager(hook)
-    register(HOOKS.around_job, Hook(function, hook))
+    HOOKS.around_job.append(Hook(function, hook))
     return function
 
 
@@ -59,7 +58,7 @@ def on_dead(function: _DeadHook) -> _DeadHook:
     A job whose lease ends during its last attempt is made dead by the cluster, and fires no hook.
     """
     check_plain_hook("on_dead", function, "queue", "job")
-    register(HOOKS.dead, Hook(function, function))
+    HOOKS.dead.append(Hook(function, function))
     return function
 
 
@@ -72,4 +71,4 @@ def remove(function: Callable[..., object]) -> None:
     if not matches:
         raise InvalidArgumentError(f"function {function!r} is not a registered hook")
     for hooks, hook in matches:
-        unregister(hooks, hook)
+        hooks.remove(hook)

@@ -40,57 +40,29 @@ _OTHER_CLUSTERS = (
     *("PRIMATOMIC_ENDPOINT", "PRIMATOMIC_TOKEN"),
 )
 _REDIRECT = pytest.StashKey[partial[None]]()  # present during a test that uses the server
-_HAS_FLOTTA_TESTS = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--flotta-url", help="an empty, running server for Flotta's fixtures, which delete all its data")
 
 
-def pytest_collection_finish(session: pytest.Session) -> None:
-    uses_server = any("flotta_url" in getattr(item, "fixturenames", []) for item in session.items)
-    session.config.stash[_HAS_FLOTTA_TESTS] = uses_server
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Redirect clients before any other fixture runs, even one that is autouse or has a wider scope. A test without a
-    server can call the application's factory too, so its registrations are also undone."""
+    """Redirect clients before any other fixture runs, even one that is autouse or has a wider scope."""
     names = getattr(item, "fixturenames", [])
-    if item.config.stash.get(_HAS_FLOTTA_TESTS, False) and "_flotta_registrations" not in names:
-        names.insert(0, "_flotta_registrations")
     if "flotta_url" in names and names[0] != "_flotta_redirect":
         names.insert(0, "_flotta_redirect")
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, object, None]:
-    """A fixture that outlives the test keeps its handlers and hooks for as long as it lives. If it was set up on the
-    test server, it is also torn down there."""
-    redirect = request.config.stash.get(_REDIRECT, None)
-    if request.scope == "function" or not (redirect or request.config.stash.get(_HAS_FLOTTA_TESTS, False)):
-        yield
-        return
-    from flotta._core.registrations import RegistrationScope
-
-    registrations = RegistrationScope()
-    request.addfinalizer(registrations.undo)
+    """A fixture that was set up on the test server is also torn down there, although it outlives the test."""
+    redirect = None if request.scope == "function" else request.config.stash.get(_REDIRECT, None)
     if redirect:
         request.addfinalizer((patch := pytest.MonkeyPatch()).undo)
-    with registrations.recording():
-        yield
+    yield
     if redirect:
         request.addfinalizer(partial(redirect, patch))  # finalizers run in reverse order
-
-
-@pytest.fixture
-def _flotta_registrations() -> Iterator[None]:
-    from flotta._core.registrations import RegistrationScope
-
-    registrations = RegistrationScope()
-    with registrations.recording():
-        yield
-    registrations.undo()
 
 
 @pytest.fixture(scope="session")

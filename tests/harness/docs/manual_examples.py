@@ -19,7 +19,6 @@ from unittest.mock import patch
 
 import flotta
 from flotta._core.queues.handlers import REGISTERED
-from flotta._core.registrations import RegistrationScope
 from flotta.testing import run_jobs
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -57,15 +56,14 @@ def write_functions(folder: Path) -> dict[str, str]:
 
 def run_program(name: str, code: str) -> None:
     variables: dict[str, Any] = {"__name__": "__main__"}
-    earlier_handlers = REGISTERED.copy()
-    registrations = RegistrationScope()
+    earlier_handlers = len(REGISTERED)
     try:
-        with registrations.recording(), redirect_stdout(io.StringIO()) as output:
+        with redirect_stdout(io.StringIO()) as output:
             exec(compile(code, name, "exec", dont_inherit=True), variables)
-            for handler in [handler for handler in REGISTERED if handler not in earlier_handlers]:
+            for handler in REGISTERED[earlier_handlers:]:
                 assert run_jobs(handler.queue), f"a handler of {name} gets no job"
     finally:
-        registrations.undo()
+        del REGISTERED[earlier_handlers:]
         if "client" in variables:
             variables["client"].close()
     assert output.getvalue().splitlines() == EXPECTED.findall(code), f"{name} printed:\n{output.getvalue()}"

@@ -1,15 +1,8 @@
-"""Which handlers and hooks remain after a test, or after the application has been set up again."""
-
-import importlib
-import sys
-from contextlib import contextmanager
+"""Which handlers and hooks remain after the application has been set up again."""
 
 import pytest
 from flotta import Client, hooks
-from flotta._core.queues.handlers import REGISTERED
-from flotta._core.registrations import RegistrationScope
 from flotta._hooks.calls import run_start_hooks
-from flotta._hooks.registry import HOOKS
 from flotta._hooks.repeated_setups import remove_earlier_setups
 
 from tests.harness.queues.registrations import no_registrations
@@ -21,37 +14,6 @@ CLIENT = Client("unix:/no/such/socket")  # nothing here connects
 def registry():
     with no_registrations():
         yield
-
-
-@contextmanager
-def scope():
-    registrations = RegistrationScope()
-    with registrations.recording():
-        yield
-    registrations.undo()
-
-
-def test_scope_restores_handlers_and_hooks_in_order():
-    hooks.on_start(list)
-    hooks.on_start(dict)
-    with scope():
-        CLIENT.queue("mail").handler()(id)
-        hooks.on_start(set)
-        hooks.remove(list)
-        hooks.remove(hooks.on_start(tuple))
-        assert [hook.function for hook in HOOKS.start] == [dict, set]
-    assert [hook.function for hook in HOOKS.start] == [list, dict]
-    assert REGISTERED == []
-
-
-def test_scope_keeps_only_what_an_import_registers(tmp_path, monkeypatch):
-    source = "from flotta import hooks\ndef create(name): hooks.on_start(lambda: name)\ncreate('import')"
-    (tmp_path / "late_app.py").write_text(source)
-    monkeypatch.syspath_prepend(tmp_path)
-    with scope():
-        importlib.import_module("late_app").create("test")
-    del sys.modules["late_app"]
-    assert [hook.function() for hook in HOOKS.start] == ["import"]
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator, Sequence
+from typing import TypeVar
 
 from flotta._core.queues.handlers import REGISTERED, JobHandler
-from flotta._core.registrations import R, Registration, unregister
+from flotta._core.registrations import Registration
 from flotta._hooks.registry import HOOKS, Hook
+
+R = TypeVar("R", bound=Registration)
 
 
 def remove_earlier_setups() -> None:
@@ -25,9 +28,7 @@ def remove_earlier_setups() -> None:
 
 
 def _remove(entries: list[R], numbers: set[int]) -> None:
-    for entry in entries.copy():
-        if entry.number in numbers:
-            unregister(entries, entry)
+    entries[:] = [entry for entry in entries if entry.number not in numbers]
 
 
 def _find_repeated(identities: dict[int, object], handlers: Sequence[Registration]) -> Iterator[int]:

@@ -9,7 +9,8 @@ from typing import Any, TypeVar
 
 from flotta_cluster.queue_rows import LEASE_MS_MAX, LEASE_MS_MIN
 
-from flotta._core import arguments, registrations
+from flotta._core import arguments
+from flotta._core.registrations import Registration
 from flotta.errors import InvalidArgumentError
 from flotta.models import Duration
 
@@ -18,7 +19,7 @@ F = TypeVar("F", bound=Callable[..., object])
 
 
 @dataclass(frozen=True)
-class JobHandler(registrations.Registration):
+class JobHandler(Registration):
     queue: Any  # a Queue or an AsyncQueue
     function: Callable[[Any], Any]
     concurrency: int
@@ -54,7 +55,7 @@ def handler_decorator(queue: Any, concurrency: int, lease_ms: Duration, run_ms_m
         handler = JobHandler(queue, function, concurrency, checked_lease_ms, checked_run_ms_max)
         if handler.has_async_client and not handler.runs_in_tasks:
             raise InvalidArgumentError(f"handler {handler.name} must be an `async def`, which an AsyncClient needs")
-        registrations.register(REGISTERED, handler)
+        REGISTERED.append(handler)
         return function
 
     return register
