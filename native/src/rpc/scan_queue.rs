@@ -5,8 +5,8 @@
 //!
 //! Load shedding: a scan that has waited for nearly all of its time is refused, because its work would probably be
 //! wasted. That proves its lane overloaded for such timeouts. Until the lane is empty, it then refuses at once the scans
-//! with a similar or shorter timeout that would wait for over half of it. So no estimate ever refuses a burst that fits
-//! in its timeout.
+//! with a similar or shorter timeout that would wait for over 7/8 of it, and so miss their deadline too. No estimate
+//! ever refuses a burst that fits in its timeout.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -86,7 +86,7 @@ impl<T> Lane<T> {
         let Some((interval, deadline)) = self.interval.zip(deadline) else { return false };
         let timeout = deadline.saturating_duration_since(now);
         timeout <= self.late_wait * SIMILAR_RATIO
-            && interval.saturating_mul(self.waiting.len() as u32) > timeout / 2
+            && interval.saturating_mul(self.waiting.len() as u32) > timeout / 8 * 7
     }
 
     fn pop(&mut self, now: Instant) -> Option<Verdict<T>> {

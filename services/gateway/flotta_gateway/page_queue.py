@@ -29,7 +29,7 @@ LANE_RUNNING_MAX: Final = 16
 PAGE_COST_MIN: Final = 1 << 20  # a count needs no memory, but must not flood the nodes either
 SHARD_COST_MIN: Final = 128 << 10
 WAIT_SHARE: Final = 15 / 16  # of a page's time; after that its work would probably be wasted
-OVERLOADED_WAIT_SHARE: Final = 3 / 4  # otherwise all pages of a backlog would start just before their deadlines
+OVERLOADED_WAIT_SHARE: Final = 7 / 8  # otherwise all pages of a backlog would start just before their deadlines
 OVERLOADED: Final = "the cluster is overloaded: too many such requests are waiting at this gateway"
 
 
@@ -118,7 +118,7 @@ class PageQueue:
         left_ms = deadline_ms - began_ms
         lane = self._lanes.get(permit.lane) or _Lane()
         ahead = 0 if permit.continues else len(lane.waiting)
-        needed_ms = 2 * ahead * (lane.interval_ms or 0)
+        needed_ms = ahead * (lane.interval_ms or 0) / OVERLOADED_WAIT_SHARE
         if self._waiting >= WAITING_MAX or (needed_ms > left_ms and lane.is_overloaded_for(left_ms)):
             raise RateLimited(OVERLOADED, retry_after_ms=max(math.ceil(needed_ms), OVERLOAD_RETRY_AFTER_MS))
         started_before = lane.started
