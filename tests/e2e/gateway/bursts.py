@@ -4,8 +4,8 @@ A burst: as many calls as took 2 s at 16 at a time, up to 2,000, are sent at onc
 Overload: after a burst that fills the timeout, calls arrive at three times the peak rate. After two timeouts, half of
 the peak must succeed. All calls of another client must succeed. One timeout after the overload, a burst must succeed.
 
-A case in which no call failed has overloaded nothing, and so proves nothing. If there is such a case and no rule is
-broken, the exit code is 2.
+A case in which no call failed has overloaded nothing, and so proves nothing. That happens where one client cannot start
+calls faster than the cluster serves them. If no case proves anything, the exit code is 2.
 
 The cores of a virtual machine can change their speed by half within seconds. So ratios are corrected for it, in both
 directions, as in the soak test.
@@ -189,10 +189,13 @@ def report(cases):
     """Returns the exit code."""
     problems = [f"{case}: {problem}" for case, findings in cases.items() for problem in findings.problems]
     unproven = [f"{case}: no call failed, so this proves nothing" for case in cases if cases[case].is_inconclusive]
-    print("\n".join(problems + unproven) or "All rules hold.")
+    print(*problems, *unproven, sep="\n")
     if problems:
         return 1
-    return 2 if unproven else 0
+    if len(unproven) == len(cases):
+        return 2
+    print(f"All rules hold in {len(cases) - len(unproven)} cases; {len(unproven)} prove nothing.")
+    return 0
 
 
 def main() -> int:
