@@ -52,8 +52,8 @@ SDK = Reference(
     intro="""Every public name of the package `flotta`. The [how-to guides](../how-to/) have examples.
 
 `AsyncClient`, `AsyncTable`, `AsyncIndex`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`,
-`AsyncTransactionIndex`, `AsyncWatch`, `AsyncConditional`, `AsyncLive`, `AsyncQueue`, `AsyncConsumer`, `AsyncJob` and
-`AsyncHeldLock` have the same members as the classes without `Async`.
+`AsyncTransactionIndex`, `AsyncWatch`, `AsyncConditional`, `AsyncLive`, `AsyncQueue`, `AsyncConsumer`, `AsyncJob`,
+`AsyncJobScan` and `AsyncHeldLock` have the same members as the classes without `Async`.
 Their calls are awaited, and their iterators and context managers are asynchronous.""",
     modules=("flotta", "flotta.primatomic", "flotta.hooks", "flotta.testing"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
@@ -64,6 +64,7 @@ Their calls are awaited, and their iterators and context managers are asynchrono
             "Codec",
             "Consumer",
             "Job",
+            "JobScan",
             "Queue",
             "JobInfo",
             "QueueStats",

@@ -160,7 +160,7 @@ async def check_without_options(cluster: ProcessCluster, via_old: AsyncClient, v
 async def check_options(client: AsyncClient, situation: str, refused: Collection[str]) -> None:
     table = client.table("wide", dict)
     for option, (read, expected) in OPTIONS.items():
-        await table.delete_range()
+        await table.delete_range(everything=True)
         await table.put_many({str(room): {"room": room} for room in range(3)})
 
         async def store_count(t: AsyncTransaction[Any], read: Any = read) -> None:
@@ -186,7 +186,7 @@ async def check_plain_options(client: AsyncClient, situation: str, *, are_refuse
     messages = set()
     for name in SHARDS:
         table = client.table(name, dict)
-        await table.delete_range()
+        await table.delete_range(everything=True)
         await table.put_many({str(room): {"room": room} for room in range(3)})
         if (total := await table.index("by_room").count()) != 3:
             raise RuntimeError(f"{situation}: a count of {name} without options is {total}")

@@ -75,6 +75,7 @@ if TYPE_CHECKING:
     from flotta._async.commits.conditional import AsyncConditional
     from flotta._async.indexes.indexes import AsyncIndex
     from flotta._async.queues.consumers import AsyncConsumer
+    from flotta._async.queues.job_scans import AsyncJobScan
     from flotta._async.queues.jobs import AsyncJob
     from flotta._async.queues.queues import AsyncQueue
     from flotta._async.scans import AsyncScan
@@ -90,6 +91,7 @@ if TYPE_CHECKING:
     from flotta._sync.commits.conditional import Conditional
     from flotta._sync.indexes.indexes import Index
     from flotta._sync.queues.consumers import Consumer
+    from flotta._sync.queues.job_scans import JobScan
     from flotta._sync.queues.jobs import Job
     from flotta._sync.queues.queues import Queue
     from flotta._sync.scans import Scan
@@ -114,6 +116,7 @@ __all__ = [
     "AsyncHeldLock",
     "AsyncIndex",
     "AsyncJob",
+    "AsyncJobScan",
     "AsyncLive",
     "AsyncQueue",
     "AsyncScan",
@@ -150,6 +153,7 @@ __all__ = [
     "InvalidArgumentError",
     "Job",
     "JobInfo",
+    "JobScan",
     "LeaseLostError",
     "Live",
     "LockLostError",
@@ -198,6 +202,7 @@ _MODULES = {
     "HeldLock": "client_locks",
     "Index": "indexes.indexes",
     "Job": "queues.jobs",
+    "JobScan": "queues.job_scans",
     "Live": "watches.live",
     "Queue": "queues.queues",
     "Scan": "scans",

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from flotta_runtime.process.program import RESOLVER, RESOLVER_VARIABLE
@@ -47,18 +48,26 @@ def main() -> None:
     if words[:1] == ["help"]:
         words = [*words[1:], "--help"]
     _check_places(words)
+    from flotta.command_line.support import printed_warnings
+
     try:
-        if words and words[0] in KEY_VERBS:
-            _check_dashes(words)
-            from flotta.command_line import fast_parser
-
-            if fast_parser.run(words[0], words[1:]):
-                sys.exit(0)
-        from flotta.command_line import app
-
-        app.build(words[0] if words and words[0] in app.VERBS else "")(words)
+        # A worker's warnings are about the application's code, so they keep its filters and line numbers.
+        with nullcontext() if words[:1] == ["worker"] else printed_warnings():
+            _run(words)
     finally:
         sys.stdout.flush()
+
+
+def _run(words: list[str]) -> None:
+    if words and words[0] in KEY_VERBS:
+        _check_dashes(words)
+        from flotta.command_line import fast_parser
+
+        if fast_parser.run(words[0], words[1:]):
+            sys.exit(0)
+    from flotta.command_line import app
+
+    app.build(words[0] if words and words[0] in app.VERBS else "")(words)
 
 
 def _check_places(words: list[str]) -> None:

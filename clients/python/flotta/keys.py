@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import date
-from typing import Any, SupportsIndex
+from typing import Any, Final, SupportsIndex
 from uuid import UUID
 
 from flotta_cluster.errors import InvalidArgument
@@ -17,17 +17,36 @@ from flotta_cluster.indexes.values import decode_part, encode_part
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta._core import arguments
-from flotta.errors import InvalidArgumentError
+from flotta._core.caller_warnings import warn
+from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import Data
 
 
-def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date | None = None) -> bytes:
+class _Omitted:
+    """The default of `tag`, which differs from a None that the caller has passed."""
+
+    def __repr__(self) -> str:
+        return "..."
+
+
+_OMITTED: Final[Any] = _Omitted()
+_EMPTY_KEY: Final = (
+    "key(tag=None) is the empty prefix, which selects the rows of all tags. Check the tag for None first, or write "
+    "key() if you mean all rows"
+)
+
+
+def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date | None = _OMITTED) -> bytes:
     """Build a key from strings, integers, UUIDs, dates, aware datetimes and bytes.
 
     Keys sort like the tuples of their parts, and the key of the first parts is a prefix for scans. `tag` comes before
     the parts: in a table with `tags=True`, keys with the same tag share a shard.
+
+    None means no tag. `key(tag=None)` without parts gives a FlottaWarning, because that prefix selects all rows.
     """
-    data = b"" if tag is None else b"{%b}" % _encode("tag", tag)
+    if tag is None and not parts:
+        warn(FlottaWarning(_EMPTY_KEY))
+    data = b"" if tag is None or tag is _OMITTED else b"{%b}" % _encode("tag", tag)
     data += b"".join(_encode(f"parts[{index}]", part) for index, part in enumerate(parts))
     if len(data) > KEY_BYTES_MAX:
         raise InvalidArgumentError(f"key is {len(data)} bytes long; the limit is {KEY_BYTES_MAX}")

@@ -49,7 +49,7 @@ class Cleaner:
                 client.drop_table(info.name)
                 continue
             table = client.table(info.name)
-            table.delete_range(count=False)
+            table.delete_range(everything=True, count=False)
             for row in self._tables[info.name].rows:
                 ttl_ms = row.expire_time_ms - row.update_time_ms if row.expire_time_ms else 0
                 table.put(row.key, row.value, ttl_ms=ttl_ms)
@@ -63,7 +63,7 @@ def delete_all_data(client: Client) -> None:
             client.set_table_options(table.name, **defaults)
     for index in _list_indexes(client, "default"):
         client.drop_index(index.name)
-    client.delete_range(count=False)
+    client.delete_range(everything=True, count=False)
 
 
 def _record(client: Client, info: TableInfo) -> _KeptTable:

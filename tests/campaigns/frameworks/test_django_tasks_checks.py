@@ -58,7 +58,7 @@ def job_id(result):
 class Checks(unittest.TestCase):
     def setUp(self):
         self.file = Path(self.enterContext(tempfile.TemporaryDirectory()), "file")
-        self.addCleanup(backend.shared.run, lambda table: table.delete_range())
+        self.addCleanup(backend.shared.run, lambda table: table.delete_range(everything=True))
 
     def start_worker(self, *words, **options):
         command = [*pages.blocks("how-to/frameworks/django-tasks.md", "sh", URL).split()[1:], *words]

@@ -86,7 +86,7 @@ def test_every_kind_of_read_decodes(client, name):
         return values(t.scan()), values(t.get_many(["c", "x", "a", "b", "a"]))
 
     assert orders.transact(change) == ([*both, Order(3)], [Order(3), None, Order(1), Order(2), Order(1)])
-    assert orders.delete_range() == 3
+    assert orders.delete_range(everything=True) == 3
 
 
 def test_undecodable_value_is_kept_and_blocks_no_others(client, name):

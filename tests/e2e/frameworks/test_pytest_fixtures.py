@@ -57,6 +57,6 @@ def test_schema_is_kept_until_a_test_changes_it(gateway, tmp_path):
     assert example in checks
     (tmp_path / "test_user.py").write_text(checks + test)
     with flotta.Client(gateway, timeout_ms=30_000) as client:
-        client.delete_range()
+        client.delete_range(everything=True)
     output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}")
     assert "\n6 passed in" in output, output

@@ -62,11 +62,12 @@ def drain(consumer):
 
 
 def states(queue):
-    """The values by state, on which `peek`, `get` and `stats` must agree."""
+    """The values by state, on which `peek`, `scan`, `get` and `stats` must agree."""
     stats = queue.stats()
     listed = {}
     for state in ("ready", "delayed", "blocked", "running", "dead"):
         jobs = queue.peek(100, state=state)
+        assert sorted(job.id for job in queue.scan(state=state)) == sorted(job.id for job in jobs)
         assert getattr(stats, state) == len(jobs), (state, stats)
         assert [queue.get(job.id) for job in jobs] == jobs
         if jobs:

@@ -342,6 +342,7 @@ def test_due_and_abandoned_jobs_are_ready_for_every_call(client, queue, purge):
     listed = {"ready": [due, abandoned, waiting], "delayed": [delayed], "running": [], "dead": [last_attempt]}
     for state, job_ids in listed.items():
         assert [job.id for job in queue.peek(state=state)] == job_ids
+        assert sorted(job.id for job in queue.scan(state=state)) == sorted(job_ids)
         assert [queue.get(job_id).state for job_id in job_ids] == [state] * len(job_ids)
     assert [job.id for job in queue.peek(1)] == [due]
     assert queue.dead()[0].error == "its consumer's lease ended"

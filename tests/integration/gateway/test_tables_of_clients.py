@@ -108,8 +108,10 @@ def test_refusals_give_a_reason(client: Client) -> None:
             client.create_table(name)
     with pytest.raises(flotta.InvalidArgumentError, match="shards must be between 1 and 4096"):
         client.create_table("huge", shards=5_000)
+    with pytest.warns(flotta.FlottaWarning, match="name of a table is empty"):
+        unnamed = client.table("")
     with pytest.raises(flotta.InvalidArgumentError, match="name must not be empty"):
-        client.table("").get("k")
+        unnamed.get("k")
     with pytest.raises(flotta.AlreadyExistsError):
         client.create_table("default")
     with pytest.raises(flotta.PreconditionFailedError, match="default cannot be dropped"):

@@ -32,7 +32,7 @@ def address(tmp_path_factory):
 @pytest.fixture
 def client(address):
     with flotta.Client(address, timeout_ms=40_000) as client:
-        client.delete_range(count=False)
+        client.delete_range(everything=True, count=False)
         yield client
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 import pytest
 from flotta import (
     Client,
+    FlottaWarning,
     InvalidArgumentError,
     NoTableError,
     OutcomeUnknownError,
@@ -119,7 +120,8 @@ def test_error_on_stale_rows_of_another_table_reruns_function(client):
 
 
 def test_empty_name_means_the_default_table(client):
-    assert client.transact(lambda t: (t.put("a", "1"), t.table("").get("a").value))[1] == b"1"
+    with pytest.warns(FlottaWarning, match="name of a table is empty"):
+        assert client.transact(lambda t: (t.put("a", "1"), t.table("").get("a").value))[1] == b"1"
 
 
 def test_a_missing_table_changes_nothing(client):

@@ -34,7 +34,7 @@ def client(tmp_path_factory):
 @pytest.fixture
 def table(client):
     table = client.table("bookings", dict)
-    table.delete_range()
+    table.delete_range(everything=True)
     return table
 
 

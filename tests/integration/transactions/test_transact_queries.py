@@ -66,7 +66,7 @@ def tables(client):
 @pytest.fixture(params=[1, 8], ids=["one shard", "eight shards"])
 def bookings(request, tables):
     table = tables[request.param]
-    table.delete_range()
+    table.delete_range(everything=True)
     return table
 
 
@@ -109,7 +109,7 @@ CHANGES = {
     "move out": (lambda table: table.put("b", Booking("red", 2)), [1, 0]),
     "update": (lambda table: table.put("b", Booking("blue", 1, "ann")), [1, 1]),
     "delete": (lambda table: table.delete("b"), [1, 0]),
-    "clear": (lambda table: table.delete_range(count=False), [1, 0]),
+    "clear": (lambda table: table.delete_range(everything=True, count=False), [1, 0]),
     "another room": (lambda table: table.put("new", Booking("red", 2)), [1]),
 }
 
@@ -284,7 +284,7 @@ def test_a_run_that_writes_nothing_passes_its_own_reservation(client, tables, mo
             t.put("written", Booking("red", 1))
 
     bookings = tables[8]
-    bookings.delete_range()
+    bookings.delete_range(everything=True)
     tickets = []
     exchange = client._calls.cluster.exchange
     monkeypatch.setattr(client._calls.cluster, "exchange", recording)

@@ -234,7 +234,7 @@ def test_a_read_only_table_is_not_changed(client: Client) -> None:
     with pytest.raises(flotta.PreconditionFailedError, match="table frozen is read-only"):
         client.table("frozen").increment("hits")
     with pytest.raises(flotta.PreconditionFailedError, match="table frozen is read-only"):
-        client.table("frozen").delete_range(count=False)
+        client.table("frozen").delete_range(everything=True, count=False)
     assert client.table("frozen").transact(lambda t: t.get("hits")) is None
 
 

@@ -56,6 +56,13 @@ def test_every_condition_and_step_is_parsed() -> None:
     )
 
 
+@pytest.mark.parametrize("everything", [False, True])
+def test_deleting_all_rows_warns_unless_it_is_asked_for(everything: bool, capsys: pytest.CaptureFixture[str]) -> None:
+    text = json.dumps({"then": [{"delete": "", "prefix": True, "everything": everything}]})
+    assert txn_of(text).success == [Step(delete=DeleteStep(range_end=b""))]
+    assert ("warning: then[0] has an empty prefix" in capsys.readouterr().err) != everything
+
+
 def test_whole_numbers_may_be_written_as_floats() -> None:
     text = '{"then": [{"put": "a", "value": "", "ttl_ms": 5e3}, {"add": "a", "number": -9007199254740993.0}]}'
     assert txn_of(text).success == [

@@ -107,7 +107,8 @@ class AsyncClient(AsyncLocks):
         await self._call("DeleteKey", pb.DeleteKeyRequest, changes=True, namespace=namespace, key=key)
 
     async def list_keys(self, namespace: str, prefix: str = "", limit: int | None = None) -> list[str]:
-        """List the keys that start with `prefix`, in order, as of a single point in time."""
+        """List the keys that start with `prefix`, in order, as of a single point in time. A `limit` of None or 0
+        means no limit."""
         fields: dict[str, Any] = {"namespace": namespace, "prefix": prefix, "limit": limit}
         response: pb.ListKeysResponse = await self._call("ListKeys", pb.ListKeysRequest, **fields)
         return list(response.keys)

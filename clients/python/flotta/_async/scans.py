@@ -16,9 +16,10 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta._async.calls import AsyncCalls
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.caller_warnings import warn
 from flotta._core.messages import checked_offset, raise_unless_read
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
-from flotta.errors import DecodeError, InvalidArgumentError
+from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import Duration, Entry, Page, V
 from flotta.transport.methods import service
 
@@ -79,9 +80,20 @@ class AsyncPager:
         return await self._calls.cluster.scan(table, request, attempts)
 
 
-class AsyncScan(Generic[V]):
+class LazyResult:
+    """A result that is read only when the caller iterates over it, so its truth value cannot depend on its items."""
+
+    def __bool__(self) -> bool:
+        warn(FlottaWarning("a scan is always true, even if nothing matches. Call its first(), which returns None then"))
+        return True
+
+
+class AsyncScan(LazyResult, Generic[V]):
     """A scan, returned by `AsyncClient.scan`. Iterate over it for entries, or over `pages()` for pages. Each iteration
-    restarts the scan."""
+    restarts the scan.
+
+    A scan is true even if nothing matches, so testing it with `if` gives a FlottaWarning. Test `first()` instead.
+    """
 
     def __init__(
         self,
@@ -109,6 +121,12 @@ class AsyncScan(Generic[V]):
             reply = await self._next_page(position.request)
             for entry in self._take_entries(reply, position):
                 yield entry
+
+    async def first(self) -> Entry[V] | None:
+        """Return the first entry, or None if there is none. It requests no further rows."""
+        scan = AsyncScan[V](self._pager, self._request, 1, 0, self._on_decode_error, self._offset)
+        entries = [entry async for entry in scan]
+        return entries[0] if entries else None
 
     async def pages(self) -> AsyncIterator[Page[V]]:
         """Iterate over the pages. Only the last page can be empty.

@@ -57,7 +57,7 @@ async def create(
 ) -> pb.CreateTableResponse:
     """Return once every shard has a leader. With `replicas` None the coordinators' setting decides."""
     table = pb.CreateTableRequest(
-        name=arguments.table(name),
+        name=arguments.table_name(name),
         num_shards=arguments.positive("shards", shards),
         replication_factor=0 if replicas is None else arguments.positive("replicas", replicas),
         token=secrets.token_hex(16),
@@ -71,7 +71,7 @@ async def create(
 async def drop(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> None:
     """Return once nothing can be written to the table any more."""
     attempts = calls.attempts(timeout_ms)
-    table = await _found(calls, pb.ListTablesRequest(name=arguments.table(name)), attempts)
+    table = await _found(calls, pb.ListTablesRequest(name=arguments.table_name(name)), attempts)
     with contextlib.suppress(NoTableError):  # the table was there, so an attempt without an answer has dropped it
         await _ask(calls, "Drop", pb.DropTableRequest(name=name, table_id=table.table_id), attempts)
 
@@ -87,7 +87,7 @@ async def ensure(
 ) -> TableInfo:
     """The table, created if it is missing. It is looked up first, because creating needs another permission."""
     attempts = calls.attempts(timeout_ms)
-    request = pb.ListTablesRequest(name=arguments.table(name))
+    request = pb.ListTablesRequest(name=arguments.table_name(name))
     try:
         table = await _found(calls, request, attempts)
     except NoTableError:
@@ -104,14 +104,14 @@ async def set_options(
     calls: AsyncCalls, name: str, timeout_ms: Duration | None, **options: object
 ) -> pb.SetTableOptionsResponse:
     """Return once the table's live nodes enforce the options. None leaves an option as it is."""
-    request = pb.AlterTableRequest(name=arguments.table(name), options=encode_options(_checked(options)))
+    request = pb.AlterTableRequest(name=arguments.table_name(name), options=encode_options(_checked(options)))
     call = deprecated.alter_call(request)
     response: pb.SetTableOptionsResponse = await _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
 
 async def described(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> pb.Table:
-    request = pb.ListTablesRequest(name=arguments.table(name), with_shards=True)
+    request = pb.ListTablesRequest(name=arguments.table_name(name), with_shards=True)
     return await _found(calls, request, calls.attempts(timeout_ms))
 
 

@@ -10,7 +10,7 @@ from flotta_cluster.ranges import bounds_of
 from flotta._async.calls import AsyncCalls
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
-from flotta._core.arguments import callback, data, flag
+from flotta._core.arguments import callback, check_deleted_range, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
@@ -111,7 +111,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[Any]:
-        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order.
+        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. An empty `prefix`,
+        `start` or `end` sets no bound.
 
         `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
         values. `offset` skips so many entries first; its cost grows with it, and it cannot be combined with `token`.
@@ -498,6 +499,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: Literal[True] = True,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int: ...
 
@@ -509,6 +511,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: Literal[False],
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> None: ...
 
@@ -520,6 +523,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: bool,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int | None: ...
 
@@ -530,9 +534,13 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: bool = True,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int | None:
         """Delete the keys that start with `prefix` and lie in [start, end). Returns the number deleted.
+
+        An empty `prefix`, `start` or `end` sets no bound. If all three are empty, all rows are deleted, and the call
+        first gives a FlottaWarning unless you set `everything`. That argument never widens a range.
 
         In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
         this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
@@ -542,6 +550,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.commits import transactions
 
+        check_deleted_range(prefix, start, end, everything)
         request = scan_request(prefix, start, end)
         check_write("delete_range", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
         if not count:

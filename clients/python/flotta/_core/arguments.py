@@ -17,9 +17,10 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VA
 from flotta_runtime.config.texts import expanded, secret_in, trimmed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
 
+from flotta._core.caller_warnings import warn
 from flotta._core.function_inspection import is_body_of
 from flotta._core.token_file import TokenFile
-from flotta.errors import InvalidArgumentError, PayloadTooLargeError
+from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import AnyRequest, Call, Consistency, Data, Duration, Request
 
 R = TypeVar("R")
@@ -73,6 +74,13 @@ def name(argument: str, given: object) -> str:
 
 
 def table(given: str) -> str:
+    """The table of a handle or a snapshot. Some requests take an empty name for `default`, and the others refuse it."""
+    if not table_name(given):
+        warn(FlottaWarning('the name of a table is empty, which may select the table "default". Name the table'))
+    return given
+
+
+def table_name(given: str) -> str:
     """The cluster checks the rules for names of tables."""
     if not isinstance(given, str):
         raise InvalidArgumentError(f"name is {_shown(given)}; it must be a str")
@@ -150,6 +158,18 @@ def one_key(given: object) -> bytes:
     if not key:
         raise InvalidArgumentError("key must not be empty")
     return key
+
+
+def check_deleted_range(prefix: Data, start: Data, end: Data, everything: bool) -> None:
+    """Warns of a range without bounds, as from an empty variable, unless the caller has asked for `everything`."""
+    is_bounded = any([data("start", start), data("end", end), data("prefix", prefix)])
+    if not flag("everything", everything) and not is_bounded:
+        warn(
+            FlottaWarning(
+                "delete_range got no prefix, start or end, or only empty ones, so it deletes all rows of the table. "
+                "If you mean that, write delete_range(everything=True)"
+            )
+        )
 
 
 def invocations(given: Iterable[Call]) -> tuple[Call, ...]:

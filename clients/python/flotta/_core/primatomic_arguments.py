@@ -12,7 +12,8 @@ from typing import Any, Final
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta._core import arguments
-from flotta.errors import InvalidArgumentError
+from flotta._core.caller_warnings import warn
+from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.primatomic_errors import InvalidArgument, primatomic_error
 
 _NAMES: Final = {"value": "value_bytes", "expected": "expected_value", "newValue": "new_value"}
@@ -44,6 +45,8 @@ def checked(**fields: Any) -> dict[str, Any]:
 def _checked(name: str, given: Any) -> Any:
     if isinstance(given, dict):  # a nested message
         return checked(**given)
+    if name == "prefix" and given is None:
+        warn(FlottaWarning('prefix is None, which selects all keys of the namespace. If you mean that, write ""'))
     rule = _RULES.get(name)
     if rule is None or (given is None and name in _MAY_BE_NONE):
         return given

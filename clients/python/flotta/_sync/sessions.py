@@ -140,7 +140,8 @@ class KeyCalls(Generic[V]):
     def delete(
         self, key: Data, *, if_version: int | None = None, request_id: str = "", timeout_ms: Duration | None = None
     ) -> int | None:
-        """Delete `key`. Returns the version of the deletion, or None if the key did not exist."""
+        """Delete `key`. Returns the version of the deletion, or None if the key did not exist. `if_version` is as in
+        `put`; None sets no condition."""
         check_write("delete", self._calls.table, (key,))
         return self._calls.delete(Delete(key, if_version, request_id), timeout_ms)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta_cluster.ranges import bounds_of
 
-from flotta._core.arguments import callback, data, flag
+from flotta._core.arguments import callback, check_deleted_range, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
@@ -112,7 +112,8 @@ class Table(KeyCalls[V]):
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[Any]:
-        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order.
+        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. An empty `prefix`,
+        `start` or `end` sets no bound.
 
         `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
         values. `offset` skips so many entries first; its cost grows with it, and it cannot be combined with `token`.
@@ -497,6 +498,7 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: Literal[True] = True,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int: ...
 
@@ -508,6 +510,7 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: Literal[False],
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> None: ...
 
@@ -519,6 +522,7 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: bool,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int | None: ...
 
@@ -529,9 +533,13 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         count: bool = True,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int | None:
         """Delete the keys that start with `prefix` and lie in [start, end). Returns the number deleted.
+
+        An empty `prefix`, `start` or `end` sets no bound. If all three are empty, all rows are deleted, and the call
+        first gives a FlottaWarning unless you set `everything`. That argument never widens a range.
 
         In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
         this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
@@ -541,6 +549,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.commits import transactions
 
+        check_deleted_range(prefix, start, end, everything)
         request = scan_request(prefix, start, end)
         check_write("delete_range", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
         if not count:

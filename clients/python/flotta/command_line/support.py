@@ -10,6 +10,7 @@ import os
 import re
 import stat
 import sys
+import warnings
 from collections.abc import Coroutine, Iterator
 from contextvars import ContextVar
 from dataclasses import replace
@@ -133,6 +134,29 @@ def explained(
     except tuple(explanations) as error:
         code, hint = next(found for kind, found in explanations.items() if isinstance(error, kind))
         fail(str(error), code, hint.removeprefix(NOTHING_DONE) if in_parts else hint)
+
+
+@contextlib.contextmanager
+def printed_warnings() -> Iterator[None]:
+    """Prints each FlottaWarning once, without Python's file name and line."""
+    printed: set[str] = set()
+    show_other = warnings.showwarning
+
+    def show(message: Warning | str, category: type[Warning], *more: Any, **options: Any) -> None:
+        if not issubclass(category, errors.FlottaWarning):
+            show_other(message, category, *more, **options)
+        elif str(message) not in printed:
+            printed.add(str(message))
+            print_warning(str(message))
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("always", errors.FlottaWarning)
+        warnings.showwarning = show
+        yield
+
+
+def print_warning(text: str) -> None:
+    print(printable(f"warning: {text}"), file=sys.stderr)
 
 
 def gateway_hint(where: endpoints.Endpoints) -> str:

@@ -16,13 +16,14 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta.bulk.fields import BadInput, bytes_of
 from flotta.bulk.json_text import parsed, syntax_hint
+from flotta.command_line.support import print_warning
 
 PARTS: Final = {"if": "compares", "then": "success", "else": "failure"}
 """The parts of a file, and their names in the cluster's messages."""
 _STEPS: Final = {
     "get": ("prefix", "limit"),
     "put": ("ttl_ms",),
-    "delete": ("prefix",),
+    "delete": ("prefix", "everything"),
     "add": ("number",),
     "touch": ("ttl_ms",),
 }
@@ -113,6 +114,10 @@ def _step(fields: Fields, where: str) -> pb.Step:
         return pb.Step(touch=pb.TouchStep(key=key, ttl_ms=_number(fields, "ttl_ms", where)))
     end = after_prefix(key) if _flag(fields, "prefix", where) else None
     if kind == "delete":
+        if not _flag(fields, "everything", where) and end is not None and not key:
+            print_warning(
+                f'{where} has an empty prefix, so it deletes all rows; if you mean that, add "everything": true'
+            )
         return pb.Step(delete=pb.DeleteStep(key=key, range_end=end))
     limit = _number(fields, "limit", where, 0, high=(1 << 32) - 1)
     return pb.Step(get=pb.GetStep(key=key, range_end=end, limit=limit))

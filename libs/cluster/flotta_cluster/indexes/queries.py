@@ -11,8 +11,10 @@ import math
 import re
 import sys
 from collections.abc import Mapping, Sequence
+from datetime import date
 from functools import cache
 from typing import Final, NamedTuple
+from uuid import UUID
 
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
@@ -184,6 +186,18 @@ def _part(field: IndexField, part: bytes, role: str) -> bytes:
 
 
 def _tag(field: IndexField, part: bytes) -> bytes:
-    """A tag is given as text or bytes, alone or within a key. Empty for any other value or field."""
-    value = decode_part(TAG, part) if field.path == TAG and len(part) <= 2 * INDEXED_BYTES_MAX else None
-    return tag_of(value.encode() if isinstance(value, str) else value) if isinstance(value, str | bytes) else b""
+    return tag_in(part) if field.path == TAG else b""
+
+
+def tag_in(part: bytes) -> bytes:
+    """The tag that a query's value for `$tag` selects; empty if it is no tag.
+
+    Text and bytes are the tag itself, or a key that has it. Any other type that `flotta.key` accepts selects the tag
+    that it makes, which is the value's part.
+    """
+    value = decode_part(TAG, part) if len(part) <= 2 * INDEXED_BYTES_MAX else None
+    if isinstance(value, str):
+        return tag_of(value.encode())
+    if isinstance(value, bytes):
+        return tag_of(value)
+    return part if type(value) is int or isinstance(value, UUID | date) else b""

@@ -186,7 +186,7 @@ class IndexWorkload:
     async def _clear(self, client: AsyncClient, table: str) -> None:
         start, end = sorted(self._rng.sample(KEYS[table], 2)) if self._rng.random() < 0.8 else (b"", b"")
         keys = [key for key in KEYS[table] if start <= key < end] if end else [*KEYS[table], *LOADED_KEYS, *TWIN_KEYS]
-        clear = client.table(table).delete_range(start=start, end=end, count=False)
+        clear = client.table(table).delete_range(start=start, end=end, count=False, everything=not end)
         await self.record("clears", {table: dict.fromkeys(keys)}, clear)
 
     async def _load(self, client: AsyncClient, table: str) -> None:

@@ -1,4 +1,5 @@
-"""Reports what a query may have missed: invalid rows, and rows that the table's class reads differently.
+"""Reports what a query may have missed: invalid rows, rows that the table's class reads differently, and rows under
+another form of its tag.
 
 A page carries the definition and a hint of invalid rows, so most queries need no further request. The lookups here are
 rate-limited and have a short deadline, and their failure never fails a query.
@@ -31,6 +32,7 @@ from flotta._core.indexes.index_warnings import (
     missing_field_message,
 )
 from flotta._core.indexes.missing_fields import missing_required_field
+from flotta._core.indexes.tag_forms import other_form_message, query_of_other_forms, tag_place
 from flotta._core.messages import raise_unless_read
 from flotta._core.pages import ScanReply
 from flotta._core.values import Values
@@ -44,10 +46,12 @@ INTERVAL_S: Final = 60  # between two lookups
 NO_ROWS_INTERVAL_S: Final = 1  # after one that found no rows, since the next may be written at any time
 LOOKUP_S: Final = 2
 FOREIGN_LOOKUP_S: Final = 0.2  # if the lookup needs shards or coordinators that the query does not
+TAG_LOOKUPS_BURST: Final = 8  # that find nothing, before `INTERVAL_S` applies
 SAMPLE_ROWS: Final = 100
 SAMPLE_BYTES: Final = 256 << 10
 _INVALID_ROWS: Final = "invalid rows"
 _STATUS: Final = "status"
+_TAG_FORMS: Final = "tag forms"
 
 Lookup = Callable[[Attempts], Awaitable[AuditFinding]]
 
@@ -67,6 +71,15 @@ def needs_audit(calls: AsyncCalls, query: pb.QueryRequest, reply: ScanReply) -> 
         return False
     sample = indexes_of(calls.connections).findings.get(_slot_of(values.json, calls, query, definition))
     return sample is None or bool(sample.message) or time.monotonic() >= sample.due_s
+
+
+def is_empty_tag_query(query: pb.QueryRequest, reply: ScanReply) -> bool:
+    """Whether the query fixes `$tag`, and its whole result is this empty page."""
+    columns = reply.columns
+    place = tag_place(columns.index_definition)
+    if place is None or place >= len(query.values):
+        return False
+    return not (columns.entries.key or columns.count or columns.next_page_token or query.scan.page_token)
 
 
 class AsyncIndexAudit:
@@ -94,6 +107,33 @@ class AsyncIndexAudit:
             self._warn(
                 await self._cached(_INVALID_ROWS, definition, partial(self._look_up_invalid_rows, definition, True))
             )
+
+    async def check_tag(self, definition: bytes) -> None:
+        """Warns if a query without rows would have some with another form of its tag.
+
+        Correct programs get empty results too, so lookups that find nothing are limited by a token bucket. `due_s` is
+        the time of its next token.
+        """
+        budget = self._known.finding(_TAG_FORMS, self._calls.table, definition)
+        now_s = time.monotonic()
+        if now_s < budget.due_s:
+            return
+        place = tag_place(definition)
+        assert place is not None
+        other = query_of_other_forms(self._query, place)
+        if other is None:
+            return
+        budget.due_s = max(budget.due_s, now_s - (TAG_LOOKUPS_BURST - 1) * INTERVAL_S) + INTERVAL_S
+        timeout_s = min(FOREIGN_LOOKUP_S, (self._deadline_s - now_s) / 2)
+        attempts = Attempts(max(timeout_s * 1000, 1))
+        try:
+            page = await self._read(attempts, other, limit=1, keys_only=True)
+        except FlottaError:
+            return
+        if page.entries:
+            budget.due_s -= INTERVAL_S  # so that a filter that raises the warning stops every such query
+            key = page.entries[0].key
+            self._warn(AuditFinding(message=other_form_message(self._query.index, self._calls.table, key), key=key))
 
     async def check_index(self, status: pb.IndexStatus) -> None:
         """Like `check_page`, but always with fresh lookups, because the status is a few seconds old."""
@@ -168,14 +208,14 @@ class AsyncIndexAudit:
         count = 0
         is_complete = False
         try:
-            first = await self._read(attempts, invalid=True, limit=1)
+            first = await self._read(attempts, pb.QueryRequest(invalid=True), limit=1)
             if not first.entries and not first.next_page_token:
                 return AuditFinding(_after(NO_ROWS_INTERVAL_S))
             if first.entries:
                 key = first.entries[0].key
                 reason = invalid_reason(IndexDefinition.FromString(definition), key, first.entries[0].value)
                 count = 1
-                counted = await self._read(attempts, invalid=True, count_only=True)
+                counted = await self._read(attempts, pb.QueryRequest(invalid=True), count_only=True)
                 count = max(counted.count, 1)
                 is_complete = not counted.next_page_token
         except FlottaError:
@@ -187,7 +227,7 @@ class AsyncIndexAudit:
     async def _look_up_sample(self, review: ClassReview, values: Values, attempts: Attempts) -> AuditFinding:
         """A query does not return the rows that it misses, so this reads the first of the index. Nulls are there."""
         try:
-            page = await self._read(attempts, invalid=False, limit=SAMPLE_ROWS, limit_bytes=SAMPLE_BYTES)
+            page = await self._read(attempts, pb.QueryRequest(), limit=SAMPLE_ROWS, limit_bytes=SAMPLE_BYTES)
         except FlottaError:
             return AuditFinding(_after(INTERVAL_S))
         finding = self._find_misplaced_row(review.suspects, values, page.entries)
@@ -214,9 +254,10 @@ class AsyncIndexAudit:
                 return AuditFinding(message=message, key=entry.key)
         return AuditFinding()
 
-    async def _read(self, attempts: Attempts, *, invalid: bool, **options: int) -> ScanResponse:
+    async def _read(self, attempts: Attempts, conditions: pb.QueryRequest, **options: int) -> ScanResponse:
         """Reads with the consistency and the snapshot of the query."""
-        query = pb.QueryRequest(table=self._query.table, index=self._query.index, invalid=invalid)
+        query = pb.QueryRequest(table=self._query.table, index=self._query.index)
+        query.MergeFrom(conditions)
         if self._query.HasField("snapshot"):
             query.snapshot.CopyFrom(self._query.snapshot)
         query.scan.options.CopyFrom(self._query.scan.options)

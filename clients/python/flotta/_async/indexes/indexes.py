@@ -15,7 +15,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import expire_checks
-from flotta._async.indexes.index_audits import AsyncIndexAudit, needs_audit
+from flotta._async.indexes.index_audits import AsyncIndexAudit, is_empty_tag_query, needs_audit
 from flotta._async.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
 from flotta._async.primitives import Event
 from flotta._async.scans import AsyncPager, AsyncScan
@@ -55,8 +55,13 @@ class AsyncIndexPager(AsyncPager):
         reply: ScanReply = await self._calls.retry_on_overload(
             lambda: send_query(self._calls, query, attempts), attempts
         )
-        if reply.status.code == _OK and not query.invalid and needs_audit(self._calls, query, reply):
+        if reply.status.code != _OK or query.invalid:
+            return reply
+        if needs_audit(self._calls, query, reply):
             await AsyncIndexAudit(self._calls, query, attempts.deadline_s - time.monotonic()).check_page(reply)
+        if is_empty_tag_query(query, reply):
+            audit = AsyncIndexAudit(self._calls, query, attempts.deadline_s - time.monotonic())
+            await audit.check_tag(reply.columns.index_definition)
         return reply
 
 
@@ -148,8 +153,11 @@ class AsyncIndex(Generic[V]):
         """Scan the entries whose leading fields equal `values`, ordered by the fields and then by key.
 
         None matches null, which sorts first. With `start` or `end`, the next field must lie in [start, end), and cannot
-        be null. With `prefix`, it must be a string that begins so. The value for `$tag` is the text between the braces,
-        or a key with that tag, such as `flotta.key(tag="ann")`. The other arguments are as in the table's `scan`.
+        be null. With `prefix`, it must be a string that begins so. For these three, None sets no bound. The other
+        arguments are as in the table's `scan`.
+
+        The value for `$tag` is a key with that tag, such as `flotta.key(tag="ann")`. An int, a UUID or a date stands
+        for `flotta.key(tag=value)`, but a string is the text between the braces, as in `{ann}:1`.
 
         An `AnyOf` in place of a value matches any of its values. The fields after `values` then give the order.
 

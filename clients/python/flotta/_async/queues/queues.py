@@ -20,14 +20,14 @@ from flotta._async.commits.shared_commits import commit_with_others
 from flotta._async.queues.consumers import AsyncConsumer
 from flotta._async.queues.group_positions import read_position
 from flotta._async.queues.job_markers import AsyncJobMarkers, due_ms_of
+from flotta._async.queues.job_scans import AsyncJobScan
 from flotta._async.queues.jobs import AsyncJob
-from flotta._async.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
+from flotta._async.queues.queue_calls import JOBS_PER_COMMIT, commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._async.queues.queue_limits import change_limits
 from flotta._async.queues.queue_stats import read_queue_stats
 from flotta._async.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.messages import PAGE_ROWS_MAX
 from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.queues.schedule_spec import (
@@ -44,6 +44,7 @@ from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, 
 
 PUT_JOBS_MAX = STEPS_MAX // 2
 PUT_GROUP_JOBS_MAX = 3_000  # each has three rows
+PEEK_JOBS_MAX = 100_000
 _STATES: tuple[JobState, ...] = ("ready", "delayed", "blocked", "running", "dead")
 _R = TypeVar("_R")
 _TxnBuilder = Callable[[list[Entry]], Awaitable[Txn]]
@@ -229,18 +230,36 @@ class AsyncQueue(Generic[V]):
         self, limit: int = 10, *, state: JobState = "ready", timeout_ms: Duration | None = None
     ) -> list[JobInfo[V]]:
         """List the first jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, without taking them. Ready
-        jobs come in the order in which consumers get them, and blocked ones group by group. `timeout_ms` applies to
-        each step of 500 jobs."""
-        if state not in _STATES:
-            raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
-        limit = arguments.within("limit", limit, 1, PAGE_ROWS_MAX)
+        jobs come in the order in which consumers get them, and blocked ones group by group. `limit` is 1 to 100,000;
+        `scan` lists any number. `timeout_ms` applies to each step of 500 jobs."""
+        _check_state(state)
+        limit = arguments.within("limit", limit, 1, PEEK_JOBS_MAX)
+        jobs: list[JobInfo[V]] = []
         with suppress(NoTableError):
             rows = await self._markers(timeout_ms).first(state, limit)
-            return await self._describe(rows, state, self._calls.attempts(timeout_ms))
-        return []
+            for at in range(0, len(rows), JOBS_PER_COMMIT):
+                jobs += await self._describe(rows[at : at + JOBS_PER_COMMIT], state, self._calls.attempts(timeout_ms))
+        return jobs
+
+    def scan(self, *, state: JobState = "ready", timeout_ms: Duration | None = None) -> AsyncJobScan[V]:
+        """Iterate over all jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, in no particular order and
+        without taking them. You may cancel jobs meanwhile. `timeout_ms` applies to each step of 500 jobs.
+
+        A job that has this state throughout is never missed. While consumers run, it may appear twice.
+        """
+        _check_state(state)
+        if timeout_ms is not None:
+            arguments.timeout_ms(timeout_ms)
+
+        async def read_pages() -> AsyncIterator[list[JobInfo[V]]]:
+            with suppress(NoTableError):
+                async for rows in self._markers(timeout_ms).in_state(state):
+                    yield await self._describe(rows, state, self._calls.attempts(timeout_ms))
+
+        return AsyncJobScan(read_pages)
 
     async def dead(self, limit: int = 100, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
-        """List dead jobs. They stay until you redrive, cancel or purge them."""
+        """List dead jobs, as `peek` does. They stay until you redrive, cancel or purge them."""
         return await self.peek(limit, state="dead", timeout_ms=timeout_ms)
 
     async def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
@@ -253,7 +272,7 @@ class AsyncQueue(Generic[V]):
 
         if job_id is not None:
             return int(await self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
-        return await self._change_all(self._markers(timeout_ms).dead(), build, timeout_ms)
+        return await self._change_all(self._markers(timeout_ms).in_state("dead"), build, timeout_ms)
 
     async def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
         """Delete a job that is not running, and free its `dedup` key and its group. Returns whether it did."""
@@ -264,7 +283,7 @@ class AsyncQueue(Generic[V]):
         """Cancel all ready, delayed and blocked jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms`
         applies to each step of 500 jobs."""
         markers = self._markers(timeout_ms)
-        pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
+        pages = markers.in_state("dead") if arguments.flag("dead", dead) else markers.queued()
         return await self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
 
     @overload
@@ -436,6 +455,11 @@ class AsyncQueue(Generic[V]):
             async for rows in pages:
                 await in_commits(rows, change)
         return count
+
+
+def _check_state(state: JobState) -> None:
+    if state not in _STATES:
+        raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
 
 
 def _checked(job_id: object) -> str:

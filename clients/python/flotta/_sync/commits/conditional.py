@@ -114,8 +114,9 @@ class Conditional(Generic[V]):
         step = pb.DeleteStep(key=arguments.one_key(key), previous=bool(previous))
         return self._add(self._first if previous else lambda result: bool(result.count), delete=step)
 
-    def delete_range(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
-        """Result: the number of deleted keys."""
+    def delete_range(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", everything: bool = False) -> Self:
+        """Result: the number of deleted keys. Without a bound it warns unless `everything` is set, as a table does."""
+        arguments.check_deleted_range(prefix, start, end, everything)
         return self._add(lambda result: result.count, delete=pb.DeleteStep(**_range(prefix, start, end)))
 
     def increment(self, key: Data, by: int = 1) -> Self:

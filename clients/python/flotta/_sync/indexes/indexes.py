@@ -25,7 +25,7 @@ from flotta._core.pages import ScanReply
 from flotta._core.transactions.running_functions import running_function
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import expire_checks
-from flotta._sync.indexes.index_audits import IndexAudit, needs_audit
+from flotta._sync.indexes.index_audits import IndexAudit, is_empty_tag_query, needs_audit
 from flotta._sync.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
@@ -54,8 +54,13 @@ class IndexPager(Pager):
         query.scan.CopyFrom(request)
         query.MergeFrom(self._query)
         reply: ScanReply = self._calls.retry_on_overload(lambda: send_query(self._calls, query, attempts), attempts)
-        if reply.status.code == _OK and not query.invalid and needs_audit(self._calls, query, reply):
+        if reply.status.code != _OK or query.invalid:
+            return reply
+        if needs_audit(self._calls, query, reply):
             IndexAudit(self._calls, query, attempts.deadline_s - time.monotonic()).check_page(reply)
+        if is_empty_tag_query(query, reply):
+            audit = IndexAudit(self._calls, query, attempts.deadline_s - time.monotonic())
+            audit.check_tag(reply.columns.index_definition)
         return reply
 
 
@@ -147,8 +152,11 @@ class Index(Generic[V]):
         """Scan the entries whose leading fields equal `values`, ordered by the fields and then by key.
 
         None matches null, which sorts first. With `start` or `end`, the next field must lie in [start, end), and cannot
-        be null. With `prefix`, it must be a string that begins so. The value for `$tag` is the text between the braces,
-        or a key with that tag, such as `flotta.key(tag="ann")`. The other arguments are as in the table's `scan`.
+        be null. With `prefix`, it must be a string that begins so. For these three, None sets no bound. The other
+        arguments are as in the table's `scan`.
+
+        The value for `$tag` is a key with that tag, such as `flotta.key(tag="ann")`. An int, a UUID or a date stands
+        for `flotta.key(tag=value)`, but a string is the text between the braces, as in `{ann}:1`.
 
         An `AnyOf` in place of a value matches any of its values. The fields after `values` then give the order.
 

@@ -78,26 +78,34 @@ class JobMarkers:
         """Ready jobs come in the order of takes, and dead ones by id."""
         by_id: dict[str, Entry] = {}
         if state == "blocked":
-            return self._first_blocked(limit)
+            return [row for rows in self._blocked(limit) for row in rows][:limit]
+        if state == "delayed":
+            by_id = self._first_taken(self._heads_in(state), limit)
+            for rows in self._waiting(state, limit):
+                by_id.update((job_id_of(row.key), row) for row in rows)
+        else:
+            by_id = self._first_taken(self.in_state(state, limit), limit)
+        return list(by_id.values())[:limit]
+
+    def in_state(self, state: JobState, limit: int = 0) -> Iterator[list[Entry]]:
+        """The markers of all jobs of this state or, with `limit`, at least those of the first so many."""
+        if state == "blocked":
+            for rows in self._blocked(limit):
+                yield rows
+            return
         if state in ("ready", "delayed"):
-            for rows in self._heads():
-                matching = [row for row in rows if self._is_delayed(row) == (state == "delayed")]
-                self._note_successors(matching if state == "ready" else [])
-                by_id = self._first_taken(by_id, matching, limit)
+            for rows in self._heads_in(state):
+                yield rows
         if state != "delayed":
             for rows in self.held(state):
-                by_id = self._first_taken(by_id, rows, limit)
+                yield rows
         if state in ("ready", "delayed"):
             for rows in self._waiting(state, limit):
-                if state == "ready":
-                    by_id = self._first_taken(by_id, rows, limit)
-                else:
-                    by_id.update((job_id_of(row.key), row) for row in rows)
+                yield rows
         if state in ("ready", "dead"):
             prefix = self._keys.ready() if state == "ready" else self._keys.dead()
             for rows in self._pages(prefix, limit=limit):
-                by_id = self._first_taken(by_id, rows, limit)
-        return list(by_id.values())[:limit]
+                yield rows
 
     def held(self, state: JobState) -> Iterator[list[Entry]]:
         """The held markers whose jobs have this state."""
@@ -118,38 +126,48 @@ class JobMarkers:
         for rows in self._pages(keys.ready()):
             yield rows
 
-    def dead(self) -> Iterator[list[Entry]]:
-        """The markers of all dead jobs."""
-        for rows in self.held("dead"):
-            yield rows
-        for rows in self._pages(self._keys.dead()):
-            yield rows
+    def _first_taken(self, pages: Iterator[list[Entry]], limit: int) -> dict[str, Entry]:
+        """By job id. Markers are sorted only when they have doubled, so that a high limit is not quadratic."""
+        by_id: dict[str, Entry] = {}
+        for rows in pages:
+            by_id.update((job_id, row) for row in rows if (job_id := job_id_of(row.key)))
+            self._note_successors(rows)
+            if len(by_id) > 2 * limit:
+                by_id = self._sorted(by_id, limit)
+        return self._sorted(by_id, limit)
 
-    def _first_taken(self, by_id: dict[str, Entry], rows: list[Entry], limit: int) -> dict[str, Entry]:
-        merged = by_id | {job_id: row for row in rows if (job_id := job_id_of(row.key))}
-        return {job_id_of(row.key): row for row in sorted(merged.values(), key=self._position)[:limit]}
+    def _sorted(self, by_id: dict[str, Entry], limit: int) -> dict[str, Entry]:
+        return {job_id_of(row.key): row for row in sorted(by_id.values(), key=self._position)[:limit]}
 
     def _position(self, row: Entry) -> bytes:
         if row.key in self._successors:
             return successor_position(job_id_of(row.key))
         return take_position(self._keys, row.key, row.value)
 
-    def _note_successors(self, heads: list[Entry]) -> None:
+    def _note_successors(self, rows: list[Entry]) -> None:
+        blocked = [row for row in rows if self._keys.kind_of(row.key) == RowKind.BLOCKED]
+        heads = [row for row in blocked if not self._is_delayed(row)]
         by_owner = {self._keys.owner(self._keys.group_of(row.key)): row.key for row in heads}
         owners = read_rows(self._calls, by_owner, self._calls.attempts(self._timeout_ms), head_only=True)
         self._successors.update(by_owner[key] for key in owners)
 
-    def _first_blocked(self, limit: int) -> list[Entry]:
-        blocked: list[Entry] = []
+    def _blocked(self, limit: int) -> Iterator[list[Entry]]:
+        count = 0
         last_group = ""
         for rows in self._pages(self._keys.blocked()):
             heads = self._heads_among(first_of_each_group(self._keys, rows, last_group))
             head_keys = {row.key for row in heads}
-            blocked += [row for row in rows if row.key not in head_keys]
-            if len(blocked) >= limit:
+            blocked = [row for row in rows if row.key not in head_keys]
+            yield blocked
+            count += len(blocked)
+            if 0 < limit <= count:
                 break
             last_group = self._keys.group_of(rows[-1].key)
-        return blocked[:limit]
+
+    def _heads_in(self, state: JobState) -> Iterator[list[Entry]]:
+        """The heads that are ready, or those that are delayed."""
+        for rows in self._heads():
+            yield [row for row in rows if self._is_delayed(row) == (state == "delayed")]
 
     def _heads(self) -> Iterator[list[Entry]]:
         """The first markers of all free groups. A long group costs one page."""
@@ -179,7 +197,7 @@ class JobMarkers:
         return [row for rows in self._pages(start, end, limit) for row in rows]
 
     def _waiting(self, state: JobState, limit: int) -> Iterator[list[Entry]]:
-        """The waiting markers that may be among the first `limit` of this state."""
+        """The waiting markers that may be among the first `limit` of this state. 0: all."""
         keys = self._keys
         first_sorted = keys.waiting(due_ms=1)
         count = 0
@@ -187,7 +205,7 @@ class JobMarkers:
             matching = [row for row in rows if self.state_of(row) == state]
             yield matching
             count += len(matching)
-            if count >= limit:
+            if 0 < limit <= count:
                 break
         first_delayed = keys.waiting(due_ms=self._time_ms() + 1)
         if state == "ready":

@@ -18,7 +18,6 @@ from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.messages import PAGE_ROWS_MAX
 from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.queues.schedule_spec import (
@@ -35,8 +34,9 @@ from flotta._sync.commits.shared_commits import commit_with_others
 from flotta._sync.queues.consumers import Consumer
 from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_markers import JobMarkers, due_ms_of
+from flotta._sync.queues.job_scans import JobScan
 from flotta._sync.queues.jobs import Job
-from flotta._sync.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
+from flotta._sync.queues.queue_calls import JOBS_PER_COMMIT, commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._sync.queues.queue_limits import change_limits
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
@@ -45,6 +45,7 @@ from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, 
 
 PUT_JOBS_MAX = STEPS_MAX // 2
 PUT_GROUP_JOBS_MAX = 3_000  # each has three rows
+PEEK_JOBS_MAX = 100_000
 _STATES: tuple[JobState, ...] = ("ready", "delayed", "blocked", "running", "dead")
 _R = TypeVar("_R")
 _TxnBuilder = Callable[[list[Entry]], Txn]
@@ -230,18 +231,36 @@ class Queue(Generic[V]):
         self, limit: int = 10, *, state: JobState = "ready", timeout_ms: Duration | None = None
     ) -> list[JobInfo[V]]:
         """List the first jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, without taking them. Ready
-        jobs come in the order in which consumers get them, and blocked ones group by group. `timeout_ms` applies to
-        each step of 500 jobs."""
-        if state not in _STATES:
-            raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
-        limit = arguments.within("limit", limit, 1, PAGE_ROWS_MAX)
+        jobs come in the order in which consumers get them, and blocked ones group by group. `limit` is 1 to 100,000;
+        `scan` lists any number. `timeout_ms` applies to each step of 500 jobs."""
+        _check_state(state)
+        limit = arguments.within("limit", limit, 1, PEEK_JOBS_MAX)
+        jobs: list[JobInfo[V]] = []
         with suppress(NoTableError):
             rows = self._markers(timeout_ms).first(state, limit)
-            return self._describe(rows, state, self._calls.attempts(timeout_ms))
-        return []
+            for at in range(0, len(rows), JOBS_PER_COMMIT):
+                jobs += self._describe(rows[at : at + JOBS_PER_COMMIT], state, self._calls.attempts(timeout_ms))
+        return jobs
+
+    def scan(self, *, state: JobState = "ready", timeout_ms: Duration | None = None) -> JobScan[V]:
+        """Iterate over all jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, in no particular order and
+        without taking them. You may cancel jobs meanwhile. `timeout_ms` applies to each step of 500 jobs.
+
+        A job that has this state throughout is never missed. While consumers run, it may appear twice.
+        """
+        _check_state(state)
+        if timeout_ms is not None:
+            arguments.timeout_ms(timeout_ms)
+
+        def read_pages() -> Iterator[list[JobInfo[V]]]:
+            with suppress(NoTableError):
+                for rows in self._markers(timeout_ms).in_state(state):
+                    yield self._describe(rows, state, self._calls.attempts(timeout_ms))
+
+        return JobScan(read_pages)
 
     def dead(self, limit: int = 100, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
-        """List dead jobs. They stay until you redrive, cancel or purge them."""
+        """List dead jobs, as `peek` does. They stay until you redrive, cancel or purge them."""
         return self.peek(limit, state="dead", timeout_ms=timeout_ms)
 
     def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
@@ -254,7 +273,7 @@ class Queue(Generic[V]):
 
         if job_id is not None:
             return int(self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
-        return self._change_all(self._markers(timeout_ms).dead(), build, timeout_ms)
+        return self._change_all(self._markers(timeout_ms).in_state("dead"), build, timeout_ms)
 
     def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
         """Delete a job that is not running, and free its `dedup` key and its group. Returns whether it did."""
@@ -265,7 +284,7 @@ class Queue(Generic[V]):
         """Cancel all ready, delayed and blocked jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms`
         applies to each step of 500 jobs."""
         markers = self._markers(timeout_ms)
-        pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
+        pages = markers.in_state("dead") if arguments.flag("dead", dead) else markers.queued()
         return self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
 
     @overload
@@ -435,6 +454,11 @@ class Queue(Generic[V]):
             for rows in pages:
                 in_commits(rows, change)
         return count
+
+
+def _check_state(state: JobState) -> None:
+    if state not in _STATES:
+        raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
 
 
 def _checked(job_id: object) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
@@ -13,6 +12,7 @@ from typing import Annotated, Any, Final
 import typer
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.indexes.definitions import TAG
 from flotta_cluster.indexes.values import NULL_TEXT, parse_value
 from typer import Argument, Option
 
@@ -24,8 +24,19 @@ from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.scan import Count, KeysOnly, Limit, Offset, Token, check_count, print_rows
 from flotta.command_line.help_pages import GroupWithHelp
-from flotta.command_line.support import INDEX_HINT, Exit, explained, fail, find, gateway_hint, token_bytes
-from flotta.errors import IndexWarning, InvalidArgumentError
+from flotta.command_line.support import (
+    INDEX_HINT,
+    USAGE_HINT,
+    Exit,
+    explained,
+    fail,
+    find,
+    gateway_hint,
+    printed_warnings,
+    token_bytes,
+)
+from flotta.errors import InvalidArgumentError
+from flotta.keys import key
 from flotta.models import IndexField, IndexInfo
 
 group = typer.Typer(
@@ -39,6 +50,11 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="NAME", help="Index name.")]
+TagType = Annotated[
+    str | None,
+    Option("--tag-type", metavar="TYPE", help="Read a `$tag` as flotta.key does: str, int, uuid, date or datetime."),
+]
+_TAG_TYPES: Final = ("str", "int", "uuid", "date", "datetime")
 _FIELD_OPTIONS: Final = ("list", "ignore_case")
 
 
@@ -129,6 +145,7 @@ def scan(
     start: Annotated[str | None, Option("--start", metavar="VALUE", help="Start of the range (inclusive).")] = None,
     end: Annotated[str | None, Option("--end", metavar="VALUE", help="End of the range (exclusive).")] = None,
     prefix: Annotated[str | None, Option("--prefix", metavar="TEXT", help="Beginning of a string.")] = None,
+    tag_type: TagType = None,
     limit: Limit = None,
     offset: Offset = 0,
     keys_only: KeysOnly = False,
@@ -146,6 +163,9 @@ def scan(
     Prints rows as `flotta scan` does, in index order. --start, --end and --prefix apply to the field after the last
     VALUE, or after that of --any-of. The VALUE `\N` matches null. Put `--` before negative values.
 
+    The value for `$tag` is the text between the braces. For keys from `flotta.key` or `flotta load --tag`, add
+    --tag-type.
+
     Examples:
         flotta index scan recent ann --reverse --limit 20
         flotta index scan recent --any-of ann --any-of bob
@@ -153,6 +173,8 @@ def scan(
     texts = values or []
     has_range = start is not None or end is not None or prefix is not None
     check_count(count, keys_only, reverse, offset, token)
+    if tag_type is not None and tag_type not in _TAG_TYPES:
+        fail(f"--tag-type is {tag_type!r:.80}; it must be one of {', '.join(_TAG_TYPES)}", Exit.USAGE, USAGE_HINT)
     if invalid and (texts or any_of or has_range or offset or count or reverse):
         fail(
             "--invalid lists all invalid rows",
@@ -165,13 +187,13 @@ def scan(
         fields = index.info().fields
         if len(texts) + bool(any_of) + has_range > len(fields):
             fail(f"too many values: the fields are {' '.join(map(_format_field, fields))}", Exit.USAGE, INDEX_HINT)
-        fixed = [_parse_or_null(field, text) for field, text in zip(fields, texts, strict=False)]
+        fixed = [_parse_or_null(field, text, tag_type) for field, text in zip(fields, texts, strict=False)]
         if any_of:
-            fixed.append(AnyOf(_parse_or_null(fields[len(texts)], text) for text in any_of))
+            fixed.append(AnyOf(_parse_or_null(fields[len(texts)], text, tag_type) for text in any_of))
         bounds: dict[str, Any] = {"prefix": prefix}
         for bound, text in (("start", start), ("end", end)):
             if text is not None:
-                bounds[bound] = _parse(fields[len(fixed)], text)
+                bounds[bound] = _parse(fields[len(fixed)], text, tag_type)
         if count:
             number = index.count(*fixed, **bounds, limit=limit or 0)
             print(json.dumps({"count": number}) if json_ else number)
@@ -189,25 +211,9 @@ def _open_table(name: str, gateway: str | None, timeout: str) -> Iterator[TableH
     with (
         explained(gateway_hint(where), "run the command again", INDEX_HINT),
         client_of(where, timeout) as client,
-        _printed_warnings(),
+        printed_warnings(),
     ):
         yield client.table(name)
-
-
-@contextmanager
-def _printed_warnings() -> Iterator[None]:
-    """Prints each IndexWarning once, without Python's file name and line."""
-    printed: set[str] = set()
-
-    def show(message: Warning | str, *_: Any, **__: Any) -> None:
-        if str(message) not in printed:
-            printed.add(str(message))
-            print(printable(f"warning: {message}"), file=sys.stderr)
-
-    with warnings.catch_warnings():
-        warnings.simplefilter("always", IndexWarning)
-        warnings.showwarning = show
-        yield
 
 
 def _parse_field(text: str) -> IndexField:
@@ -234,15 +240,17 @@ def _format_field(field: IndexField) -> str:
     return text
 
 
-def _parse(field: IndexField, text: str) -> Any:
+def _parse(field: IndexField, text: str, tag_type: str | None = None) -> Any:
     try:
+        if field.path == TAG and tag_type is not None:
+            return key(tag=parse_value(tag_type, text))
         return parse_value(str(field.type), text)
     except InvalidArgument as error:
         raise InvalidArgumentError(f"{field.path}: {error.message}") from None
 
 
-def _parse_or_null(field: IndexField, text: str) -> Any:
-    return None if text == NULL_TEXT else _parse(field, text)
+def _parse_or_null(field: IndexField, text: str, tag_type: str | None) -> Any:
+    return None if text == NULL_TEXT else _parse(field, text, tag_type)
 
 
 def _details(info: IndexInfo) -> str:

@@ -49,7 +49,7 @@ from flotta.command_line.support import (
     gateway_hint,
     value_bytes,
 )
-from flotta.models import QueueStats
+from flotta.models import JobInfo, QueueStats
 
 group = typer.Typer(
     cls=GroupWithHelp,
@@ -61,7 +61,8 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="QUEUE", help="Queue name.")]
-Limit = Annotated[int, Option("--limit", min=1, metavar="N", help="Show at most this many jobs.")]
+Limit = Annotated[int, Option("--limit", min=1, metavar="N", help="Show at most this many jobs, up to 100000.")]
+All = Annotated[bool, Option("--all", help="Show all jobs, in no particular order. Ignores --limit.")]
 BODY_BYTES_SHOWN: Final = 200
 JOBS_HINT: Final = "`flotta queue peek QUEUE --state STATE` lists the jobs"
 LIMITS_HINT: Final = "`flotta queue stats QUEUE` shows the limits"
@@ -153,6 +154,7 @@ def peek(
         str, Option("--state", metavar="STATE", help="ready, delayed, blocked (by its group), running or dead.")
     ] = "ready",
     limit: Limit = 10,
+    all_: All = False,
     table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
@@ -167,21 +169,28 @@ def peek(
         flotta queue peek mail --state delayed
     """
     with _connect(gateway, timeout) as client:
-        jobs = queue_in_own_table(client, name, table).peek(limit, state=cast("Any", state))
-    for job in jobs:
-        if json_:
-            fields = {field: value for field, value in asdict(job).items() if field not in ("value", "body")}
-            print(json.dumps(fields | as_json("body", job.body)))
-        else:
-            body = single_line(job.body[:BODY_BYTES_SHOWN]) + "…" * (len(job.body) > BODY_BYTES_SHOWN)
-            error = [single_line(job.error.encode())] if job.error else []
-            print(job.id, f"{job.attempts}/{job.attempts_max}", body, *error, sep="\t")
+        queue = queue_in_own_table(client, name, table)
+        job_state = cast("Any", state)
+        jobs = queue.scan(state=job_state) if all_ else queue.peek(limit, state=job_state)
+        for job in jobs:
+            _print_job(job, json_=json_)
+
+
+def _print_job(job: JobInfo[bytes], *, json_: bool) -> None:
+    if json_:
+        fields = {field: value for field, value in asdict(job).items() if field not in ("value", "body")}
+        print(json.dumps(fields | as_json("body", job.body)))
+    else:
+        body = single_line(job.body[:BODY_BYTES_SHOWN]) + "…" * (len(job.body) > BODY_BYTES_SHOWN)
+        error = [single_line(job.error.encode())] if job.error else []
+        print(job.id, f"{job.attempts}/{job.attempts_max}", body, *error, sep="\t")
 
 
 @group.command()
 def dead(
     name: Name,
     limit: Limit = 100,
+    all_: All = False,
     table: OwnTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
@@ -194,7 +203,7 @@ def dead(
     Examples:
         flotta queue dead mail --json
     """
-    peek(name, "dead", limit, table, gateway, timeout, json_)
+    peek(name, "dead", limit, all_, table, gateway, timeout, json_)
 
 
 @group.command()

@@ -11,7 +11,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta import txn_pb2 as pb
 from typer import Argument
 
-from flotta._core.arguments import table as table_name
+from flotta._core import arguments
 from flotta._core.plain_text import shown, single_line
 from flotta._core.request_ids import WriteIds
 from flotta._sync.commits.transactions import commit
@@ -57,7 +57,7 @@ def txn(
         fail(f"{source}: {error}", Exit.USAGE, FILE_HINT)
     with gateway_calls(gateway, timeout, UNKNOWN_HINT, CONDITION_HINT, WriteIds()) as calls:
         try:
-            done = commit(calls.of_table(table_name(table)), transaction, calls.attempts(None))
+            done = commit(calls.of_table(arguments.table(table)), transaction, calls.attempts(None))
         except (InvalidArgumentError, PreconditionFailedError) as error:  # not Exit.CONDITION: that is for `else`
             raise InvalidArgumentError(with_file_field_names(str(error))) from error
     steps = transaction.success if done.succeeded else transaction.failure

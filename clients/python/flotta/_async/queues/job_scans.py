@@ -1,0 +1,29 @@
+"""The lazy result of a queue's `scan`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from typing import Generic
+
+from flotta._async.scans import LazyResult
+from flotta.models import JobInfo, V
+
+
+class AsyncJobScan(LazyResult, Generic[V]):
+    """The jobs of one state, returned by `AsyncQueue.scan`. Each iteration restarts the scan. As with `AsyncScan`,
+    testing it with `if` gives a FlottaWarning."""
+
+    def __init__(self, read_pages: Callable[[], AsyncIterator[list[JobInfo[V]]]]) -> None:
+        self._read_pages = read_pages
+
+    async def __aiter__(self) -> AsyncIterator[JobInfo[V]]:
+        async for jobs in self._read_pages():
+            for job in jobs:
+                yield job
+
+    async def first(self) -> JobInfo[V] | None:
+        """Return one of the jobs, or None if there is none."""
+        async for jobs in self._read_pages():
+            if jobs:
+                return jobs[0]
+        return None

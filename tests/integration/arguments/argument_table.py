@@ -1,0 +1,308 @@
+"""The table of `test_blank_arguments.py`. Each argument needs a row in `VALID`, `NARROWING` or `NEUTRAL`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import flotta
+from flotta import primatomic
+
+from tests.integration.arguments.marked_site import YEARLY, Site
+
+WARNS = """
+    Table.delete_range Conditional.delete_range | prefix='' start='' end=''
+    key | tag=None
+    primatomic.Client.list_keys primatomic.Client.live | prefix=None
+    Client.table Snapshot.table Transaction.table | name=''
+    Client.snapshot | tables=''
+    put get del scan watch txn export rewrite index_create index_list index_drop index_scan queue_workers | table=''
+"""
+"""Calls, and the blanks for which they give a warning."""
+
+DOCUMENTED = """
+    Table.scan Snapshot.scan Transaction.scan | prefix='' start='' end='' limit=0 offset=0
+    Table.count Snapshot.count Conditional.scan | prefix='' start='' end='' limit=0
+    Table.rewrite | prefix='' end=''
+    Table.live Table.watch primatomic.Client.live watch | prefix=''
+    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix=None start=None end=None
+    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix='' start='' limit=0
+    Index.scan TransactionIndex.scan | offset=0
+    Table.delete Session.delete Delete | if_version=None
+    Queue.set_schedules | schedules=[]
+    testing.run_jobs | limit=None
+    primatomic.Client.list_keys | prefix='' limit=None limit=0
+    primatomic.Client.read_memory | offset=None offset=0 length=None
+    scan export | prefix='' start='' start='0' end=''
+    index_scan | prefix='' start='' start='0'
+    scan index_scan | offset='0'
+"""
+"""Calls, and the blanks that widen them as the reference says."""
+
+VALID: dict[str, Any] = {
+    "key": "mark2",
+    "keys": ["mark2"],
+    "value": "{}",
+    "values": ["mark2"],
+    "entries": {"mark2": "{}"},
+    "operations": [flotta.Get("mark2")],
+    "calls": [flotta.Call("unknown", key="mark2")],
+    "function": lambda value: value,
+    "callback": lambda change: None,
+    "name": "rows",
+    "fields": [flotta.IndexField("name", str)],
+    "path": "name",
+    "version": 1,
+    "ttl_ms": 3_600_000,
+    "delay_ms": 3_600_000,
+    "cron": YEARLY,
+    "schedules": [flotta.Schedule("yearly", YEARLY, "mark10")],
+    "parts": ["mark2"],
+    "data": flotta.key("mark2"),
+    "url": "flotta://127.0.0.1:1",
+    "internal_token": "token",
+    "copy": {},
+    "tables": ["rows"],
+    "namespace": "space",
+    "size_bytes": 15,
+    "offset": 0,
+    **dict.fromkeys(("value_bytes", "expected_value", "new_value"), "x"),
+}
+"""The value of a required argument of the SDK, unless `row_of` has another."""
+
+NARROWING: dict[str, Any] = {
+    **dict.fromkeys(("prefix", "start", "end", "tag", "any_of"), "mark2"),
+    **dict.fromkeys(("limit", "offset", "count"), 1),
+    **dict.fromkeys(("dry_run", "keys_only", "head_only", "dead"), True),
+    "if_version": 10**9,
+    "length": 5,
+    "state": "dead",
+    "table": "queues",
+}
+"""For an optional argument that selects something, a value that selects less than all. Blanks are compared with it."""
+
+NEUTRAL = """
+    address admin after any_client arguments at atomic attempts_max backoff_ms backoff_ms_max by by_alias bytes_ ca_file
+    catch_up catch_up_ms cert_file client_ca_file columns concurrency config consistency coordinator coordinators
+    decimal_mark dedup dedup_ms default delay delay_ms directory encoding endpoint error everything exist_ok file
+    first_row format_ gateway gone group grow has_crashed header_line idempotent_writes idle_ms if_absent ignore_case
+    is_list job_group jwt_token keep key key_file keys leader_zone lease_ms max_staleness_ms missing_ok more nulls
+    on_decode_error on_error on_lost on_progress overlap page_size prefetch present previous priority rate read_only
+    relation replace replicas request_id resume reverse run_ms_max running separator server_name shards skip_first
+    skip_last strict tag_type tags target timeout timeout_ms tls tls_ca tls_cert tls_key tls_server_name token ttl
+    ttl_ms type types unique until value_bytes_max values wait wait_max write zone
+"""
+"""The other optional arguments. Their blanks are compared with the call that omits them."""
+
+ADDRESSES = ("gateway", "admin", "coordinators")  # of commands; `0` would be a host, so they get only the empty text
+
+NOT_RUN = {
+    "dev": "data host gateway_port admin_port regatta_port shards",
+    "worker": "modules processes queues recycle_after stop_timeout health_address",
+    "watch-map": "count coordinators",
+    "Transaction.commit": "write",
+    "Codec.encode": "value",
+    "Codec.decode": "data",
+}
+"""Commands that start processes or wait for the cluster to change, and methods that the SDK calls itself, with
+their arguments."""
+
+REFUSED = """
+    Table.call Client.drop_table primatomic.Client.release_lock primatomic.Client.release_rw_lock
+    primatomic.Client.allocate_memory primatomic.Client.free_memory
+"""
+"""Calls whose valid form fails here too, so that it cannot remove what other rows need."""
+
+
+def _do_nothing() -> None:
+    """A hook."""
+
+
+def row_of(site: Site, name: str) -> dict[str, Any]:
+    """The arguments that a call of the SDK needs to succeed, where they differ from `VALID`."""
+    rows: dict[str, dict[str, Any]] = {
+        "Table.create_index": {"name": "name", "exist_ok": True},
+        "Table.drop_index": {"name": "missing", "missing_ok": True},
+        "Table.transact": {"function": lambda t: t.get("mark2")},
+        "Table.call": {"function": "unknown"},
+        "Call": {"function": "unknown"},
+        "Table.watch": {"present": True},
+        "Table.rewrite": {"function": lambda _: b'{"name": "other"}'},
+        "Client.create_table": {"exist_ok": True},
+        "Client.drop_table": {"name": "missing"},
+        "Client.set_table_options": {"value_bytes_max": 1_000},
+        "Client.queue": {"name": "mail"},
+        "Queue.limit": {"rate": "9/s", "running": 9},
+        "hooks.on_dead": {"function": lambda queue, job: None},
+        "hooks.on_start": {"function": _do_nothing},
+        "hooks.remove": {"function": _do_nothing},
+        "hooks.on_stop": {"function": _do_nothing},
+        "Queue.redrive": {"job_id": site.dead_id},
+        "Queue.unschedule": {"name": "yearly"},
+        "Transaction.enqueue": {"queue": site.mail},
+        "Consumer.take": {"timeout_ms": 0},
+        "key": {"parts": []},
+        "testing.run_jobs": {"queues": [site.mail]},
+        "primatomic.Client.free_memory": {"key": "missing"},
+        "primatomic.Client.read_memory": {"key": "region", "offset": 5},
+        "Live.wait_for": {"key": "mark2"},
+    }
+    for method in ("Table.index", "Snapshot.index", "Transaction.index"):
+        rows[method] = {"name": "name"}
+    for method in ("Table.increment", "Conditional.increment", "Transaction.increment"):
+        rows[method] = {"key": "counter"}
+    for method in ("Index.scan", "Index.count", "TransactionIndex.scan", "TransactionIndex.count"):
+        rows[method] = {"values": []}
+    for method in ("Queue.get", "Queue.cancel"):
+        rows[method] = {"job_id": site.ready_id}
+    owner, _, method = name.rpartition(".")
+    if name not in rows and owner.startswith("primatomic") and not method.startswith(("list", "live", "create_name")):
+        keys = {"_memory": "region", "rw_lock": "rw", "_lock": "lock", "lock": "held"}
+        return {"key": next((key for ending, key in keys.items() if method.endswith(ending)), "mark21")}
+    return rows.get(name, {})
+
+
+Use = Callable[[Site, Callable[..., Any]], Any]
+"""Passes the object that has a method to a function that calls it. Keywords are further arguments of the method."""
+
+
+def _on(make: Callable[[Site], Any], then: Callable[[Site, Any], Any] = lambda _, result: result) -> Use:
+    return lambda site, call: then(site, call(make(site)))
+
+
+def _inside(enter: Callable[[Site], Any], use: Callable[..., Any] = lambda target, call: call(target)) -> Use:
+    def use_inside(site: Site, call: Callable[..., Any]) -> Any:
+        with enter(site) as target:
+            return use(target, call)
+
+    return use_inside
+
+
+def _close(_: Site, client: Any) -> None:
+    """The client sends no request, because a blank address may name another cluster."""
+    client.close()
+
+
+def _acknowledge(site: Site, call: Callable[..., Any]) -> None:
+    with site.mail.consume() as consumer:
+        (job,) = consumer.take()
+        site.client.table("queues").transact(lambda t: call(t, job=job))
+
+
+def _run_jobs(site: Site, call: Callable[..., Any]) -> Any:
+    site.mail.handler()(lambda job: None)
+    return call(flotta.testing)
+
+
+def _release(method: str, key: str) -> Use:
+    return _on(lambda site: site.spaces, lambda site, _: getattr(site.spaces, method)("space", key))
+
+
+_WITH_JOBS = _inside(lambda site: site.mail.consume(), lambda consumer, call: call(consumer, jobs=consumer.take()))
+
+USES: dict[str, Use] = {
+    "Table": _on(lambda site: site.rows),
+    "Client": _on(lambda site: site.client),
+    "Session": _on(lambda site: site.rows.session()),
+    "Snapshot": _inside(lambda site: site.client.snapshot("rows", "default")),
+    "Index": _on(lambda site: site.rows.index("name")),
+    "Conditional": _on(lambda site: site.rows.conditional(), lambda _, steps: steps.get("none").commit()),
+    "Conditional.commit": _on(lambda site: site.rows.conditional().get("mark1")),
+    "Transaction": lambda site, call: site.rows.transact(call),
+    "Transaction.ack": _acknowledge,
+    "TransactionIndex": lambda site, call: site.rows.transact(lambda t: call(t.index("name"))),
+    "Queue": _on(lambda site: site.mail),
+    "Consumer": _inside(lambda site: site.mail.consume()),
+    **dict.fromkeys(("Consumer.ack", "Consumer.bury", "Consumer.release", "Consumer.retry"), _WITH_JOBS),
+    "Job": _inside(lambda site: site.mail.consume(), lambda consumer, call: call(consumer.take()[0])),
+    "Watch": _inside(lambda site: site.rows.watch("mark2", present=True)),
+    "Live": _inside(lambda site: site.rows.live()),
+    "Change": _on(lambda _: flotta.Change(revision=1, time_ms=1, rows=[], cleared=[])),
+    "hooks": _on(lambda _: flotta.hooks),
+    "hooks.remove": lambda _, call: call(flotta.hooks, function=flotta.hooks.on_start(_do_nothing)),
+    "testing": _run_jobs,
+    "primatomic.Client": _on(lambda site: site.spaces),
+    "primatomic.Client.acquire_lock": _release("release_lock", "lock"),
+    "primatomic.Client.acquire_rw_lock": _release("release_rw_lock", "rw"),
+    "primatomic.HeldLock": _inside(lambda site: site.spaces.lock("space", "held")),
+    "Client.smart": _on(lambda _: flotta.Client, _close),
+    "new Client": _on(lambda _: flotta, _close),
+    "new primatomic.Client": _on(lambda _: primatomic, _close),
+    **dict.fromkeys(("Get", "Put", "Delete"), _on(lambda _: flotta, lambda site, request: site.rows.batch([request]))),
+    "Call": _on(lambda _: flotta, lambda site, call: site.rows.call_many([call])),
+    "AnyOf": _on(lambda _: flotta, lambda site, values: list(site.rows.index("name").scan(values))),
+    "key": _on(lambda _: flotta, lambda site, prefix: list(site.rows.scan(prefix))),
+    **dict.fromkeys(("IndexField", "Schedule", "TlsFiles", "split_key", "split_url"), _on(lambda _: flotta)),
+}
+"""By the name of the call, or else of its class or module."""
+
+COMMANDS = f"""
+    0 | --- nodes
+    0 | put key=mark2 value=x table=rows
+    0 | get key=mark2 table=rows
+    0 | del key=mark2 table=rows
+    0 | scan table=rows
+    0 | watch prefix=mark2 after=TOKEN count=1 table=rows
+    0 | txn source=txn.json table=rows
+    0 | queue list
+    0 | queue stats name=mail
+    0 | queue put name=mail value=x
+    0 | queue peek name=mail
+    0 | queue dead name=mail
+    0 | queue redrive name=mail job_id=DEAD
+    0 | queue cancel name=mail job_id=READY
+    0 | queue purge name=mail --yes
+    0 | queue pause name=mail table=queues
+    0 | queue resume name=mail table=queues
+    0 | queue limit name=mail running=5 table=queues
+    0 | queue move name=mail target_name=other
+    0 | queue workers name=mail
+    0 | queue schedule queue=mail name=other 'cron={YEARLY}' value=x
+    0 | queue schedules queue=mail
+    0 | queue unschedule queue=mail name=yearly
+    0 | load source=rows.csv key=id tag=name state=state.json table=rows --check
+    0 | export table=rows
+    0 | rewrite name=builtins:dict table=rows
+    3 | table create name=rows
+    0 | table list
+    0 | table show name=rows
+    0 | table set name=rows value_bytes_max=1000
+    1 | table drop name=missing --yes
+    0 | index create name=name fields=name:str table=rows
+    0 | index list table=rows
+    1 | index drop name=missing table=rows
+    0 | index scan name=name table=rows
+    0 | reshard shards=1 name=rows
+    0 | compact shards=shard-0 nodes=node-1
+    0 | mirror list
+    1 | mirror promote names=missing --yes
+    1 | mirror copy name=missing --yes
+    1 | mirror rejoin names=missing --yes
+    ? | status
+    ? | cluster
+    0 | nodes
+    0 | shards node=node-1
+    0 | why subject=node-1
+    1 | ops number=999
+    1 | move shard=shard-0 from_node=node-1 to_node=missing
+    1 | transfer shard=shard-0 node=missing
+    1 | drain node=missing
+    ? | rebalance
+    ? | may-restart name=node-1
+    3 | recover shards=shard-0 node=node-1 --dry-run
+    1 | backup directory=copy tables=missing
+    1 | restore directory=missing tables=rows name=copy
+    3 | archive
+    1 | check directory=missing
+    0 | credential create name=app
+    0 | credential list
+    0 | credential grant name=app right=read table_name=rows
+    0 | credential revoke name=app table_name=rows
+    0 | credential rotate name=app
+    1 | credential drop name=missing
+    0 | credential log
+    0 | console
+"""
+"""The exit code and the arguments of each command, by their names in its function. `---` stands for the global options.
+Commands that would change the cluster permanently name something that is missing. The exit code `?` depends on the
+cluster's health or running operations."""
