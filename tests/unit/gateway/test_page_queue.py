@@ -74,7 +74,7 @@ async def test_overloaded_lane_finishes_scans_first_and_skips_nearly_late_pages(
     async with queue.turn(lane, 1):
         late, nearly_late, patient = [asyncio.create_task(queue.acquire(lane, 0, 1, ms)) for ms in (1, 60_000, 90_000)]
         await asyncio.sleep(0)
-        clock.monotonic_ms = lambda: 50_000
+        clock.monotonic_ms = lambda: 54_000
         with pytest.raises(RateLimited):
             await late
         continued = asyncio.create_task(queue.acquire(lane, 0, 1, 110_000, continues=True))
@@ -84,6 +84,25 @@ async def test_overloaded_lane_finishes_scans_first_and_skips_nearly_late_pages(
     with pytest.raises(RateLimited):
         await nearly_late
     assert (await patient).lane == lane
+
+
+@pytest.mark.parametrize(("ahead", "is_refused"), [(8, False), (9, True)])
+async def test_overloaded_lane_refuses_only_pages_that_would_miss_their_deadline(ahead, is_refused):
+    clock = SimpleNamespace(monotonic_ms=lambda: 0)
+    queue = PageQueue(128 * MIB, clock)
+    lane = LaneKey("a", "t", running_max=1)
+    running = await queue.acquire(lane, 0, 1, 1)
+    waiting = [asyncio.create_task(queue.acquire(lane, 0, 1, 10**9)) for _ in range(ahead)]
+    await asyncio.sleep(0)
+    queue._lanes[lane].interval_ms = 10_000
+    queue._lanes[lane].missed_ms = 100_000
+    waiting.append(asyncio.create_task(queue.acquire(lane, 0, 1, 100_000)))
+    await asyncio.sleep(0)
+    queue.release(running)
+    for task in waiting[:-1]:
+        queue.release(await task)
+    (outcome,) = await asyncio.gather(waiting[-1], return_exceptions=True)
+    assert isinstance(outcome, RateLimited) == is_refused
 
 
 @pytest.mark.parametrize("value_bytes", [1, 2 * MIB])
