@@ -144,6 +144,6 @@ def _warn_of_bypass(call: str) -> None:
 def mention_bypass(error: FlottaError) -> None:
     """Correct the error of a transaction whose function has written without it."""
     text = _NO_EFFECT.sub("the transaction wrote nothing", str(error))
-    error.args = (f"{text}; writes that its function made outside of the transaction remain",)
+    error.args = (f"{text}; any writes that its function made outside of the transaction remain",)
     if notes := getattr(error, "__notes__", None):
         error.__notes__ = [_NO_EFFECT.sub("the transaction wrote nothing", note) for note in notes]
