@@ -3,6 +3,9 @@ seconds. An archive takes longer: its changes since the last full backup are rea
 
 It has every table, each with one shard and one replica. For a large table it has only the first rows of each shard. It
 lacks table permissions, since their credentials exist only in the cluster of the backup. Everything here blocks.
+
+Invariant: its tables are read-only, so no background work, such as a schedule's tick, changes a restored row. Rows
+still expire, which `comparison.py` allows for.
 """
 
 from __future__ import annotations
@@ -140,7 +143,7 @@ def _save(growing: Path, table: SavedTable, rows: Iterable[SavedRow], group_time
         file_bytes=file.file_bytes,
         sha256=sha256,
     )
-    options = {name: value for name, value in table.options.items() if name != "rights"}
+    options = {name: value for name, value in table.options.items() if name != "rights"} | {"read_only": True}
     return SavedTable(
         name=table.name, table_id=table.table_id, num_shards=1, replication_factor=1, options=options, shards=[shard]
     )

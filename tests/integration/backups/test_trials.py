@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
-from flotta import Client, PermissionDeniedError
+from flotta import Client, PermissionDeniedError, Schedule
 from flotta.command_line.scratch_cluster import RESERVE_BYTES, ScratchCluster
 from flotta.local_cluster import look
 from flotta.models import Put
@@ -20,6 +21,7 @@ from flotta_backup.trials import last_trial
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
+from flotta_storage.queues.ticker import ROUND_MS
 from flotta_storage.settings import StorageSettings
 from typer.testing import CliRunner
 
@@ -61,7 +63,16 @@ async def test_trial_restores_privately_and_the_backup_is_then_retained(
             client.get("key")
         checked.append(data)
 
+    run_operation = ScratchCluster.run_operation
+
+    def run_and_let_schedules_tick(scratch: ScratchCluster, path: str, **body: Any) -> Any:
+        operation = run_operation(scratch, path, **body)
+        if path == "restores":
+            time.sleep(2 * ROUND_MS / 1000)  # nothing signals that a round has added no job
+        return operation
+
     monkeypatch.setattr(ScratchCluster, "start", start_and_check)
+    monkeypatch.setattr(ScratchCluster, "run_operation", run_and_let_schedules_tick)
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
         await cluster.create(2, 1)
         await cluster.client.create_table("with-tags", shards=2, replicas=1, tags=True)
@@ -72,7 +83,14 @@ async def test_trial_restores_privately_and_the_backup_is_then_retained(
         await cluster.client.put("expires", "before the trial", ttl_ms=10_000)
         for n in range(30):
             await cluster.client.table("with-tags").put(f"{{{n % 5}}}:{n}", b"\xff" * n)
-        done = await flotta(cluster, "backup", "monday", "--wait")
+        queue = cluster.client.queue("mail", str)
+        await queue.put("held")
+        await queue.put("delayed", delay_ms=5_000)
+        async with queue.consume(lease_ms=5_000) as consumer, cluster.client.lock("held"):
+            held = await consumer.take()
+            await queue.set_schedules([Schedule("often", "* * * * * *", "tick")])
+            done = await flotta(cluster, "backup", "monday", "--wait")
+            await consumer.ack(held)
         assert done["status"] == "DONE", done
         async with asyncio.timeout(60):
             while await cluster.client.get("expires"):  # noqa: ASYNC110 - nothing signals an expiry
@@ -80,6 +98,8 @@ async def test_trial_restores_privately_and_the_backup_is_then_retained(
         found = await flotta(cluster, "check", str(backups / "monday"), "--restore")
         assert found["problems"] == [] and checked
         counts = {one["table"]: (one["rows"], one["all_rows"]) for one in found["tables"]}
+        assert min(counts.pop("queues")) > 0
+        assert min(counts.pop("ns/flotta-locks")) > 0
         assert counts == {"default": (51, 51), "with-tags": (30, 30), "closed": (0, 0)}
         (monday,) = BackupFolder(backups, SYSTEM_CLOCK).look().backups
         assert monday.trial is not None

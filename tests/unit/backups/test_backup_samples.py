@@ -60,6 +60,14 @@ def test_large_tables_have_the_first_rows_of_each_shard(tmp_path: Path) -> None:
     assert rows_of(tmp_path / "small", "orders") == first(made[1], 15)
 
 
+def test_sampled_tables_are_read_only_and_keep_their_other_options(tmp_path: Path) -> None:
+    made = tables()
+    made[0].options = {"value_bytes_max": 100, "read_only": False}
+    make_sample(backup(tmp_path, made), tmp_path / "small", NOW_MS)
+    options = [table.options for table in files.read_manifest(tmp_path / "small").tables]
+    assert options == [{"value_bytes_max": 100, "read_only": True}, {"read_only": True}, {"read_only": True}]
+
+
 def test_large_values_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sample, "BYTES_MAX", 10)
     found = make_sample(backup(tmp_path, tables()), tmp_path / "small", NOW_MS)
