@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import json
 import os
+import stat
+import sys
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
@@ -16,6 +19,10 @@ from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 
 TRIED: Final = ".tried"  # ends the names of these files
 BYTES_MAX: Final = 64 << 10
+
+
+class UnreadableTrial(Exception):
+    """There was a trial, but whether it succeeded is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,17 +45,35 @@ def identity(directory: Path) -> str:
     return fingerprint(directory) if (directory / MANIFEST_FILE).exists() else ""
 
 
-def remember(directory: Path, trial: Trial) -> None:
-    """Replaces what an earlier trial has found. The file is as readable as the folder around it."""
+def remember(directory: Path, trial: Trial) -> bool:
+    """Replaces what an earlier trial has found. Returns whether the file is as readable as the folder around it. That
+    folder belongs to the admin service's user or group, while trials are often run by root."""
     path = path_of(directory)
     growing = path.with_name(path.name + PARTIAL)
-    growing.write_text(json.dumps(asdict(trial), indent=1) + "\n", encoding="utf-8")
-    growing.chmod(path.parent.stat().st_mode & 0o664 | 0o600)
+    growing.unlink(missing_ok=True)
+    with growing.open("x", encoding="utf-8") as file:  # never through a link, which another user may have put there
+        file.write(json.dumps(asdict(trial), indent=1) + "\n")
+        is_shared = _share(file.fileno(), path.parent.stat())
     os.replace(growing, path)
+    return is_shared
+
+
+def _share(descriptor: int, folder: os.stat_result) -> bool:
+    """Give a file the mode, group and owner of its folder, as far as this process may."""
+    if sys.platform == "win32":
+        return True  # files inherit the permissions of their folder
+    os.fchmod(descriptor, folder.st_mode & 0o664 | 0o600)
+    for owner in (-1, folder.st_uid):
+        with suppress(OSError):  # the result is checked below
+            os.fchown(descriptor, owner, folder.st_gid)
+    file = os.fstat(descriptor)
+    is_for_group = file.st_gid == folder.st_gid and bool(file.st_mode & stat.S_IRGRP)
+    return file.st_uid == folder.st_uid or is_for_group or bool(file.st_mode & stat.S_IROTH)
 
 
 def last_trial(directory: Path) -> Trial | None:
-    """None if no trial is known. A trial of another backup of this name does not count, one of another archive does."""
+    """None if there was no trial. A trial of another backup of this name does not count, one of another archive does.
+    Raises UnreadableTrial."""
     trial = read(directory)
     try:
         return trial if trial is not None and trial.backup == identity(directory) and directory.is_dir() else None
@@ -57,18 +82,17 @@ def last_trial(directory: Path) -> Trial | None:
 
 
 def read(directory: Path) -> Trial | None:
-    """The last trial of a backup of this name, which may have been another one."""
+    """The last trial of a backup of this name, which may have been another one. Raises UnreadableTrial."""
+    path = path_of(directory)
     try:
-        with path_of(directory).open("rb") as file:
+        with path.open("rb") as file:
             document = json.loads(file.read(BYTES_MAX))
         return Trial(
             str(document["backup"]), int(document["ended_ms"]), int(document["tried_ms"]), str(document["problem"])
         )
-    except (OSError, ValueError, TypeError, KeyError):
+    except FileNotFoundError:
         return None
-
-
-def is_good(directory: Path) -> bool:
-    """Whether the last trial succeeded."""
-    trial = last_trial(directory)
-    return trial is not None and not trial.problem
+    except OSError as error:
+        raise UnreadableTrial(f"{path} cannot be read: {error.strerror}") from error
+    except (ValueError, TypeError, KeyError, OverflowError) as error:
+        raise UnreadableTrial(f"{path} is corrupt") from error

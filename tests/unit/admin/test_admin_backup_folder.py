@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.inventory import backup_folder
+from flotta_admin.backups.inventory import backup_folder, backup_json
 from flotta_admin.backups.inventory.backup_folder import BackupFolder
 from flotta_admin.backups.inventory.restorable import ArchiveWindow, judge
 from flotta_admin.backups.inventory.saved_backups import LastRestoreTest, SavedBackup, page_of
@@ -54,6 +54,25 @@ def test_backups_are_found_in_nested_folders(tmp_path: Path) -> None:
         assert "its format is 99" in found["damaged"].corruption
         assert found["damaged"].trial is None
         assert not found["daily/tuesday"].is_complete
+
+
+def test_unreadable_result_is_not_shown_as_never_tested(tmp_path: Path) -> None:
+    def advice() -> str:
+        backups = BackupFolder(tmp_path, ManualClock(NOW_MS)).look().backups
+        judged = judge(NOW_MS, backups[0].cluster_id, ["orders"], backups, None, str(tmp_path))
+        assert judged.state == ("warn" if judged.advice else "good")
+        return judged.advice
+
+    trials.path_of(made(tmp_path, "monday", NOW_MS - 2 * HOUR_MS, "orders")).mkdir()  # even root cannot read it
+    reason = f"{tmp_path}/monday.tried cannot be read: Is a directory"
+    (monday,) = BackupFolder(tmp_path, ManualClock(NOW_MS)).look().backups
+    assert backup_json.backup(monday).tried_unreadable == reason
+    tuesday = made(tmp_path, "tuesday", NOW_MS - HOUR_MS, "orders")
+    assert advice().startswith(f"The result of the last restore test of monday is unknown: {reason}.")
+    trials.remember(tuesday, Trial(files.fingerprint(tuesday), 5_000, NOW_MS))
+    assert advice() == ""
+    trials.path_of(made(tmp_path, "wednesday", NOW_MS, "orders")).write_text("{")
+    assert "wednesday.tried is corrupt" in advice()
 
 
 def test_a_changed_backup_is_read_again(tmp_path: Path) -> None:

@@ -202,7 +202,7 @@ async def test_a_backup_for_armada_replaces_none(tmp_path: Path) -> None:
 
 def test_a_trial_counts_for_the_backup_that_was_tried(tmp_path: Path) -> None:
     backup = made(tmp_path / "b", 5)
-    assert not trials.is_good(backup)
+    assert trials.last_trial(backup) is None
     remember(backup, Trial(files.fingerprint(backup), 5, NOW_MS))
     assert trials.last_trial(backup) == Trial(files.fingerprint(backup), 5, NOW_MS)
     old_backups.remove(backup)
@@ -212,4 +212,17 @@ def test_a_trial_counts_for_the_backup_that_was_tried(tmp_path: Path) -> None:
     assert trials.last_trial(backup) is None
     for corrupt in ("", "[]", '{"backup": ""}', "\0"):
         trials.path_of(backup).write_text(corrupt)
-        assert trials.last_trial(backup) is None
+        with pytest.raises(trials.UnreadableTrial, match=r"b\.tried is corrupt"):
+            trials.last_trial(backup)
+
+
+@pytest.mark.parametrize(("passed", "removed"), [("a", ["b", "d"]), ("d", ["a", "b", "c"])])
+def test_backup_that_may_be_the_newest_tested_one_is_kept(tmp_path: Path, passed: str, removed: list[str]) -> None:
+    for ended_ms, name in enumerate("abcd", 5):
+        made(tmp_path / name, ended_ms)
+    for name in "bc":
+        trials.path_of(tmp_path / name).write_text("{")
+    remember(tmp_path / passed, Trial(files.fingerprint(tmp_path / passed), 5, NOW_MS))
+    found = old_backups.beside(tmp_path / "new")
+    chosen = outdated(found, found[0].cluster_id, found[0].tables, [], NOW_MS, has_all=True)
+    assert [one.name for one in chosen] == removed

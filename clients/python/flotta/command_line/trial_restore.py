@@ -72,11 +72,14 @@ def _remember(directory: Path, trial: Trial) -> None:
     """If the file cannot be written, the result is only shown."""
     from flotta_backup.trials import path_of, remember
 
+    path = path_of(directory)
     try:
-        remember(directory, trial)
+        if remember(directory, trial):
+            return
+        text = f"the admin service may be unable to read the result: give {path} the owner of its directory"
     except OSError as error:
-        text = f"flotta: metrics will not show the result: {path_of(directory)}: {error.strerror}"
-        print(printable(text), file=sys.stderr)
+        text = f"metrics will not show the result: {path}: {error.strerror}"
+    print(printable(f"flotta: {text}"), file=sys.stderr)
 
 
 def _show(sample: Sample, *, prints_json: bool, problems: list[str]) -> None:

@@ -128,6 +128,9 @@ class FoundBackup(Answer):
     bytes: int | None = Field(description="Size of its data files; null if unknown.")
     cluster_id: str | None = Field(description="The cluster it was taken from; null if unknown or from Armada.")
     tried: TriedRestore | None = Field(description="The last restore test; null if none is known.")
+    tried_unreadable: str | None = Field(
+        description="Why the result of the last restore test cannot be read; null if it can, or if there was no test."
+    )
 
 
 class FoundBackups(Answer):

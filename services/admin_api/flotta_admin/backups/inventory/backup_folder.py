@@ -134,7 +134,7 @@ class BackupFolder:
                 continue
             read = self._read(path)
             if read is not None:
-                yield replace(read.facts, directory=self._named(path), trial=_trial(path, read.fingerprint))
+                yield _with_trial(replace(read.facts, directory=self._named(path)), path, read.fingerprint)
             elif depth < DEPTH_MAX:
                 try:
                     yield from self._inside(path, depth + 1, problems)
@@ -171,7 +171,7 @@ class BackupFolder:
         full_backups = [found.facts for found in read if found is not None]
         good = [one for one in full_backups if not one.corruption]
         ends = [name.upto_ms for name in names if isinstance(name, ChangesName)]
-        return SavedBackup(
+        archive = SavedBackup(
             directory=self._named(folder),
             begun_ms=min((one.ended_ms for one in good), default=0),
             ended_ms=max([0, *ends, *(one.ended_ms for one in good)]),
@@ -181,8 +181,8 @@ class BackupFolder:
             is_complete=bool(full_backups),
             corruption="" if good else next((one.corruption for one in full_backups), ""),
             full_ms=max((one.ended_ms for one in good), default=0),
-            trial=_trial(folder, ""),
         )
+        return _with_trial(archive, folder, "")
 
     def _incomplete(self, path: Path) -> SavedBackup:
         try:
@@ -219,9 +219,12 @@ def _facts(document: bytes, now_ms: int) -> SavedBackup:
     )
 
 
-def _trial(directory: Path, fingerprint: str) -> LastRestoreTest | None:
+def _with_trial(backup: SavedBackup, directory: Path, fingerprint: str) -> SavedBackup:
     """A trial of another backup of this name does not count."""
-    found = trials.read(directory)
-    if found is None or found.backup != fingerprint:
-        return None
-    return LastRestoreTest(found.tried_ms, found.ended_ms, found.problem)
+    try:
+        trial = trials.read(directory)
+    except trials.UnreadableTrial as error:
+        return replace(backup, trial_read_error=str(error))
+    if trial is None or trial.backup != fingerprint:
+        return backup
+    return replace(backup, trial=LastRestoreTest(trial.tried_ms, trial.ended_ms, trial.problem))

@@ -82,4 +82,5 @@ def backup(found: SavedBackup) -> FoundBackup:
         bytes=found.file_bytes,
         cluster_id=found.cluster_id or None,
         tried=None if tried is None else TriedRestore(tried_ms=tried.tried_ms, problem=tried.problem or None),
+        tried_unreadable=found.trial_read_error or None,
     )

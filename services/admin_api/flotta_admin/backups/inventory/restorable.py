@@ -89,7 +89,9 @@ def judge(
     elif archive is not None and archive.warning:
         advice = sentence(archive.warning)
     else:
-        advice = _failed(backups, cluster_id) or _untried(now_ms, tried_ms, good, archive, root)
+        advice = (
+            _failed(backups, cluster_id) or _unreadable(good, own) or _untried(now_ms, tried_ms, good, archive, root)
+        )
     return Restorable("warn" if advice else "good", text, advice, as_of_ms, tried_ms)
 
 
@@ -153,6 +155,18 @@ def _failed(backups: Sequence[SavedBackup], cluster_id: str) -> str:
         return f"{newest.directory} is corrupt: {newest.corruption}. Back up again and check the disk."
     assert newest.trial is not None
     return f"{newest.directory} failed its restore test: {newest.trial.problem}. Back up again."
+
+
+def _unreadable(good: Sequence[SavedBackup], archive: SavedBackup | None) -> str:
+    """The advice if the test result of the archive, or of the newest backup that was tested, cannot be read."""
+    newest_tested = next((one for one in good if one.trial is not None or one.trial_read_error), None)
+    for backup in (newest_tested, archive):
+        if backup is not None and backup.trial_read_error:
+            return (
+                f"The result of the last restore test of {backup.directory} is unknown: {backup.trial_read_error}. "
+                "Test the restore again, or let the admin service's user read that file."
+            )
+    return ""
 
 
 def _untried(now_ms: int, tried_ms: int, good: Sequence[SavedBackup], archive: ArchiveWindow | None, root: str) -> str:

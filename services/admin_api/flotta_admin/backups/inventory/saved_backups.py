@@ -37,6 +37,7 @@ class SavedBackup:
     corruption: str = ""
     full_ms: int = 0  # when it ended; of an archive: its newest full backup
     trial: LastRestoreTest | None = None
+    trial_read_error: str = ""  # why `trial` is unknown, although there was one
 
     @property
     def is_good(self) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import shutil
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from flotta_backup import trials
@@ -32,17 +33,23 @@ def beside(directory: Path) -> list[OldBackup]:
         with suppress(OSError, ServiceError):  # it is no backup, is corrupt, or was removed meanwhile
             manifest = files.read_manifest(path)
             if manifest.cluster_id and archive_of(path) is None:
-                found.append(
-                    OldBackup(
-                        name=path.name,
-                        backup=files.fingerprint(path),
-                        cluster_id=manifest.cluster_id,
-                        ended_ms=manifest.ended_ms,
-                        tables=frozenset(table.name for table in manifest.tables),
-                        is_good=trials.is_good(path),
-                    )
+                backup = OldBackup(
+                    name=path.name,
+                    backup=files.fingerprint(path),
+                    cluster_id=manifest.cluster_id,
+                    ended_ms=manifest.ended_ms,
+                    tables=frozenset(table.name for table in manifest.tables),
                 )
+                found.append(_with_trial(backup, path))
     return found
+
+
+def _with_trial(backup: OldBackup, directory: Path) -> OldBackup:
+    try:
+        trial = trials.last_trial(directory)
+    except trials.UnreadableTrial:
+        return replace(backup, may_be_good=True)
+    return replace(backup, is_good=trial is not None and not trial.problem)
 
 
 def remove(directory: Path) -> None:

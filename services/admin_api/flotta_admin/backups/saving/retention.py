@@ -1,7 +1,8 @@
 """Decides which old backups a new one replaces. Pure.
 
 Backups of other clusters are kept, because several clusters may use one folder, and so are those without a known time.
-For each table in the new backup, the newest backup whose last trial succeeded is also kept.
+For each table in the new backup, the newest backup whose last trial succeeded is also kept, and so is the newest one
+that may be that backup.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class OldBackup:
-    """`backup` is its fingerprint. `is_good`: its last trial succeeded (`flotta_backup/trials.py`)."""
+    """`backup` is its fingerprint. `is_good`: its last trial succeeded (`flotta_backup/trials.py`).
+    `may_be_good`: the result of that trial cannot be read."""
 
     name: str
     backup: str
@@ -20,6 +22,7 @@ class OldBackup:
     ended_ms: int
     tables: frozenset[str]
     is_good: bool = False
+    may_be_good: bool = False
 
 
 def outdated(
@@ -36,7 +39,8 @@ def outdated(
     which interrupted restores resume."""
     ours = sorted((one for one in found if one.cluster_id == cluster_id), key=lambda one: (one.ended_ms, one.name))
     newest_good = {table: one.name for one in ours if one.is_good for table in one.tables}
-    kept = {newest_good[table] for table in saved if table in newest_good}
+    newest_possible = {table: one.name for one in ours if one.is_good or one.may_be_good for table in one.tables}
+    kept = {newest[table] for newest in (newest_good, newest_possible) for table in saved if table in newest}
     return [
         one
         for one in ours
