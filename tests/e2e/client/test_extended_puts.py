@@ -114,7 +114,7 @@ def test_an_older_cluster_gets_an_estimate_and_is_asked_once(client, table, monk
     created_ms = table.get("a").create_time_ms
     refused = refuse_extended_puts(client, monkeypatch)
     monkeypatch.setattr("flotta._core.transactions.extended_puts.REFUSED_S", 600)
-    monkeypatch.setattr("flotta._sync.transactions.kept_ttls._shard_time_ms", lambda *_: created_ms + 1_000)
+    monkeypatch.setattr("flotta._sync.transactions.kept_ttls.shard_time_ms", lambda *_: created_ms + 1_000)
     assert table.update("a", lambda old: old + 1) == 1
     entry = table.get("a")
     assert entry.expire_time_ms - entry.update_time_ms == HOUR_MS - 1_000

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import ssl
+import textwrap
 import time
 from contextlib import asynccontextmanager
 
 import pytest
 
 from tests.harness.cluster.process_cluster import QUICK_PLANS, running, until
-from tests.harness.docs.guides import Reader
+from tests.harness.docs.guides import GUIDES, Reader
 from tests.harness.network.certificates import Authority
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(400)]
@@ -71,18 +73,32 @@ async def test_guides_to_daily_work_and_access(tmp_path):
         assert key.stat().st_mode & 0o777 == 0o640
 
 
+async def undo_a_bad_deployment(reader):
+    guide = "back-up/point-in-time-restore"
+    await reader.run("flotta put web:2 sent --table orders")
+    reader.replacements["2026-12-24 09:30:05"] = str(time.time_ns() // 1_000_000)
+    for change in ("put web:1 lost", "del web:2", "put web:3 bogus"):
+        await reader.run(f"flotta {change} --table orders")
+    stopped_ms = time.time_ns() // 1_000_000 + 1
+    reader.replacements["2026-12-24 09:42:00"] = str(stopped_ms)
+    await reader.wait_for(f"flotta archive --tables --at {stopped_ms}")
+    await reader.run("flotta put web:4 new --table orders; flotta credential revoke anonymous --all-tables")
+    await reader.wait_for(f"! {ORDER}")
+    output = await reader.follow(guide)
+    documented = re.findall(r"(?ms)```text\n(.*?)^ *```", (GUIDES / f"{guide}.md").read_text("utf-8"))
+    assert [textwrap.dedent(block) in output for block in documented] == [True, True], output
+    await reader.run("flotta credential grant anonymous admin --all-tables")
+    await reader.wait_for(ORDER)
+    assert await reader.run("flotta scan --table orders") == "web:1\tpaid\nweb:2\tsent\nweb:4\tnew\n"
+
+
 async def test_guides_to_backups(tmp_path):
     settings = {**SETTINGS, "FLOTTA_ADMIN_ARCHIVE": "archive"}
     async with cluster_with_an_order(tmp_path / "old", settings=settings) as old:
         await old.follow("back-up/back-up")
         await old.run("flotta archive --full-backup --wait")
         await old.follow("back-up/continuous-backup")
-        accident_ms = time.time_ns() // 1_000_000
-        await old.run("flotta del web:1 --table orders")
-        old.replacements["2026-12-24 09:30:05"] = str(accident_ms)
-        await old.wait_for(f"flotta archive --tables --at {accident_ms}")
-        await old.follow("back-up/point-in-time-restore")
-        assert await old.run(ORDER) == "paid\n"
+        await undo_a_bad_deployment(old)
         await old.run("flotta credential create billing; flotta archive --full-backup --wait")
         await old.wait_for(f"flotta archive --tables --at {time.time_ns() // 1_000_000}")
 

@@ -1,1 +1,1 @@
-"""Loads rows from files into a cluster, and exports rows into files."""
+"""Loads rows from files into a cluster, exports rows into files, and reverts rows to an earlier copy."""

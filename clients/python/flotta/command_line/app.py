@@ -78,6 +78,7 @@ SECTIONS = {
     "Backups": {
         "backup": "backups.backup",
         "restore": "backups.restore",
+        "undo": "undo.undo",
         "archive": "backups.archive",
         "check": "check.check",
     },

@@ -40,7 +40,7 @@ def set_estimated_ttls(
             if entry is None:
                 continue
             if time_ms is None:
-                time_ms = _shard_time_ms(calls.of_table(name), new_attempts, entry.key)
+                time_ms = shard_time_ms(calls.of_table(name), new_attempts, entry.key)
             row = name, entry.key, entry.create_time_ms
             expiry_ms = _aimed_expiry_ms(calls.cluster.expiries, row, entry.expire_time_ms)
             step.put.ttl_ms = max(1, expiry_ms - time_ms)
@@ -56,7 +56,7 @@ def _aimed_expiry_ms(expiries: dict[object, int], row: object, stored_ms: int) -
     return stored_ms
 
 
-def _shard_time_ms(calls: Calls, new_attempts: Callable[[], Attempts], key: bytes) -> int:
+def shard_time_ms(calls: Calls, new_attempts: Callable[[], Attempts], key: bytes) -> int:
     """The shard's time when a request that is sent now will arrive. A shard reports it only to requests with an id."""
     request = pb.CommitRequest(
         table=calls.table, txn=pb.Txn(success=[pb.Step(get=pb.GetStep(key=key, keys_only=True))])

@@ -1,0 +1,134 @@
+"""Decides how `flotta undo` treats each key, from its rows in two restored copies and in the live table. Pure.
+
+Invariant: a row is written only on condition that it is still as in the later copy: absent, or of the same version. So
+no later write is overwritten, even one that stored the same value, and a repeated run writes no row twice.
+"""
+
+from __future__ import annotations
+
+import enum
+import heapq
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from flotta_cluster.hashing import has_tags
+from flotta_cluster.queue_rows import QUEUE_PREFIX
+from flotta_cluster.requests.request_limits import TTL_MS_MAX
+
+from flotta.models import Delete, Entry, Put
+
+EXPIRY_SLACK_MS: Final = 60_000
+"""A put can only set a TTL, so the expiry time of a reverted row is off by the latency of that request."""
+
+
+class Verdict(enum.StrEnum):
+    """What happens to a key that differs between the copies. The values appear in JSON output."""
+
+    UPDATE = "update"
+    INSERT = "insert"
+    DELETE = "delete"
+    ALREADY_REVERTED = "already_reverted"
+    IGNORED = "ignored"  # it belongs to a queue
+    CHANGED_LATER = "changed_later"
+    NEVER_CHANGED = "never_changed"  # the live row contradicts the order of the copies
+    CONFLICT = "conflict"  # in a unique index
+    REFUSED = "refused"
+
+
+WRITES: Final = (Verdict.UPDATE, Verdict.INSERT, Verdict.DELETE)
+
+
+class KeyRows(NamedTuple):
+    """One key in the three tables. None: it is absent there, or has expired."""
+
+    key: bytes
+    before: Entry | None
+    after: Entry | None
+    live: Entry | None
+
+
+class Revert(NamedTuple):
+    """A pending write. `target` None: delete the row. `if_version` 0: the key must be absent."""
+
+    key: bytes
+    target: Entry | None
+    if_version: int
+
+    @property
+    def size(self) -> int:
+        return len(self.key) + (0 if self.target is None else len(self.target.value))
+
+    @property
+    def verdict(self) -> Verdict:
+        if self.target is None:
+            return Verdict.DELETE
+        return Verdict.UPDATE if self.if_version else Verdict.INSERT
+
+    @property
+    def expire_time_ms(self) -> int:
+        return 0 if self.target is None else self.target.expire_time_ms
+
+
+def ignored_prefixes(table_id: str) -> tuple[bytes, ...]:
+    """Only a table with tags can have queues. Elsewhere, keys with their prefix are the application's."""
+    return (QUEUE_PREFIX,) if has_tags(table_id) else ()
+
+
+def join(before: Iterable[Entry], after: Iterable[Entry], live: Iterable[Entry]) -> Iterator[KeyRows]:
+    """A merge join of three scans in key order, which reads one row ahead in each."""
+    scans = [_labelled(source, scan) for source, scan in enumerate((before, after, live))]
+    for key, group in groupby(heapq.merge(*scans), key=lambda row: row.key):
+        rows = {row.source: row.entry for row in group}
+        yield KeyRows(key, rows.get(0), rows.get(1), rows.get(2))
+
+
+class _Labelled(NamedTuple):
+    key: bytes
+    source: int
+    entry: Entry
+
+
+def _labelled(source: int, scan: Iterable[Entry]) -> Iterator[_Labelled]:
+    return (_Labelled(entry.key, source, entry) for entry in scan)
+
+
+def decide(rows: KeyRows, ignored: tuple[bytes, ...]) -> Revert | Verdict | None:
+    """A write, or the reason for none. None if the copies agree."""
+    key, before, after, live = rows
+    if _has_same_content(before, after, 0):
+        return None
+    if key.startswith(ignored):
+        return Verdict.IGNORED
+    if _is_same_write(live, after):
+        return Revert(key, before, 0 if after is None else after.version)
+    if before is not None and _is_same_write(live, before):
+        has_just_expired = after is None and before.expire_time_ms > 0  # the tables are not read at the same time
+        return None if has_just_expired else Verdict.NEVER_CHANGED
+    if _has_same_content(live, before, EXPIRY_SLACK_MS):
+        return Verdict.ALREADY_REVERTED
+    return Verdict.CHANGED_LATER
+
+
+def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:
+    """None if the key is absent and should stay so, because its earlier row has expired by now."""
+    key, target, if_version = revert
+    if target is None or 0 < target.expire_time_ms <= now_ms:
+        return Delete(key, if_version) if if_version else None
+    ttl_ms = min(target.expire_time_ms - now_ms, TTL_MS_MAX) if target.expire_time_ms else 0
+    return Put(key, target.value, ttl_ms, if_version)
+
+
+def _is_same_write(left: Entry | None, right: Entry | None) -> bool:
+    """A restore keeps versions. The content is compared too, because another table may have used the same version."""
+    if left is None or right is None:
+        return left is right
+    return left.version == right.version and _has_same_content(left, right, 0)
+
+
+def _has_same_content(left: Entry | None, right: Entry | None, slack_ms: int) -> bool:
+    if left is None or right is None:
+        return left is right
+    if bool(left.expire_time_ms) != bool(right.expire_time_ms):
+        return False
+    return left.value == right.value and abs(left.expire_time_ms - right.expire_time_ms) <= slack_ms

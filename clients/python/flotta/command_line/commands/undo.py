@@ -1,0 +1,174 @@
+"""`flotta undo`: reverts the changes between two restored copies of a table."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from typing import Annotated
+
+from flotta_cluster.hashing import has_tags
+from flotta_cluster.namespaces import is_of_namespace
+from flotta_cluster.text_format import count
+from flotta_proto.flotta import tables_pb2
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable, single_line
+from flotta._sync import table_admin
+from flotta._sync.client import Client
+from flotta._sync.tables import calls_of_table
+from flotta._sync.transactions.kept_ttls import shard_time_ms
+from flotta.bulk.progress import ProgressLine
+from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, join
+from flotta.bulk.undoing import RowResult, Undo
+from flotta.command_line.commands.key_commands import client_of
+from flotta.command_line.commands.keys import Gateway, Json, Timeout
+from flotta.command_line.commands.scan import Prefix
+from flotta.command_line.support import Exit, as_json, explained, fail, find, gateway_hint
+from flotta.models import Delete, Put
+
+PROGRESS_KEYS = 1_000
+_INCOMPLETE = "the undo is incomplete; run it again"
+_RESTORE_COPIES = "restore two copies of the table with `flotta restore --table TABLE --as COPY --wait`"
+_LEFT_ROWS = {
+    Verdict.CHANGED_LATER: ("skipped", "it was changed after the time of --after"),
+    Verdict.NEVER_CHANGED: ("skipped", "it is unchanged since the time of --before; are the copies swapped?"),
+    Verdict.CONFLICT: ("conflict", ""),
+    Verdict.REFUSED: ("refused", ""),
+}
+"""The label of each row that could not be reverted, and the reason unless the cluster gives one."""
+
+
+def undo(
+    table: Annotated[str, Argument(metavar="TABLE", help="The live table.")],
+    before: Annotated[str, Option("--before", metavar="COPY", help="Its restored copy from before the changes.")],
+    after: Annotated[str, Option("--after", metavar="COPY", help="Its restored copy from after them.")],
+    prefix: Prefix = "",
+    dry_run: Annotated[bool, Option("--dry-run", help="List the changes, and write nothing.")] = False,
+    gateway: Gateway = None,
+    timeout: Timeout = "60s",
+    json_: Json = False,
+) -> None:
+    """Revert the changes between two restored copies (preview).
+
+    Each row that differs between the copies gets its earlier value and expiry time back, or is deleted if it was new.
+    That includes good writes between the two times. Your application can keep writing: a row that has changed since
+    the second copy is skipped. Queues and locks are left alone.
+
+    Skipped rows and conflicts in unique indexes are listed; the exit code is then 3. If the command is interrupted,
+    run it again. --timeout applies to each request.
+
+    Examples:
+        flotta undo orders --before orders-before --after orders-after --dry-run
+        flotta undo orders --before orders-before --after orders-after --prefix web:
+    """
+    if len({table, before, after}) < 3:
+        fail("TABLE, --before and --after must be three different tables", Exit.USAGE, _RESTORE_COPIES)
+    if is_of_namespace(table):
+        fail(f"{table} is a namespace, and locks are never reverted", Exit.USAGE, "pass a table of your application")
+    where = find(gateway=gateway)
+    display = _Display(dry_run, json_)
+    with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
+        live = _check_tables(client, table, before, after)
+        scans = [client.table(name).scan(os.fsencode(prefix)) for name in (before, after, table)]
+        run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
+        try:
+            run.run(display.with_progress(join(*scans)), dry_run=dry_run)
+        except KeyboardInterrupt:
+            display.show_interruption()
+            fail("interrupted", Exit.UNKNOWN, _INCOMPLETE)
+        except Exception:
+            display.show_interruption()
+            raise
+    display.show_summary()
+    if dry_run and any(index.unique for index in live.options.indexes):
+        print("flotta: a dry run cannot find conflicts in the table's unique indexes", file=sys.stderr)
+    if display.left:
+        hint = "check the listed rows, and repair them by hand; it is safe to run the command again"
+        fail(f"{count(display.left, 'row')} cannot be reverted", Exit.CONDITION, hint)
+
+
+def _check_tables(client: Client, table: str, before: str, after: str) -> tables_pb2.Table:
+    """Returns the live table. A row that a copy lacks would count as inserted or deleted, so each must be complete."""
+    calls = calls_of_table(client)
+    tables = [table_admin.described(calls, name, None) for name in (table, before, after)]
+    live = tables[0]
+    for described in tables:
+        if described.options.restoring:
+            fail(f"{described.name} is still being restored", Exit.CONDITION, "wait for its restore, or resume it")
+    for copy in tables[1:]:
+        if copy.options.HasField("mirror") or has_tags(copy.table_id) != has_tags(live.table_id):
+            fail(f"{copy.name} is not a restored copy of {table}", Exit.USAGE, _RESTORE_COPIES)
+    return live
+
+
+class _LiveTable:
+    def __init__(self, client: Client, name: str) -> None:
+        self._table = client.table(name)
+
+    def batch(self, requests: Sequence[Put | Delete]) -> Sequence[object]:
+        return self._table.batch(requests)
+
+    def time_ms(self, key: bytes) -> int:
+        calls = calls_of_table(self._table)
+        return shard_time_ms(calls, partial(calls.attempts, None), key)
+
+
+class _Display:
+    def __init__(self, dry_run: bool, json_: bool) -> None:
+        self._dry_run = dry_run
+        self._json = json_
+        self._counts = Counter[Verdict]()
+        self._line = ProgressLine(sys.stderr)
+
+    @property
+    def left(self) -> int:
+        return sum(self._counts[verdict] for verdict in _LEFT_ROWS)
+
+    def with_progress(self, keys: Iterable[KeyRows]) -> Iterator[KeyRows]:
+        for number, rows in enumerate(keys, 1):
+            if number % PROGRESS_KEYS == 0:
+                self._line.update(f"{number} keys compared; {self._describe()}")
+            yield rows
+
+    def show_row(self, result: RowResult) -> None:
+        key, verdict, detail = result
+        self._counts[verdict] += 1
+        if verdict in _LEFT_ROWS:
+            label, reason = _LEFT_ROWS[verdict]
+            text = f"{label} {single_line(key)}: {printable(detail or reason)}"
+        elif self._dry_run and verdict in WRITES:
+            text = f"would {verdict} {single_line(key)}"
+        else:
+            return
+        self._line.end()
+        print(json.dumps(as_json("key", key) | {"verdict": verdict, "detail": detail or None}) if self._json else text)
+
+    def show_interruption(self) -> None:
+        self._line.end()
+        if self._counts:
+            print(f"flotta: so far, {self._describe()}", file=sys.stderr)
+
+    def show_summary(self) -> None:
+        self._line.end()
+        counts = {verdict: self._counts[verdict] for verdict in Verdict}
+        print(json.dumps({"dry_run": self._dry_run, "counts": counts}) if self._json else self._describe())
+
+    def _describe(self) -> str:
+        counts = self._counts
+        reverted = count(sum(counts[verdict] for verdict in WRITES), "row")
+        parts = [
+            f"{reverted} would be reverted" if self._dry_run else f"{reverted} reverted",
+            f"{counts[Verdict.ALREADY_REVERTED]} already reverted",
+            f"{counts[Verdict.CHANGED_LATER] + counts[Verdict.NEVER_CHANGED]} skipped",
+        ]
+        if counts[Verdict.CONFLICT]:
+            parts.append(count(counts[Verdict.CONFLICT], "unique conflict"))
+        if counts[Verdict.REFUSED]:
+            parts.append(f"{counts[Verdict.REFUSED]} refused")
+        if counts[Verdict.IGNORED]:
+            parts.append(f"{count(counts[Verdict.IGNORED], 'row')} of queues left alone")
+        return ", ".join(parts)

@@ -1,0 +1,149 @@
+"""`flotta undo` on copies that a real restore has made."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from flotta import IndexField
+from flotta.bulk import undoing
+from flotta.models import Put
+from flotta_admin.backups.restoring import restored_tables
+from flotta_cluster.errors import PreconditionFailed
+from typer.testing import CliRunner
+
+from tests.harness.client.built_command_line import command_line
+from tests.harness.cluster.whole_cluster import running
+from tests.harness.waiting import until
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture
+async def cluster(tmp_path):
+    async with running(tmp_path / "data", nodes=1, backup_dir=tmp_path / "backups") as cluster:
+        await cluster.create(1, 1)
+        yield cluster
+
+
+async def copy(cluster, table, name):
+    """Returns the status of the restore."""
+    await cluster.ended(await cluster.order("/admin/backups", directory=name, tables=[table]))
+    restore = await cluster.order("/admin/restores", directory=name, tables=[table], names={table: name})
+    return (await cluster.ended(restore))["status"]
+
+
+async def undo(cluster, table, *flags, code=0, before="before", after="after"):
+    gateway = f"127.0.0.1:{cluster.gateway.port}"
+    runner = CliRunner(env={"FLOTTA_GATEWAY": gateway, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": str(cluster.folder)})
+    arguments = ["undo", table, "--before", before, "--after", after, *flags]
+    ended = await asyncio.to_thread(runner.invoke, command_line(), arguments)
+    assert ended.exit_code == code, (ended.output, ended.exception)
+    return ended
+
+
+async def values(table, prefix=b""):
+    return {entry.key: entry.value async for entry in table.scan(prefix)}
+
+
+async def has_one_shard(table):
+    return [len(page.revisions) async for page in table.scan("stable").pages()] == [1]
+
+
+async def test_rows_and_ttls_are_reverted_and_later_writes_and_queues_are_kept(cluster, monkeypatch):
+    await cluster.client.create_table("orders", shards=2, replicas=1, tags=True)
+    table = cluster.client.table("orders")
+    queue = cluster.client.queue("mail", str, table="orders")
+    await table.batch([Put(f"many:{n:03}", "good") for n in range(600)])
+    await table.put_many(dict.fromkeys(["changed", "deleted", "expired", "later", "same-later", "stable"], "good"))
+    await table.put("ttl", "good", ttl_ms=DAY_MS)
+    expire_ms = (await table.get("ttl")).expire_time_ms
+    await copy(cluster, "orders", "before")
+    expected = await values(table)
+
+    await table.rewrite(lambda _: "bad", "many:")
+    await table.put_many(dict.fromkeys(["changed", "inserted", "later", "same-later", "ttl"], "bad"))
+    await table.delete("deleted")
+    await table.touch("expired", ttl_ms=1)
+    await queue.put("job")
+    await copy(cluster, "orders", "after")
+    later = {b"later": b"new", b"same-later": b"bad", b"unrelated": b"new"}
+    await table.put_many(later)
+    await cluster.order("/admin/tables/orders/shards", num_shards=1)
+    await until(lambda: has_one_shard(table))
+    damaged = await values(table)
+
+    lines = (await undo(cluster, "orders", "--dry-run", code=3)).stdout.splitlines()
+    assert [line for line in lines[:-1] if "many:" not in line] == [
+        "would update changed",
+        "would insert deleted",
+        "would insert expired",
+        "would delete inserted",
+        "skipped later: it was changed after the time of --after",
+        "skipped same-later: it was changed after the time of --after",
+        "would update ttl",
+    ]
+    assert lines[-1].startswith("605 rows would be reverted, 0 already reverted, 2 skipped, ")
+    swapped = await undo(cluster, "orders", "--prefix", "changed", code=3, before="after", after="before")
+    assert "are the copies swapped?" in swapped.stdout
+    assert await values(table) == damaged
+
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(undoing.Undo, "_retry_conflicts", interrupt)
+        interrupted = await undo(cluster, "orders", "--prefix", "many:0", code=5)
+    assert "so far, 100 rows reverted" in interrupted.stderr
+
+    *rows, summary = map(json.loads, (await undo(cluster, "orders", "--json", code=3)).stdout.splitlines())
+    assert [(row["key"], row["verdict"]) for row in rows] == [
+        ("later", "changed_later"),
+        ("same-later", "changed_later"),
+    ]
+    counts = {verdict: number for verdict, number in summary["counts"].items() if number}
+    jobs = {key: value for key, value in damaged.items() if key.startswith(b"!q{")}
+    assert counts.pop("ignored") == len(jobs)
+    assert counts == {"update": 502, "insert": 2, "delete": 1, "already_reverted": 100, "changed_later": 2}
+    assert await values(table) == expected | later | jobs
+    assert (await table.get("ttl")).expire_time_ms == pytest.approx(expire_ms, abs=60_000)
+    assert (await table.get("expired")).expire_time_ms == 0
+    assert (await undo(cluster, "orders", code=3)).stdout.splitlines()[-1].startswith("0 rows reverted, 605 already")
+
+
+async def test_unique_conflicts_are_retried_and_listed(cluster, monkeypatch):
+    monkeypatch.setattr(undoing, "BATCH_ROWS_MAX", 1)  # so that `ann` is written while `zoe` has her address
+    await cluster.client.create_table("users", shards=1, replicas=1)
+    table = cluster.client.table("users", dict)
+    await table.create_index("email", [IndexField("email", str)], unique=True)
+    await table.put_many({"ann": {"email": "a"}, "bob": {"email": "b"}})
+    await copy(cluster, "users", "before")
+    await table.delete_many(["ann", "bob"])
+    await table.put("zoe", {"email": "a"})
+    await copy(cluster, "users", "after")
+    await table.put("eve", {"email": "b"})
+
+    assert "cannot find conflicts" in (await undo(cluster, "users", "--dry-run")).stderr
+    conflict, summary = (await undo(cluster, "users", code=3)).stdout.splitlines()
+    assert conflict.startswith("conflict bob: ") and "email" in conflict
+    assert summary == "2 rows reverted, 0 already reverted, 0 skipped, 1 unique conflict"
+    assert await values(table) == {b"ann": {"email": "a"}, b"eve": {"email": "b"}}
+
+
+async def test_locks_and_unsuitable_copies_are_refused(cluster, monkeypatch):
+    async def fail(*_):
+        raise PreconditionFailed("interrupted")
+
+    await cluster.client.create_table("tagged", shards=1, replicas=1, tags=True)
+    await copy(cluster, "default", "after")
+    monkeypatch.setattr(restored_tables, "finish", fail)
+    assert await copy(cluster, "default", "unfinished") == "FAILED"
+    for table, before, code, message in (
+        ("ns/flotta-locks", "before", 2, "locks are never reverted"),
+        ("default", "unfinished", 3, "unfinished is still being restored"),
+        ("default", "tagged", 2, "tagged is not a restored copy"),
+        ("default", "missing", 1, "missing"),
+        ("default", "after", 2, "three different tables"),
+    ):
+        assert message in (await undo(cluster, table, code=code, before=before)).stderr
