@@ -130,3 +130,12 @@ def test_invalid_restore_input_redisplays_the_form(web: httpx.Client, orders: st
             assert answer.status_code == 400 and message in answer.text, (wrong, answer.text)
             assert 'value="for-forms"' in answer.text
     assert "3 keys are copied" in web.get("/console/restore-table", params=good).text
+
+
+def test_unreadable_test_result_is_shown_with_its_reason(web: httpx.Client, cluster: Dev, orders: str) -> None:
+    number = web.post("/admin/backups", json={"directory": "tested", "tables": [orders]}).json()["operation"]["id"]
+    wait_until(lambda: web.get(f"/admin/ops/{number}").json()["status"] != "RUNNING", timeout_s=120, max_pause_s=0.1)
+    (Path(cluster.data) / "backups/tested.tried").write_text("{")
+    reason = "tested.tried is corrupt"
+    wait_until(lambda: reason in web.get("/console/backup?name=tested").text, timeout_s=120, max_pause_s=0.1)
+    assert reason in web.get("/console/backups").text.partition("<tbody>")[2]
