@@ -1,4 +1,4 @@
-"""`flotta undo` on copies that a real restore has made."""
+"""`flotta table undo` on copies that a real restore has made."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def copy(cluster, table, name):
 async def undo(cluster, table, *flags, code=0, before="before", after="after"):
     gateway = f"127.0.0.1:{cluster.gateway.port}"
     runner = CliRunner(env={"FLOTTA_GATEWAY": gateway, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": str(cluster.folder)})
-    arguments = ["undo", table, "--before", before, "--after", after, *flags]
+    arguments = ["table", "undo", table, "--before", before, "--after", after, *flags]
     ended = await asyncio.to_thread(runner.invoke, command_line(), arguments)
     assert ended.exit_code == code, (ended.output, ended.exception)
     return ended

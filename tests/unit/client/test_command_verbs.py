@@ -40,7 +40,7 @@ SAMPLES = {
     "reshard": ("8",),
     "rewrite": ("copy:copy",),
     "table drop": ("orders", "--yes"),
-    "undo": ("orders", "--before", "orders-before", "--after", "orders-after"),
+    "table undo": ("orders", "--before", "orders-before", "--after", "orders-after"),
     "mirror promote": ("orders",),
     "mirror rejoin": ("orders",),
 }

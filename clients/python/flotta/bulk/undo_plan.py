@@ -1,4 +1,4 @@
-"""Decides how `flotta undo` treats each key, from its rows in two restored copies and in the live table. Pure.
+"""Decides how `flotta table undo` treats each key, from its rows in two restored copies and in the live table. Pure.
 
 Invariant: a row is written only on condition that it is still as in the later copy: absent, or of the same version. So
 no later write is overwritten, even one that stored the same value, and a repeated run writes no row twice.

@@ -78,7 +78,6 @@ SECTIONS = {
     "Backups": {
         "backup": "backups.backup",
         "restore": "backups.restore",
-        "undo": "undo.undo",
         "archive": "backups.archive",
         "check": "check.check",
     },

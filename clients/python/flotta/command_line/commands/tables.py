@@ -21,6 +21,7 @@ from flotta._sync import table_admin
 from flotta._sync.calls import Calls
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
 from flotta.command_line.commands.operations import Admin, KeyFile, Service
+from flotta.command_line.commands.undo import undo
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.sizes import read_sizes
@@ -259,3 +260,6 @@ def _options(found: pb.Table) -> str:
 
 def _facts(found: pb.Table) -> dict[str, str | int]:
     return asdict(table_admin.info_of(found))
+
+
+group.command()(undo)

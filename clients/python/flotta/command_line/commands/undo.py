@@ -1,4 +1,4 @@
-"""`flotta undo`: reverts the changes between two restored copies of a table."""
+"""`flotta table undo`: reverts the changes between two restored copies of a table."""
 
 from __future__ import annotations
 
@@ -62,8 +62,8 @@ def undo(
     run it again. --timeout applies to each request.
 
     Examples:
-        flotta undo orders --before orders-before --after orders-after --dry-run
-        flotta undo orders --before orders-before --after orders-after --prefix web:
+        flotta table undo cart --before old --after bad --dry-run
+        flotta table undo cart --before old --after bad -p web:
     """
     if len({table, before, after}) < 3:
         fail("TABLE, --before and --after must be three different tables", Exit.USAGE, _RESTORE_COPIES)
@@ -77,11 +77,10 @@ def undo(
         run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
         try:
             run.run(display.with_progress(join(*scans)), dry_run=dry_run)
-        except KeyboardInterrupt:
+        except BaseException as error:
             display.show_interruption()
-            fail("interrupted", Exit.UNKNOWN, _INCOMPLETE)
-        except Exception:
-            display.show_interruption()
+            if isinstance(error, KeyboardInterrupt):
+                fail("interrupted", Exit.UNKNOWN, _INCOMPLETE)
             raise
     display.show_summary()
     if dry_run and any(index.unique for index in live.options.indexes):
