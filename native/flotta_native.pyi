@@ -778,7 +778,7 @@ class FastPathRouter:
     def lose_link(self, link: int, reason: str, now_us: int) -> None:
         """By hand: the link has ended."""
     def forget(self, call: int, now_us: int) -> None:
-        """By hand: the client of this call has gone."""
+        """By hand: the client of this call has gone, or Python has answered it."""
     def expire(self, now_us: int) -> int | None:
         """By hand: give back requests that take too long. Returns when to call this again."""
     def take_done(self) -> list[tuple[int, bytes | None, _Tried | None]]:

@@ -44,6 +44,14 @@ pub struct Part {
     pub delivery: Option<Delivery>,
 }
 
+impl Part {
+    /// `None` while the attempt is open. `place`: the position of this part in its call.
+    pub fn attempt(&self, place: usize) -> Option<Attempt> {
+        let delivery = self.delivery.clone()?;
+        Some(Attempt { place, address: self.address.clone(), shard_count: self.route.shard_count, delivery })
+    }
+}
+
 /// What a call asks for.
 pub enum Work {
     Single,
@@ -133,16 +141,8 @@ impl<T> Job<T> {
 
     /// The attempts that have ended since `tried` was called before.
     pub fn tried(&mut self) -> CallAttempts {
-        let attempts = std::mem::take(&mut self.news).into_iter().filter_map(|place| {
-            let part = &self.parts[place];
-            let delivery = part.delivery.clone()?;
-            Some(Attempt {
-                place,
-                address: part.address.clone(),
-                shard_count: part.route.shard_count,
-                delivery,
-            })
-        });
+        let places = std::mem::take(&mut self.news).into_iter();
+        let attempts = places.filter_map(|place| self.parts[place].attempt(place));
         CallAttempts { age_us: self.settled_us.saturating_sub(self.began_us), attempts: attempts.collect() }
     }
 

@@ -38,6 +38,7 @@ pub mod lanes;
 pub mod links;
 pub mod log_tail;
 pub mod options;
+pub mod overdue;
 pub mod page;
 pub mod page_merge;
 pub mod permissions;

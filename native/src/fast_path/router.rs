@@ -3,7 +3,7 @@
 //!
 //! A call has one request, or several of different keys in a batch. The router answers a call when each request was
 //! done or found no such key. A call with any other reply, a lost link, a late reply or too long a response goes to
-//! Python with the attempts so far.
+//! Python with the attempts so far. Late replies follow it there (`overdue`).
 //!
 //! Invariants: each call is answered or given to Python once, unless its client or its deadline ends it first. Attempts
 //! of the router have odd numbers and those of Python even ones, so the number in a reply identifies which of them
@@ -15,6 +15,7 @@ use super::delivery::Delivery;
 use super::job::{CallAttempts, Job, Owner, Part, Work};
 pub use super::links::Frame;
 use super::links::{Link, Links};
+use super::overdue::Overdue;
 use super::page::Pages;
 use super::permissions::Permissions;
 use super::rates::Rates;
@@ -77,7 +78,7 @@ pub enum Done<T> {
     Answer(u64, Bytes),
     /// Python has to answer the call.
     Back(u64, T, CallAttempts),
-    /// More attempts of a call that Python has are over.
+    /// More attempts of a call that Python has are over, or one that was given up has a reply.
     More(u64, CallAttempts),
 }
 
@@ -99,6 +100,9 @@ pub struct Router<T> {
     jobs: HashMap<u64, Job<T>>,
     /// The call of each open attempt, and its position there, by the number of the attempt.
     attempts: HashMap<u64, (u64, usize)>,
+    overdue: Overdue,
+    /// Late replies. They follow the other news of a turn, which may give their calls to Python.
+    late: Vec<Done<T>>,
     /// Odd, because Python uses the even numbers on the same links.
     next_number: u64,
     /// The bytes of the open attempts, without those of calls that Python has.
@@ -238,7 +242,11 @@ impl<T> Router<T> {
         }
         known.has_answered = true;
         for (number, reply) in ours {
-            self.settle(number, Delivery::Replied(reply), now_us);
+            if self.attempts.contains_key(&number) {
+                self.settle(number, Delivery::Replied(reply), now_us);
+            } else if let Some((call, attempt)) = self.overdue.replied(number, reply) {
+                self.late.push(Done::More(call, CallAttempts { age_us: 0, attempts: vec![attempt] }));
+            }
         }
         rest.into()
     }
@@ -270,6 +278,9 @@ impl<T> Router<T> {
             if let Some(link) = self.links.get_mut(part.link) {
                 link.lacks_merged_scans = true;
             }
+        }
+        if !is_accepted && !matches!(job.work, Work::Scan(_)) {
+            self.overdue.note(call, place, part);
         }
         job.news.push(place);
         job.settled_us = now_us;
@@ -344,6 +355,7 @@ impl<T> Router<T> {
                 None => Done::More(call, tried),
             });
         }
+        done.append(&mut self.late);
         done
     }
 
@@ -402,8 +414,9 @@ impl<T> Router<T> {
         timeout_us.into_iter().chain(self.links.due_us()).min()
     }
 
-    /// Forget a call that its client or its deadline has ended.
+    /// Forget a call that its client or its deadline has ended, or that Python has answered.
     pub fn forget(&mut self, call: u64, now_us: u64) {
+        self.overdue.forget(call);
         let Some(job) = self.jobs.remove(&call) else { return };
         if job.owner.is_here() {
             self.note_time(job.method, now_us.saturating_sub(job.began_us));

@@ -36,12 +36,22 @@ pub struct UnaryRequest {
     is_active: bool,
     /// Its place in the queue of scans, until it ends or the router leaves it to Python.
     scan: Option<Place>,
+    /// Its id, once the router has left it to Python. The router waits for late replies until Python answers.
+    fallback: Option<u64>,
 }
 
 impl UnaryRequest {
     pub fn new(method: u32, conn: &Arc<Conn>, opened: Instant) -> UnaryRequest {
         let conn = conn.clone();
-        UnaryRequest { method, conn, opened, handler: Handler::Unassigned, is_active: false, scan: None }
+        UnaryRequest {
+            method,
+            conn,
+            opened,
+            handler: Handler::Unassigned,
+            is_active: false,
+            scan: None,
+            fallback: None,
+        }
     }
 
     /// Start the request. A scan waits for its turn first.
@@ -98,6 +108,7 @@ impl UnaryRequest {
         if self.handler == Handler::FastPath {
             self.leave_scan_queue(server);
             self.handler = Handler::Python;
+            self.fallback = Some(unary.call);
             server.inbox.lock().push_again(unary);
         }
     }
@@ -121,6 +132,9 @@ impl UnaryRequest {
 
     pub fn answered(&mut self, server: &Server, reply_bytes: usize) {
         self.leave_scan_queue(server);
+        if let (Some(call), Some(fast_path)) = (self.fallback.take(), &server.fast_path) {
+            fast_path.forget(call);
+        }
         if self.handler != Handler::Unassigned {
             self.handler = Handler::Unassigned;
             server.note_time(self.method, self.opened.elapsed());

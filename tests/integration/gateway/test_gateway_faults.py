@@ -276,16 +276,46 @@ async def test_late_replies_answer_open_calls(cluster: FakeCluster, start_gatewa
     assert not gateway.core.dispatcher._open._overdue
 
 
-async def test_late_refusal_does_not_end_a_call(cluster: FakeCluster, start_gateway: Start) -> None:
-    _, stub = await start_gateway(cluster, attempt_ms=20)
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_late_reply_to_the_first_attempt_answers_its_call(
+    cluster: FakeCluster, start_gateway: Start, is_silent: bool
+) -> None:
+    """With the native transport, the router makes the first attempt."""
+    gateway, stub = await start_gateway(cluster, attempt_ms=60_000 if is_silent else 20)
+    await stub.Put(put())
     leader = cluster.leader_of(SHARD)
+    link = gateway.core.links.link_to(leader.address)
+    first_replies: dict[int, sp.Reply] = {}
 
-    def refuse_second_attempt_late(_op: sp.Operation) -> str | None:
+    def answer_only_first_attempt(op: sp.Operation) -> str:
+        if op.kind in first_replies:
+            leader.send(first_replies[op.kind])
+            return "drop"
+        first_replies[op.kind] = cluster.shards.execute(op)
+        if is_silent:
+            link.set_silent(True)
+            link.set_silent(False)
+        return "drop"
+
+    leader.fault = answer_only_first_attempt
+    assert (await stub.Put(put("id-1"))).version == 102
+    assert (await stub.Get(get())).kv.value == b"v"
+    assert gateway.core.dispatcher.calls_open == 0
+
+
+@pytest.mark.parametrize("attempt", [0, 1])
+async def test_late_refusal_does_not_end_a_call(cluster: FakeCluster, start_gateway: Start, attempt: int) -> None:
+    _, stub = await start_gateway(cluster, attempt_ms=20)
+    await stub.Put(put())
+    leader = cluster.leader_of(SHARD)
+    leader.seen.clear()
+
+    def refuse_late(_op: sp.Operation) -> str | None:
         if len(leader.seen) == 3:
-            leader.send(sp.Reply(call=leader.seen[1].call, code=Status.PRECONDITION_FAILED))
+            leader.send(sp.Reply(call=leader.seen[attempt].call, code=Status.PRECONDITION_FAILED))
         return "drop" if len(leader.seen) <= 3 else None
 
-    leader.fault = refuse_second_attempt_late
+    leader.fault = refuse_late
     assert (await stub.Put(put("id-1"))).status.code == Status.OK
 
 

@@ -65,7 +65,7 @@ class TurnCall(NamedTuple):
     peer: RpcPeer
     tried: tuple[float, Sequence[NativeAttempt]] | None = None
     """For a call that the native code could not finish: its age in ms, and the finished attempts at its requests. The
-    call is taken again, without a message, when further attempts finish."""
+    call is taken again, without a message, when further attempts finish or get a late reply."""
 
 
 class Replier(Protocol):

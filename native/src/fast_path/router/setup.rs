@@ -2,6 +2,7 @@
 
 use super::super::counts::{Counts, Times};
 use super::super::links::Links;
+use super::super::overdue::Overdue;
 use super::super::page::Pages;
 use super::super::rates::Rates;
 use super::super::request::Method;
@@ -30,6 +31,8 @@ impl<T> Router<T> {
             links: Links::default(),
             jobs: HashMap::new(),
             attempts: HashMap::new(),
+            overdue: Overdue::default(),
+            late: Vec::new(),
             next_number: 1,
             bytes: 0,
             done: Vec::new(),

@@ -220,6 +220,22 @@ fn calls_time_out_at_their_deadline_or_retry_time() {
 }
 
 #[test]
+fn late_reply_follows_its_call_until_that_ends() {
+    let mut router = router();
+    let get: Bytes = message(&[(2, b"a")]).into();
+    assert!(offer(&mut router, 1, GET, &get, 0) && offer(&mut router, 2, GET, &get, 0));
+    router.expire(1_500_000);
+    router.replied(7, reply(1, 1).into(), 1_600_000);
+    let done = router.take_done();
+    let [Done::Back(1, ..), Done::Back(2, ..), Done::More(1, late)] = &done[..] else { panic!("{done:?}") };
+    assert!(matches!(&late.attempts[..], [Attempt { place: 0, delivery: Delivery::Replied(_), .. }]));
+    router.forget(2, 1_700_000);
+    router.replied(7, [reply(1, 1), reply(3, 1)].concat().into(), 1_800_000);
+    assert!(router.take_done().is_empty());
+    assert_eq!((router.calls(), open_on(&router, 7), router.bytes), (0, (0, 0), 0));
+}
+
+#[test]
 fn cancelled_call_leaves_no_state() {
     let mut router = router();
     assert!(offer(&mut router, 1, PUT, &put(b"a"), 0));

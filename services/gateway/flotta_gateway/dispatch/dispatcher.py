@@ -341,17 +341,19 @@ class Dispatcher:
         self._send(outgoing, now_ms)
 
     def replied_late(self, address: str, reply: Reply) -> None:
-        """Take the reply to an attempt that was given up. Otherwise a node that is too slow for each attempt would
-        serve all of them, and the call would still fail. A refusal says nothing about later attempts."""
-        overdue = self._open.find_overdue(reply.call)
-        if overdue is None:
-            return
-        call, route = overdue
+        """Take the reply to an attempt that the dispatcher has given up."""
+        if (overdue := self._open.find_overdue(reply.call)) is not None:
+            call, route = overdue
+            self._accept_late(call, reply, address, route.shard_count)
+
+    def _accept_late(self, call: GatewayCall, reply: Reply, address: str, shard_count: int) -> None:
+        """End a call with the result of an attempt that was given up. Otherwise a node that is too slow for each
+        attempt would serve all of them, and the call would still fail. A refusal says nothing about later attempts."""
         if reply.code == OK:
             self._observer.answered(call.kind, OK, call.weight)
-            self._replied(call, reply, address, route.shard_count, self._clock.monotonic_ms(), {}, {})
+            self._replied(call, reply, address, shard_count, self._clock.monotonic_ms(), {}, {})
         elif reply.code == int(KvCode.NOT_FOUND) and call.kind == GET:
-            self.refuse(call, retry.failure_of_reply(reply, address, route.shard_count))
+            self.refuse(call, retry.failure_of_reply(reply, address, shard_count))
 
     def _replied(
         self,
@@ -524,7 +526,7 @@ class Dispatcher:
 
     def take_from_router(self, calls: Sequence[RouterCall]) -> None:
         """Take over calls that the native router has begun, and leaves to Python. It may still wait for some of their
-        replies."""
+        replies. An attempt that it has given up comes a second time if its reply arrives after all."""
         now_ms = self._clock.monotonic_ms()
         outgoing: _Outgoing = {}
         succeeded: dict[int, int] = {}
@@ -541,9 +543,12 @@ class Dispatcher:
                 self._open.deadlines.set(call, call.deadline_ms)
             if attempt is None:
                 continue
+            _, address, shard_count, reply, why, was_sent = attempt
+            if reply is not None and call.history is not _SENT_BY_ROUTER:
+                self._accept_late(call, Reply.FromString(reply), address, shard_count)
+                continue
             call.history = retry.NO_ATTEMPTS
             call.route = call.route_in(self._maps.current)
-            _, address, shard_count, reply, why, was_sent = attempt
             if reply is not None:
                 parsed = Reply.FromString(reply)
                 self._replied(call, parsed, address, shard_count, now_ms, outgoing, succeeded)

@@ -146,10 +146,10 @@ class PlainWay:
         try:
             return await future
         except asyncio.CancelledError:
-            self.router.forget(call.call, self.now_us())
             service.ended([call.call])
             raise
         finally:
+            self.router.forget(call.call, self.now_us())
             del self._calls[call.call]
             self._given_back.discard(call.call)
 
