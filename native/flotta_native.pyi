@@ -1012,8 +1012,9 @@ class LinkHub:
     def connect(
         self, address: str, purpose: str, hello: bytes, *, timeout_ms: int, tls: ClientTls | None = None
     ) -> int:
-        """Begin a link to `host:port`, `[::1]:port` or `unix:/path`, which must be accepted within `timeout_ms`.
-        ValueError if `purpose` has more than 255 bytes, or `hello` more than 64 KiB. LINK_DOWN reports other errors."""
+        """Begin a link to `host:port`, `[::1]:port` or `unix:/path`, which must be accepted within `timeout_ms` after
+        the name lookup. ValueError if `purpose` has more than 255 bytes, or `hello` more than 64 KiB. LINK_DOWN reports
+        other errors."""
     def accept(self, link: int, greeting: bytes) -> None:
         """Answer LINK_HELLO, after which the link is up. If this is too late, LINK_DOWN reports the end. ValueError if
         the greeting has more than 64 KiB."""

@@ -1,11 +1,13 @@
 //! Sets up connections: outgoing ones to an address, and incoming ones that the RPC server has accepted.
 //!
 //! An address is `host:port`, `[::1]:port` or `unix:/path`. The addresses of a name are tried one after the other, each
-//! for its share of the time. The time limit includes the handshake of the link.
+//! for its share of the time. The time limit includes the handshake of the link. It begins after the name
+//! lookup, which has a longer limit of its own.
 
 use super::connection::{end, Connection, NOT_SPOKEN};
 use super::endpoint::{Link, Phase};
 use super::hub::Hub;
+use super::lookup::resolve;
 use super::wire::{self, Kind};
 use crate::peer::Peer;
 use crate::socket::{duplicate, Socket};
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{lookup_host, TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{timeout, Instant};
 use tokio_rustls::client::TlsStream;
 
@@ -74,20 +76,36 @@ pub fn connect(
 }
 
 async fn dial(hub: Arc<Hub>, link: Arc<Link>, address: &str, tls: Option<Arc<ClientTls>>, within: Duration) {
-    let deadline = Instant::now() + within;
     let made = tokio::select! {
         biased;
         reason = closed(&link) => Err(reason),
-        made = reach(address, tls.as_deref(), deadline) => made.map_err(|error| unreachable(address, within, &error)),
+        made = resolve_and_reach(address, tls.as_deref(), within) => made,
     };
     match made {
         Err(reason) => end(&hub, &link, reason),
-        Ok(Reached::Plaintext(socket)) => {
+        Ok((Reached::Plaintext(socket), deadline)) => {
             link.lock().socket = duplicate(&socket);
             Connection::run(hub, link, socket, false, deadline).await
         }
-        Ok(Reached::Secure(stream)) => Connection::run(hub, link, stream, false, deadline).await,
+        Ok((Reached::Secure(stream), deadline)) => Connection::run(hub, link, stream, false, deadline).await,
     }
+}
+
+/// Returns the connection, and the deadline of the link's handshake.
+async fn resolve_and_reach(
+    address: &str,
+    tls: Option<&ClientTls>,
+    within: Duration,
+) -> Result<(Reached, Instant), String> {
+    let target = match address.strip_prefix("unix:") {
+        Some(path) => Target::Unix(path),
+        None => {
+            Target::Tcp(resolve(address).await.map_err(|why| format!("{address} cannot be reached: {why}"))?)
+        }
+    };
+    let deadline = Instant::now() + within;
+    let reached = reach(target, host_of(address), tls, deadline).await;
+    Ok((reached.map_err(|error| unreachable(address, within, &error))?, deadline))
 }
 
 /// The text is the same for each attempt, so that repeated attempts log it once.
@@ -114,6 +132,11 @@ async fn closed(link: &Link) -> String {
     .await
 }
 
+enum Target<'a> {
+    Unix(&'a str),
+    Tcp(Vec<SocketAddr>),
+}
+
 enum Reached {
     Plaintext(Socket),
     Secure(Box<TlsStream<Socket>>),
@@ -123,11 +146,16 @@ async fn in_time<T>(time: Duration, making: impl Future<Output = io::Result<T>>)
     timeout(time, making).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn reach(address: &str, tls: Option<&ClientTls>, deadline: Instant) -> io::Result<Reached> {
-    let socket = open(address, deadline).await?;
+async fn reach(
+    target: Target<'_>,
+    host: &str,
+    tls: Option<&ClientTls>,
+    deadline: Instant,
+) -> io::Result<Reached> {
+    let socket = open(target, deadline).await?;
     let Some(tls) = tls else { return Ok(Reached::Plaintext(socket)) };
     let left = deadline.saturating_duration_since(Instant::now());
-    let stream = in_time(left, tls.connect(host_of(address), socket)).await?;
+    let stream = in_time(left, tls.connect(host, socket)).await?;
     Ok(Reached::Secure(Box::new(stream)))
 }
 
@@ -141,12 +169,12 @@ fn host_of(address: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-async fn open(address: &str, deadline: Instant) -> io::Result<Socket> {
+async fn open(target: Target<'_>, deadline: Instant) -> io::Result<Socket> {
     let left = || deadline.saturating_duration_since(Instant::now());
-    if let Some(path) = address.strip_prefix("unix:") {
-        return in_time(left(), UnixStream::connect(path)).await.map(Socket::Right);
-    }
-    let found: Vec<SocketAddr> = in_time(left(), lookup_host(address)).await?.collect();
+    let found = match target {
+        Target::Unix(path) => return in_time(left(), UnixStream::connect(path)).await.map(Socket::Right),
+        Target::Tcp(found) => found,
+    };
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for (at, one) in found.iter().enumerate() {
         match in_time(left() / (found.len() - at) as u32, TcpStream::connect(one)).await {

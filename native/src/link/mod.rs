@@ -2,7 +2,8 @@
 //!
 //! - Frames: `wire` defines them, `queue` holds those that wait to be written, `pipe` has the buffers of the socket.
 //! - A link: `endpoint` is shared between threads, `connection` is its task on the I/O thread, `direct` writes from
-//!   other threads, `dial` makes connections, `liveness` has the state of the keepalive.
+//!   other threads, `dial` makes connections, `lookup` resolves names,
+//!   `liveness` has the state of the keepalive.
 //! - All links of a process: `hub` has their events, and `raft` and `lanes` connect them to the Raft host.
 //!
 //! The end of a link is reported at once, and is final. The user of the link decides whether to make a new one.
@@ -14,6 +15,7 @@ pub mod endpoint;
 pub mod hub;
 pub mod lanes;
 mod liveness;
+mod lookup;
 pub mod options;
 pub mod pipe;
 pub mod queue;
