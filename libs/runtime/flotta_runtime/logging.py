@@ -1,8 +1,8 @@
 """Structured logs on stderr: JSON lines for machines, aligned text for people.
 
-`run.py` calls `configure` once per process. The embedded database calls `use_standard_logging` instead, and its program
-decides where the logs go. An event is a short constant text, and variable data goes into fields. Only the admin service
-has a log of requests.
+`run.py` calls `buffer_stderr` and `configure` once per process. The embedded database calls `use_standard_logging`
+instead, and its program decides where the logs go. An event is a short constant text, and variable data goes into
+fields. Only the admin service has a log of requests.
 
 Invariant: no control character in a field, except for line ends and tabs, reaches the terminal that shows a log.
 Callers choose some fields, such as paths.
@@ -10,6 +10,7 @@ Callers choose some fields, such as paths.
 
 from __future__ import annotations
 
+import atexit
 import json
 import logging
 import re
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, cast
 
 import structlog
 
+from flotta_runtime.log_stream import LogStream
 from flotta_runtime.plain_text import printable
 
 if TYPE_CHECKING:
@@ -28,6 +30,30 @@ if TYPE_CHECKING:
 LogFormat = Literal["auto", "json", "console"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 _LEFT_BY_JSON = re.compile(r"[\x7f-\x9f]")
+
+
+def buffer_stderr() -> None:
+    """Makes writes to `sys.stderr` non-blocking, including those of libraries. Call it before `configure`."""
+    if sys.stderr is not None and not isinstance(sys.stderr, LogStream):
+        sys.stderr.flush()
+        sys.stderr = LogStream(sys.stderr.fileno(), sys.stderr.encoding, _report_dropped)
+        atexit.register(drain_stderr)
+
+
+def drain_stderr() -> None:
+    """Gives the last lines a short time to get out. Call it before an exit that skips `atexit`."""
+    if not isinstance(sys.stderr, LogStream):
+        sys.stderr.flush()
+    elif sys.stderr.stop():
+        sys.stderr = sys.__stderr__
+
+
+def dropped_lines() -> int:
+    return sys.stderr.dropped_lines if isinstance(sys.stderr, LogStream) else 0
+
+
+def _report_dropped(lines: int) -> None:
+    get_logger("logging").error("log lines were dropped because stderr did not accept them", lines=lines)
 
 
 def configure(log_format: LogFormat = "auto", level: LogLevel = "info") -> None:

@@ -19,6 +19,7 @@ from prometheus_client.platform_collector import PlatformCollector
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
+from flotta_runtime.logging import dropped_lines
 from flotta_runtime.release import release
 from flotta_runtime.scraping import MetricRegistry, rendered
 
@@ -148,6 +149,11 @@ class Metrics:
         ).set(1)
         self.gauge("flotta_asyncio_tasks", "Pending tasks on the event loop that serves the scrape.").set_function(
             _tasks
+        )
+        self.read_counter(
+            "flotta_dropped_log_lines_total",
+            "Log lines that were dropped because stderr did not accept them.",
+            dropped_lines,
         )
 
     def counter(self, name: str, documentation: str, labels: Sequence[str] = ()) -> Counter:

@@ -16,6 +16,7 @@ from typing import ClassVar
 
 from flotta_runtime.config.settings import Settings
 from flotta_runtime.errors import InvariantError, RestartNeeded, StartupError
+from flotta_runtime.logging import dropped_lines, get_logger
 from flotta_runtime.process import fatal, run
 from flotta_runtime.process.tasks import Supervisor
 
@@ -68,6 +69,11 @@ class Demo:
         await self._supervisor.stop()
 
     async def _work(self) -> None:
+        if self._mode == "stalled-log":
+            os.dup2(os.pipe()[1], 2)
+            for _ in range(100):
+                get_logger("demo").info("filler", text="x" * 50_000)
+            print("dropped" if dropped_lines() else "kept", flush=True)
         if self._mode == "stuck-thread":
             asyncio.get_running_loop().run_in_executor(None, threading.Event().wait)
         if self._mode == "lose-terminal":

@@ -32,6 +32,10 @@ def test_signal_exits_with_code_0(mode: str, name: str) -> None:
     assert (code, output) == (0, "ready\n"), errors
 
 
+def test_stalled_log_reader_blocks_neither_work_nor_exit() -> None:
+    assert run("stalled-log", signals="SIGTERM")[:2] == (0, "dropped\nready\n")
+
+
 def test_sighup_is_ignored_without_a_terminal() -> None:
     """As logrotate and ExecReload send it. Had it begun a stop, SIGTERM would be a second signal, with code 143."""
     code, _, errors = run("serve", signals="SIGHUP,SIGTERM")

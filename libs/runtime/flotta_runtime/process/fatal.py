@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Callable
 from typing import NoReturn
 
-from flotta_runtime.logging import get_logger
+from flotta_runtime.logging import drain_stderr, get_logger
 
 EXIT_INVARIANT = 70
 
@@ -29,7 +29,7 @@ def end_process(reason: BaseException) -> NoReturn:
             "the process is exiting: " + (str(reason) or type(reason).__name__),
             exception="".join(traceback.format_exception(reason)),
         )
-        sys.stderr.flush()
+        drain_stderr()
     finally:
         os._exit(EXIT_INVARIANT)
 
@@ -42,7 +42,7 @@ def restart_process(reason: BaseException) -> NoReturn:
         end_process(reason)
     try:
         get_logger("fatal").critical("the process is restarting: " + (str(reason) or type(reason).__name__))
-        sys.stderr.flush()
+        drain_stderr()
         os.environ[_RESTARTED_AT] = str(now_s)
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
     finally:

@@ -1,10 +1,10 @@
 """The main program of every service: settings, logs, file descriptors, uvloop, signals, exit codes.
 
-Exit codes: 0 stopped on request; 1 could not start, or was refused by its cluster (one sentence on stderr), or failed
-while it stopped; 2 invalid settings; 70 an invariant broke or a critical task failed (memory can no longer be trusted,
-so nothing is flushed); 75 the stop took more than twice `stop_timeout_ms` and was cut off; 128 + N a second signal,
-with number N, ended the process at once. If a task fails with a RestartNeeded, the process runs the program again at
-once, without a stop. If it has done so within the last 10 seconds, it exits with 70.
+Exit codes: 0 stopped on request; 1 could not start, was refused by its cluster or lost its files (one sentence on
+stderr), or failed while it stopped; 2 invalid settings; 70 an invariant broke or a critical task failed (memory can no
+longer be trusted, so nothing is flushed); 75 the stop took more than twice `stop_timeout_ms` and was cut off; 128 + N a
+second signal, with number N, ended the process at once. If a task fails with a RestartNeeded, the process runs the
+program again at once, without a stop. If it has done so within the last 10 seconds, it exits with 70.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import uvloop
 from flotta_runtime.config.settings import Settings
 from flotta_runtime.config.settings_load import parse_args
 from flotta_runtime.errors import InvariantError, RestartNeeded, StartupError
-from flotta_runtime.logging import configure, get_logger
+from flotta_runtime.logging import buffer_stderr, configure, drain_stderr, get_logger
 from flotta_runtime.process import descriptors, fatal
 from flotta_runtime.release import release
 
@@ -58,6 +58,7 @@ def main(cls: type[S], start: Callable[[S], Awaitable[RunningService]], argv: Se
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the event loop handles it
     settings = parse_args(cls, argv)
     os.umask(0o077)  # only the service's own user may read its files
+    buffer_stderr()
     configure(settings.log_format, settings.log_level)
     descriptors.raise_soft_limit()
     return uvloop.run(_run(settings, start))
@@ -108,9 +109,9 @@ async def _serve(settings: Settings, service: RunningService, stop_asked: asynci
     if ended.done():
         reason = ended.exception()
         refusal = next((one for one in (reason, reason and reason.__cause__) if isinstance(one, StartupError)), None)
-        if refusal is not None:  # the cluster refused the process after its start, and there is nothing to save
+        if refusal is not None:  # the process was refused or has lost its files, so there is nothing to save
             sys.stderr.write(f"flotta-{settings.service}: {refusal}\n")
-            sys.stderr.flush()
+            drain_stderr()
             os._exit(EXIT_START)
         if reason is not None and isinstance(reason.__cause__, RestartNeeded):
             fatal.restart_process(reason)
@@ -145,7 +146,7 @@ def _cut_off(settings: Settings) -> NoReturn:
     get_logger("run", service=settings.service).error(
         "shutdown took too long and was aborted", stop_timeout_ms=settings.stop_timeout_ms
     )
-    sys.stderr.flush()
+    drain_stderr()
     os._exit(EXIT_STOP_TIMEOUT)
 
 
