@@ -6,6 +6,7 @@ Most calls take and return many items at once, and release the GIL. Ids are unsi
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Final, Literal, Self, TypeVar, final
 
 __all__ = [
@@ -46,6 +47,7 @@ __all__ = [
     "FailpointReached",
     "FastPathLanes",
     "FastPathRouter",
+    "FileAppender",
     "FollowerStatus",
     "GetRun",
     "GroupStatus",
@@ -935,6 +937,19 @@ class RpcServer:
         """(kind, address of the first client, count) for each kind of attack or fault since the last call:
         accept_failed, calls_wait, frame_flood, reset_flood, tls_failed, tls_missing, tls_unexpected, too_big,
         too_many_calls, too_many_connections, unfinished_request, unread_connection, unread_replies, unread_reply."""
+
+@final
+class FileAppender:
+    """Appends to the files of a directory, in order, on a thread of its own. Only `flush` waits for the disk."""
+
+    def __new__(cls, dir: Path, *, queued_bytes_max: int, files_max: int) -> FileAppender:
+        """`files_max`: how many files may stay open between two flushes."""
+    def append(self, name: str, head: bytes, data: bytes) -> bool:
+        """Queue both parts for a file, which is created if it is missing. False if the queue is full."""
+    def flush(self) -> None:
+        """Wait until all earlier appends are done or have failed, and their files are closed. It syncs nothing."""
+    def take_failures(self) -> dict[str, int]:
+        """The files with a failed append since the last call, and the `errno` of each."""
 
 @final
 class SimDisk:

@@ -3,7 +3,7 @@
 //! A module imports only from those in earlier lines of this list. `tests/suite/layers.rs` enforces that.
 //!
 //! 1. `hash`, `limits`, `locks`, `memory`, `metrics`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: shared basics.
-//! 2. `io`, `messages`, `tls`: the I/O thread, typed protobuf messages, and TLS configuration.
+//! 2. `appender`, `io`, `messages`, `tls`: appends to files, the I/O thread, typed protobuf messages, TLS configuration.
 //! 3. `chain`: certificate chain checks.
 //! 4. `raft`: all replicas of a process, and their log. Entries are opaque to it.
 //! 5. `kv`: the formats of entries and rows, and the loops over a batch of them.
@@ -12,6 +12,7 @@
 //! 8. `rpc`: the gRPC server.
 //! 9. `py`: the Python binding.
 
+pub mod appender;
 pub mod chain;
 pub mod fast_path;
 pub mod hash;

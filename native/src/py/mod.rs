@@ -1,5 +1,6 @@
 //! The Python module `flotta_native`. `flotta_native.pyi` documents it, and a test compares the two.
 
+mod appender;
 mod changes;
 mod disk;
 mod get_run;
@@ -127,6 +128,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<GroupStatus>()?;
     module.add_class::<LogStats>()?;
     module.add_class::<polled::Polled>()?;
+    module.add_class::<appender::FileAppender>()?;
     module.add_class::<disk::SimDisk>()?;
     module.add_class::<index::IndexEncoder>()?;
     module.add_class::<row_streams::RowStream>()?;

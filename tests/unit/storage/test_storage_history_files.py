@@ -46,7 +46,7 @@ class FileNode(Node):
         self.files.discard_unclaimed()
 
     def end_turn(self) -> None:
-        self.directory.close_descriptors()
+        self.directory.flush()
         super().end_turn()
 
     def finish_reads(self) -> None:
@@ -61,6 +61,7 @@ class FileNode(Node):
 
     def maintain(self, spare_bytes: int = AMPLE) -> list[Path]:
         self.files.maintain(spare_bytes)
+        self.files.drop_unwritten(self.directory.take_failures())
         self.directory.delete(self.files.obsolete)
         self.files.obsolete.clear()
         return sorted(self.directory.path.iterdir())
@@ -223,17 +224,34 @@ def test_longest_history_is_trimmed_first_and_full_disk_lowers_limit(tmp_path: P
     assert "nearly full" in node.problems[0] and keys_of(node.read(node.revision - 1)) == [b"k"]
 
 
-def test_a_failed_write_costs_history_but_no_row(tmp_path: Path, monkeypatch) -> None:
-    node = FileNode(tmp_path)
+def test_a_failed_write_costs_history_but_no_row(tmp_path: Path) -> None:
+    path = tmp_path / "history"
+    path.mkdir()
+    node = FileNode(path)
     node.write(b"a")
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "writev", lambda descriptor, parts: os.write(descriptor, parts[0]))
-        node.write(b"b")
-        node.write(b"c")
+    node.directory.flush()
+    path.rename(tmp_path / "away")
+    node.write(b"b")
+    node.write(b"c")
+    node.directory.flush()
+    (tmp_path / "away").rename(path)
     assert node.revision == 4 and node.maintain() == []
-    assert [os.strerror(errno.ENOSPC) in problem for problem in node.problems] == [True]
+    assert [os.strerror(errno.ENOENT) in problem for problem in node.problems] == [True]
+    node.maintain()
     node.write(b"d")
     assert changes_of(node.read(3)).compacted and keys_of(node.read(4)) == [b"d"]
+
+
+def test_a_frozen_disk_blocks_no_append_and_the_backlog_is_bounded(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(directory, "QUEUED_BYTES_MAX", 4)
+    files = HistoryDirectory(tmp_path)
+    os.mkfifo(tmp_path / "1.v1")  # opening it blocks until it has a reader
+    files.append("1.v1", b"a", b"b")
+    files.append("2.v1", b"c", b"d")
+    with pytest.raises(OSError, match="waiting for the disk"):
+        files.append("2.v1", b"e", b"f")
+    with (tmp_path / "1.v1").open("rb") as pipe, files.open("2.v1") as file:
+        assert (pipe.read(), file.read()) == (b"ab", b"cd")
 
 
 def test_files_are_advised_while_an_archive_or_a_mirror_reads() -> None:
@@ -249,14 +267,12 @@ def test_files_are_advised_while_an_archive_or_a_mirror_reads() -> None:
     assert node.watches.advice()
 
 
-def test_many_replicas_share_few_descriptors(tmp_path: Path, monkeypatch) -> None:
+def test_more_files_than_descriptors_are_all_written(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(directory, "DESCRIPTORS_MAX", 3)
     files = HistoryDirectory(tmp_path)
     names = [f"{number}.v1" for number in range(6)]
     for name in names * 2:
         files.append(name, b"x", b"y")
-        assert len(files._descriptors) <= 3
-    files.close_descriptors()
     (tmp_path / "notes.txt").touch()
     assert files.sizes() == dict.fromkeys(names, 4)
 

@@ -8,15 +8,15 @@ Invariants:
   power loss, and of running an older release in between.
 - A failed write or read shortens the history, and never stops the node.
 
-A batch is appended right after the engine's write. That is durable only with a later flush, so after a crash of the
-process the files are normally ahead of the rows. `upkeep.py` does the blocking work that can wait.
+A batch is queued for its file right after the engine's write. That is durable only with a later flush, so after a crash
+of the process the files are normally ahead of the rows. `upkeep.py` does the blocking work.
 """
 
 from __future__ import annotations
 
 import errno
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -114,6 +114,21 @@ class HistoryFiles:
         self.bytes_max = min(self.limits.bytes_max, available)
         self.trim()
 
+    def drop_unwritten(self, failures: Mapping[str, str]) -> None:
+        """Shorten the histories of files with a failed append. `failures`: the reason for each, by file name."""
+        if not failures:
+            return
+        for files in self.replicas:
+            failed = [segment for segment in files.segments if segment.file_name in failures]
+            if failed:
+                files.drop_oldest(files.segments.index(failed[-1]) + 1)
+                self.note_failed_write(files, failures[failed[-1].file_name])
+
+    def note_failed_write(self, files: ReplicaFiles, reason: str | None) -> None:
+        self.paused.add(files)
+        self.losses += 1
+        self.report(f"history files cannot be written ({reason}), so history is lost: check the disk")
+
     def trim(self) -> None:
         """The longest history loses its oldest segment first, so a busy table does not cost quiet ones theirs."""
         if self.bytes_max < self.limits.bytes_max and self.size >= self.bytes_max:
@@ -194,9 +209,7 @@ class ReplicaFiles:
         try:
             node.directory.append(segment.file_name, head, data)
         except OSError as error:
-            node.paused.add(self)
-            node.losses += 1
-            node.report(f"history files cannot be written ({error.strerror}), so history is lost: check the disk")
+            node.note_failed_write(self, error.strerror)
             self.reset(last)
             return
         size = len(head) + len(data)

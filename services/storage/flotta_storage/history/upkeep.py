@@ -97,7 +97,7 @@ class HistoryUpkeep:
 
     def close(self) -> None:
         """Sync what is left. Blocking."""
-        self._directory.close_descriptors()
+        self._directory.flush()
         if self.files.unsynced:
             try:
                 self._directory.sync(self.files.unsynced)
@@ -127,7 +127,7 @@ class HistoryUpkeep:
         while True:
             try:
                 await to_thread(self._directory.create)  # an operator may have removed it
-                self._directory.close_descriptors()
+                await to_thread(self._directory.flush)
                 await self._delete_obsolete()
                 space = await to_thread(disk_space_of, self._directory.path, self._reserve_bytes)
                 spare_bytes = space.free_bytes - int(RESERVES_FREE * space.reserve_bytes)
@@ -138,6 +138,7 @@ class HistoryUpkeep:
                 self.files.maintain(spare_bytes)
             except OSError as error:
                 self._report_error("maintained", error)
+            self.files.drop_unwritten(self._directory.take_failures())
             await asyncio.sleep(CLEAN_S)
 
     async def _delete_obsolete(self) -> None:
