@@ -246,7 +246,7 @@ class PeerBook:
 
     def note_start(self, node_num: int, start: Start) -> None:
         """Remember the raised number of a recorded start. Each peer sends one every minute, so it is only stored with
-        the next other change, or by `flush`."""
+        the next other change, or by `flush`. Blocks while another thread stores one."""
         with self._writing:
             self._by_num = {**self._by_num, node_num: replace(self._by_num[node_num], start=start)}
             self._is_unsaved = True

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import flotta_native
 from flotta_runtime.process.disk_space import NO_SPACE_ERRNOS
-from flotta_runtime.threads import ThreadPool
+from flotta_runtime.threads import ThreadPool, to_thread
 
 from flotta_consensus.api import Failpoints, StateCorrupt
 from flotta_consensus.core.effects import BuildSnapshot, Effects, Flush, HostEvent, InstallSnapshot, SendSnapshot
@@ -99,10 +99,11 @@ class SlowWork:
 
     async def _send(self, offer: SendSnapshot) -> None:
         path = self._files.path_of(SnapshotManifest.decode(offer.manifest))
-        ok = path.exists() and await self._transport.send_snapshot(
+        ok = await to_thread(path.exists) and await self._transport.send_snapshot(
             offer, path, lambda: self._driver.snapshot_progress(offer)
         )
-        self._driver.snapshot_sent(offer, ok, file_lost=not ok and not path.exists())
+        is_lost = not ok and not await to_thread(path.exists)
+        self._driver.snapshot_sent(offer, ok, file_lost=is_lost)
 
     async def _install(self, install: InstallSnapshot) -> None:
         self._failpoints.reach("consensus.before_install")

@@ -18,7 +18,7 @@ from pathlib import Path
 from flotta_proto.flotta import raft_pb2
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.system import sync_directory, sync_file
-from flotta_runtime.threads import to_thread
+from flotta_runtime.threads import ThreadPool, to_thread
 
 from flotta_consensus.api import Failpoints
 from flotta_consensus.core.effects import SendSnapshot
@@ -108,18 +108,17 @@ class SnapshotReceiver:
             group = header.group_id
             self._groups[group] = f"receiving a snapshot of {self._account.name_of(group)}"
             path = directory / incoming_name(group, header.index, header.sha256)
-            if not path.exists():
+            if not await to_thread(path.exists):
                 await self._claim(header, directory, 0)
                 self._account.publish()
-                part = path.with_name(f"{path.name}.{uuid.uuid4().hex}.part")
-                descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+                part = _PartFile(path)
                 try:
+                    await part.create()
                     yield raft_pb2.SnapshotReceipt(send_data=True)
-                    await self._receive(chunks, header, directory, descriptor)
-                    os.replace(part, path)
+                    await self._receive(chunks, header, directory, part)
+                    await part.commit()
                 finally:
-                    os.close(descriptor)
-                    part.unlink(missing_ok=True)
+                    await part.close()
             # Even if the file existed: an earlier attempt may have failed at this very step.
             await to_thread(sync_directory, directory)
             self._failpoints.reach("consensus.after_incoming_sync")
@@ -146,7 +145,7 @@ class SnapshotReceiver:
         chunks: AsyncIterator[raft_pb2.SnapshotChunk],
         header: raft_pb2.SnapshotChunk.Header,
         directory: Path,
-        descriptor: int,
+        part: _PartFile,
     ) -> None:
         digest = hashlib.sha256()
         size = 0
@@ -155,7 +154,7 @@ class SnapshotReceiver:
             if len(chunk.data) > _SLICE_BYTES_MAX or size > header.total_bytes:
                 raise SnapshotRefused(f"the snapshot has more than the announced {header.total_bytes} bytes")
             digest.update(chunk.data)
-            await to_thread(append, descriptor, chunk.data, size)
+            await part.append(chunk.data, size)
             self.coming[header.group_id] = (size, header.total_bytes)
             await self._claim(header, directory, size)
         if size != header.total_bytes or digest.digest() != header.sha256:
@@ -163,7 +162,45 @@ class SnapshotReceiver:
                 f"the snapshot is corrupt: {size} of {header.total_bytes} bytes arrived, or the checksum is wrong"
             )
         self._failpoints.reach("consensus.before_incoming_sync")
-        await to_thread(sync_file, descriptor)
+        await part.sync()
+
+
+class _PartFile:
+    """A snapshot under a temporary name. One thread does the steps in order, so `close` follows a cancelled step."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._part = path.with_name(f"{path.name}.{uuid.uuid4().hex}.part")
+        self._descriptor = -1
+        self._thread = ThreadPool(1, "flotta-snapshot")
+
+    async def create(self) -> None:
+        def create() -> None:
+            self._descriptor = os.open(self._part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+
+        await self._run(create)
+
+    async def append(self, data: bytes, size: int) -> None:
+        await self._run(lambda: append(self._descriptor, data, size))
+
+    async def sync(self) -> None:
+        await self._run(lambda: sync_file(self._descriptor))
+
+    async def commit(self) -> None:
+        await self._run(lambda: os.replace(self._part, self._path))
+
+    async def close(self) -> None:
+        """Also deletes the file unless it was committed."""
+
+        def close() -> None:
+            if self._descriptor >= 0:
+                os.close(self._descriptor)
+                self._part.unlink(missing_ok=True)
+
+        await asyncio.shield(self._run(close))
+
+    def _run(self, step: Callable[[], None]) -> asyncio.Future[None]:
+        return asyncio.get_running_loop().run_in_executor(self._thread, step)
 
 
 async def _header(chunks: AsyncIterator[raft_pb2.SnapshotChunk], node_num: int) -> raft_pb2.SnapshotChunk.Header:

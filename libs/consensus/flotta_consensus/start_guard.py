@@ -109,7 +109,7 @@ class StartGuard:
             if not remember:
                 return
             if judgement is Judgement.LATER:
-                peers.note_start(number, shown)
+                await to_thread(peers.note_start, number, shown)
             elif judgement is not Judgement.KNOWN:
                 await to_thread(peers.update, number, start=shown)
             if judgement is Judgement.RESTARTED and known is not None:

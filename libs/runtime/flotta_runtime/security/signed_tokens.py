@@ -71,7 +71,7 @@ class SignedTokens:
         self._log = get_logger("signed tokens")
         if settings.token_keys_file is not None:
             try:
-                self._read(settings.token_keys_file)
+                self._use(self._read_changes(settings.token_keys_file))
             except (OSError, ValueError) as error:
                 raise StartupError(f"token_keys_file {settings.token_keys_file}: {error}") from error
         credentials.verify = self.verify
@@ -136,7 +136,7 @@ class SignedTokens:
         while True:
             await asyncio.sleep(LOOK_S)
             try:
-                self._read(path)
+                self._use(await asyncio.to_thread(self._read_changes, path))
                 self._trouble = ""
             except NoKeys as error:  # keys that were removed from the file must not stay valid
                 self._of_file = ()
@@ -148,13 +148,19 @@ class SignedTokens:
                     text = "the replaced keys cannot be used; keeping the old ones"
                     self._log.error(text, reason=self._trouble)
 
-    def _read(self, path: Path) -> None:
+    def _read_changes(self, path: Path) -> str | None:
+        """The text of the file; None if it is unchanged. Blocks."""
         status = path.stat()
         # Files of reproducible images all have one modification time, so that alone is not enough.
         stamp = (status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino)
-        if stamp != self._read_stamp:
-            text = read_text(path)
-            self._read_stamp = stamp  # before parsing, so that an unusable file is logged once
+        if stamp == self._read_stamp:
+            return None
+        text = read_text(path)
+        self._read_stamp = stamp  # before parsing, so that an unusable file is logged once
+        return text
+
+    def _use(self, text: str | None) -> None:
+        if text is not None:
             found = keys_in(text)
             for reason in found.left_out:
                 self._log.warning("a key in the file is ignored", reason=reason)

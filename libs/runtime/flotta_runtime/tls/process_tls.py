@@ -75,6 +75,15 @@ def load(files: TlsFiles) -> CheckedTls:
     raise TlsError("the TLS files keep changing; replace them once, and start again")
 
 
+@dataclass(frozen=True, slots=True)
+class TlsChange:
+    """Replaced files: their content, or why it cannot be used."""
+
+    signature: object
+    loaded: CheckedTls | None
+    error: str = ""
+
+
 class Tls:
     """The TLS of one process. Raises TlsError if its files cannot be used."""
 
@@ -82,7 +91,7 @@ class Tls:
         self.files = files
         self.mode = mode
         self.plaintext_clients = PlaintextClients()
-        self._seen = files.signature()  # before the files are read, so that no replacement is missed
+        self._seen: object = files.signature()  # before the files are read, so that no replacement is missed
         self._loaded = load(files)
         self.generation = 0
         self._doubt = ""
@@ -118,23 +127,33 @@ class Tls:
         self._takers.append(take)
 
     def refresh(self) -> bool:
-        """Check for replaced files, which only this call does. True if it has put new content into force.
+        """`read_changes` and `apply` in one step."""
+        return self.apply(self.read_changes())
 
-        Raises TlsError once for a replacement that cannot be used. Cheap while nothing changes.
-        """
-        found = self.files.signature()
-        if found == self._seen:
+    def read_changes(self) -> TlsChange | None:
+        """Read the files if they were replaced. Cheap while nothing changes. Blocks, and may run in any thread."""
+        signature = self.files.signature()
+        if signature == self._seen:
+            return None
+        try:
+            return TlsChange(signature, load(self.files))
+        except ValueError as error:
+            return TlsChange(signature, None, str(error))
+
+    def apply(self, change: TlsChange | None) -> bool:
+        """True if this has put new content into force. Raises TlsError once for a replacement that cannot be used."""
+        if change is None:
             doubt, self._doubt = self._doubt, ""
             if doubt:
                 raise TlsError(doubt)
             return False
-        self._seen = found
-        self._doubt = ""
+        self._seen = change.signature
+        self._doubt = change.error
+        loaded = change.loaded
+        if loaded is None or loaded.content == self.content:
+            return False
         taken: list[Callable[[TlsContent], object]] = []
         try:
-            loaded = load(self.files)
-            if loaded.content == self.content:
-                return False
             for take in self._takers:
                 take(loaded.content)
                 taken.append(take)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from flotta_runtime.logging import get_logger
+from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.tls.certificate_warnings import CertificateWarnings
 from flotta_runtime.tls.process_tls import Tls, TlsError
@@ -36,8 +37,7 @@ async def follow_files(
                 log.info("certificate", reason=found.remark)
         await asyncio.sleep(look_ms / 1000)
         try:
-            # Not in a thread: this costs a few stats, except in the rare case that a file changed.
-            replaced = tls.refresh()
+            replaced = tls.apply(await to_thread(tls.read_changes))
         except TlsError as error:
             reason = re.sub(r"(?<![\w/.-])(?=tls_)", prefix, str(error))
             log.error("the replaced TLS files cannot be used; keeping the old ones", reason=reason)

@@ -154,7 +154,7 @@ class Copier:
     async def _new_path(self, directory: str) -> Path:
         if in_s3(directory):
             raise InvalidArgument(f"directory: {directory!r:.100} is in S3, which is supported only for archives")
-        path = self.path(directory)
+        path = await asyncio.to_thread(self.path, directory)
         # The system reports this only once the parent exists.
         if (size := max(len(os.fsencode(name)) for name in path.parts)) > FILE_NAME_BYTES_MAX:
             text = f"directory: {directory!r:.100} has a name of {size} bytes; the limit is {FILE_NAME_BYTES_MAX}"
@@ -179,7 +179,7 @@ class Copier:
         self, directory: str, spec: RestoreSpec, until: RestorePoint | None = None
     ) -> PlannedRestore:
         """What `begin_restore` would do now. Raises the errors that it would raise. Changes nothing."""
-        path = self.path(directory)
+        path = await asyncio.to_thread(self.path, directory)
         store = open_s3(parse_s3(directory), self._s3) if in_s3(directory) else None
         unfinished = await self._coordinators.unfinished()
         state = await self._coordinators.state(all_tables=True)
@@ -219,7 +219,7 @@ class Copier:
 
     async def archived_tables(self, directory: str, at: RestorePoint | None) -> ArchivedTables:
         """The tables in an archive at a time, and whether each can be restored; None: in its newest state."""
-        path = self.path(directory)
+        path = await asyncio.to_thread(self.path, directory)
         store = open_s3(parse_s3(directory), self._s3) if in_s3(directory) else FolderStore(path)
         try:
             return await _once_listed(partial(backup_json.archived_tables, ArchiveReader(store), at))
@@ -251,14 +251,14 @@ class Copier:
 
     async def abandon(self, directory: str) -> pb.OrderResponse:
         """Drop the tables that a running or interrupted restore has made. `default` is emptied instead."""
-        path = self.path(directory)
+        path = await asyncio.to_thread(self.path, directory)
         found = await self._coordinators.unfinished()
-        named = self._named(path)
+        named = await asyncio.to_thread(self._named, path)
         unfinished = found.tables if found is not None else []
         made = await asyncio.to_thread(
             made_backups, path, {path.with_name(Path(one.directory).name) for one in unfinished}
         )
-        ours = {named, *map(self._named, made)}
+        ours = await asyncio.to_thread(lambda: {named, *map(self._named, made)})
         tables = [one.table_id for one in unfinished if one.directory in ours]
         if not tables:
             others = name_some(sorted({one.directory for one in unfinished}))
@@ -282,7 +282,8 @@ class Copier:
         return str(path.relative_to(self._root.resolve())) if self._root is not None else str(path)
 
     def path(self, directory: str) -> Path:
-        """The path of a directory that a caller names; always inside the root. For an archive in S3, its stand-in."""
+        """The path of a directory that a caller names; always inside the root. For an archive in S3, its stand-in.
+        Blocks."""
         if self._root is None:
             raise PreconditionFailed("directory: this admin service has no backup directory; set backup_dir")
         root = self._root.resolve()

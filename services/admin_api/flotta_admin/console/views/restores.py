@@ -36,7 +36,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         sizes = {}
         if not found.is_archive and found.is_complete and not found.corruption:
             await check_disk(context)
-            manifest = await asyncio.to_thread(read_manifest, context.copier.path(name))
+            manifest = await asyncio.to_thread(lambda: read_manifest(context.copier.path(name)))
             sizes = {table.name: table for table in manifest.tables}
         names = [table for table in sorted(found.tables) if q in table and table > after]
         return visit.show(
