@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 /// The first segment is small. Each next one is four times as large, up to the configured size.
 const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
@@ -207,6 +208,7 @@ impl Log {
         if !self.has_records() {
             return Ok(false);
         }
+        self.sync_times.begin();
         self.failpoints.pass(points::BEFORE_APPEND)?;
         let needed = frame::frame_bytes(self.buffer.len() - frame::HEADER_BYTES) as u64;
         let rotate = !self.fresh && self.offset + needed > self.header.capacity;
@@ -221,6 +223,7 @@ impl Log {
             self.live.apply(change, self.header.number);
         }
         self.remove_dead_segments()?;
+        self.sync_times.end();
         self.prepare_spare();
         Ok(rotate)
     }
@@ -248,9 +251,9 @@ impl Log {
         self.buffer.truncate(length);
         self.failpoints.pass(points::AFTER_APPEND)?;
         self.failpoints.pass(points::BEFORE_SYNC)?;
-        self.sync_times.begin();
+        let began = Instant::now();
         self.file.sync().map_err(|error| failed("syncing", error))?;
-        self.sync_times.end();
+        self.sync_times.ended.add(began.elapsed());
         self.failpoints.pass(points::AFTER_SYNC)?;
         self.stats.syncs += 1;
         self.stats.frames += 1;

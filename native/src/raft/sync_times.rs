@@ -1,9 +1,11 @@
 //! Durations of the syncs of the log's frames. Only the log's thread writes them. Any thread can read them, even while
 //! a sync hangs.
+//!
+//! A sync is under way during all of its flush, because a frozen file system blocks the write before it.
 
 use crate::metrics::Times;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 #[derive(Debug)]
 pub struct SyncTimes {
@@ -14,14 +16,13 @@ pub struct SyncTimes {
 }
 
 impl SyncTimes {
-    /// A sync begins. `end` counts it. After a failed sync the host ends.
+    /// A flush begins. After a failed one the host ends.
     pub fn begin(&self) {
         self.began_ns.store(self.now_ns(), Relaxed);
     }
 
     pub fn end(&self) {
-        let began_ns = self.began_ns.swap(0, Relaxed);
-        self.ended.add(Duration::from_nanos(self.now_ns() - began_ns));
+        self.began_ns.store(0, Relaxed);
     }
 
     /// How long the present sync has taken so far; 0: there is none.
@@ -47,18 +48,16 @@ impl Default for SyncTimes {
 mod tests {
     use super::*;
     use std::thread::sleep;
+    use std::time::Duration;
 
     #[test]
-    fn sync_is_visible_while_running_and_counted_afterwards() {
+    fn sync_is_visible_while_running() {
         let times = SyncTimes::default();
-        let counted = || times.ended.seen().0.iter().sum::<u64>();
-        assert_eq!((times.under_way_ns(), counted()), (0, 0));
+        assert_eq!(times.under_way_ns(), 0);
         times.begin();
         sleep(Duration::from_millis(6));
         assert!(times.under_way_ns() >= 6_000_000);
-        assert_eq!(counted(), 0);
         times.end();
-        assert_eq!((times.under_way_ns(), counted()), (0, 1));
-        assert!(times.ended.seen().1 >= 6_000_000);
+        assert_eq!(times.under_way_ns(), 0);
     }
 }

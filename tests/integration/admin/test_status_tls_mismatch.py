@@ -106,6 +106,17 @@ async def test_recovery_is_not_advised_while_dead_nodes_still_run(cluster, files
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
 
 
+async def test_stalled_node_is_not_blamed_on_the_network(monkeypatch):
+    async def hang(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("flotta_runtime.rpc.server._Health.Check", hang)
+    async with port(None) as address:
+        state = pb.ClusterState(nodes={"n": pb.NodeRecord(node_id="n", address=address, status=pb.DEAD)})
+        (finding,) = await of_silent_processes(state, (), None)
+    assert "check its disk" in finding.text and "network" not in finding.text
+
+
 async def test_new_node_is_not_mistaken_for_its_dead_predecessor():
     """As on Kubernetes, where a pod that has lost its volume returns as another node."""
     async with port(None) as address:

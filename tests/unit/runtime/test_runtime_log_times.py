@@ -1,9 +1,13 @@
-"""Prometheus metrics for the sync times of the log."""
+"""Metrics and notices about the sync times of the log."""
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import flotta_native
+from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.log_sync_metrics import LogSyncMetrics
 
 
@@ -20,3 +24,12 @@ def test_sync_histogram_and_current_sync_time_are_exported() -> None:
     assert "flotta_log_sync_seconds_count 4.0" in lines
     assert "flotta_log_sync_seconds_sum 9.5" in lines
     assert "flotta_log_sync_under_way_seconds 2.0" in lines
+
+
+def test_one_hanging_sync_is_a_notice_without_a_further_check(tmp_path: Path) -> None:
+    under_way_ns = 0
+    disk = DiskWatch(tmp_path, 0, SYSTEM_CLOCK)
+    disk.look(lambda: ([], 0, under_way_ns))
+    assert disk.slow() == ""
+    under_way_ns = 11 * 10**9
+    assert "has not responded for 11 s: check the disk" in disk.slow()

@@ -26,6 +26,7 @@ from flotta_runtime.threads import to_thread
 
 LOOK_MS: Final = 500
 RESERVE_LOOK_MS: Final = 100  # the entries of other nodes can use up the reserve within a second
+HANG_S: Final = 10  # a longer sync means that the disk does not respond
 _QUICK_SLOTS: Final = sum(bound_us <= SLOW_MS * 1_000 for bound_us in flotta_native.TIME_BOUNDS_US)
 
 
@@ -43,6 +44,14 @@ def disk_id_of(folder: Path) -> int:
     return int.from_bytes(hashlib.sha256(f"{system.kernel_id()} {folder.stat().st_dev}".encode()).digest()[:8])
 
 
+def disk_hang(sync_times: SyncTimes) -> str:
+    """For how long the present sync has hung; empty if it has not."""
+    _, _, under_way_ns = sync_times()
+    if under_way_ns <= HANG_S * 10**9:
+        return ""
+    return f"the disk of the Raft log has not responded for {under_way_ns // 10**9} s"
+
+
 class DiskWatch:
     """`run()` is its only task. It calls `on_fetch` after each check."""
 
@@ -51,6 +60,7 @@ class DiskWatch:
         self._reserve_max_bytes = reserve_max_bytes
         self._clock = clock
         self._syncs = SlowSyncs()
+        self._sync_times: SyncTimes | None = None
         self.room = disk_space_of(folder, reserve_max_bytes)
         self.disk_id = disk_id_of(folder)
 
@@ -75,6 +85,7 @@ class DiskWatch:
         self.room = replace(space, was_reserve=self.room.is_reserve, was_full=self.room.is_full)
 
     def look(self, sync_times: SyncTimes) -> None:
+        self._sync_times = sync_times
         counts, _, under_way_ns = sync_times()
         now_ms = self._clock.monotonic_ms()
         self._syncs.look(sum(counts), sum(counts[_QUICK_SLOTS:]), under_way_ns // 10**6, now_ms)
@@ -88,7 +99,10 @@ class DiskWatch:
         )
 
     def slow(self) -> str:
-        """A notice for the operator; empty unless the disk counts as slow (`slow_syncs.py`)."""
+        """A notice for the operator; empty unless the disk hangs or counts as slow (`slow_syncs.py`)."""
+        # Not from the last check, since `run` may hang with the disk.
+        if self._sync_times is not None and (hang := disk_hang(self._sync_times)):
+            return f"{hang}: check the disk, and whether its file system is frozen"
         if not self._syncs.slow:
             return ""
         lately = self._syncs.lately  # 0 after a minute without a write

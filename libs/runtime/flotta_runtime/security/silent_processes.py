@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 
+import grpc.aio
 from flotta_cluster import older_peers
 from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
@@ -16,6 +17,7 @@ from flotta_cluster.health.findings import (
 )
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
+from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.security.port_probe import probe_port
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_problems import outdated_certificate_at
@@ -23,6 +25,7 @@ from flotta_runtime.tls.process_tls import Tls
 
 ASKED_MAX = 32
 """Limit for the number of silent processes that are probed, and for that of nodes in a TLS rollout."""
+HEALTH_CHECK_S = 2.0
 
 
 async def of_silent_processes(
@@ -38,25 +41,42 @@ async def of_silent_processes(
     silent = {**{address: address for address in others}, **away}
     uses_tls = tls is not None and tls.dials
 
-    def examine(address: str, name: str) -> ClusterFinding | None:
-        if uses_tls and (reason := outdated_certificate_at(address)):
+    async def examine(address: str, name: str) -> ClusterFinding | None:
+        if uses_tls and (reason := await to_thread(outdated_certificate_at, address)):
             return ClusterFinding(CERTIFICATE_ENDS, name, f"{name} is silent: {reason}; replace its tls_cert_file")
-        if name in dead and (probe := probe_port(tls, address)).answers:
-            text = (
-                f"{name} is DEAD for the coordinators, but a process at {address} {probe.mismatch or 'answers'}: check "
-                "the node's log and the network between it and the coordinators, and compare their TLS settings and "
-                "internal tokens"
+        if name not in dead or not (probe := await to_thread(probe_port, tls, address)).answers:
+            return None
+        if not probe.mismatch and await _is_stalled(tls, address):
+            cause = (
+                "accepts connections and serves no request: check its disk, which may hang or be frozen, and its log"
             )
-            return ClusterFinding(NODE_CUT_OFF, name, text)
-        return None
+        else:
+            cause = (
+                f"{probe.mismatch or 'answers'}: check the node's log and the network between it and the "
+                "coordinators, and compare their TLS settings and internal tokens"
+            )
+        return ClusterFinding(
+            NODE_CUT_OFF, name, f"{name} is DEAD for the coordinators, but a process at {address} {cause}"
+        )
 
     asked = [(address, name) for address, name in silent.items() if uses_tls or name in dead][:ASKED_MAX]
     checks = list(_rollout_checks([node for node in nodes if node.status == pb.ALIVE], tls if uses_tls else None))
     findings = await asyncio.gather(
-        *(to_thread(examine, address, name) for address, name in asked),
+        *(examine(address, name) for address, name in asked),
         *(to_thread(_tls_mismatch, *check) for check in checks[:ASKED_MAX]),
     )
     return list(filter(None, findings))
+
+
+async def _is_stalled(tls: Tls | None, address: str) -> bool:
+    """Whether the event loop of a process is blocked. Another thread accepts connections, but health checks need it."""
+    async with open_channel(tls, address, [("grpc.enable_http_proxy", 0)]) as channel:
+        try:
+            await channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=HEALTH_CHECK_S)
+        except grpc.aio.AioRpcError as error:
+            is_connected = channel.get_state() is grpc.ChannelConnectivity.READY
+            return is_connected and error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+    return False
 
 
 def _rollout_checks(nodes: Sequence[pb.NodeRecord], tls: Tls | None) -> Iterator[tuple[pb.NodeRecord, Tls | None, str]]:

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 
 import flotta_native
 from flotta_consensus.groups import Groups
+from flotta_runtime.process.disk_watch import disk_hang
 
 from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.replicas.catching_up import CatchUpTracker, summary
@@ -20,7 +21,6 @@ from flotta_storage.replicas.replica_table import ReplicaTable
 CHECK_MS = 500
 SILENT_CHECKS_MAX = 6  # checks for which a leader may be silent before operators get a notice
 LAG_ENTRIES_MAX = 1_000  # committed entries that a replica of a ready node may still have to apply
-SYNC_SECONDS_MAX = 10  # a longer sync of the Raft log means that its disk does not answer
 LEADERLESS_CHECKS = 20  # checks in a row that find replicas without a leader before operators get a notice
 
 
@@ -101,9 +101,8 @@ class HealthMonitor:
         return f"{replicas} no leader: check that the other nodes are running and can reach this one"
 
     def readiness(self) -> tuple[bool, str]:
-        _, _, under_way_ns = self._host.sync_times()
-        if under_way_ns > SYNC_SECONDS_MAX * 1e9:
-            return False, f"the disk of the Raft log has not responded for {under_way_ns // 10**9} s"
+        if hang := disk_hang(self._host.sync_times):
+            return False, hang
         if self._problems is None:
             return False, "the replicas have not been checked yet"
         if self._problems:
