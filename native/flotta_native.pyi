@@ -1198,6 +1198,8 @@ class RaftHost:
         """Wait for an entry that was proposed here. Returns its tuple of `Polled.applies`. None if it does not come in
         time, or if there is other output too: then `poll` has all of it."""
     def log_stats(self) -> LogStats: ...
+    def find_lost_segment(self) -> str | None:
+        """The path of a needed file of the log that was deleted, truncated or overwritten. Blocks; for any thread."""
     def sync_times(self) -> tuple[list[int], int, int]:
         """The durations of the log's syncs: their number in each slot of TIME_BOUNDS_US, the nanoseconds of all, and
         those of the present one (0: none). Answers while the disk hangs."""

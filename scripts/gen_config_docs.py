@@ -41,7 +41,7 @@ of each and without secrets.
 | exit code of a service | meaning |
 |---|---|
 | 0 | stopped on request |
-| 1 | could not start; one sentence on stderr says why |
+| 1 | could not start, or lost its files; one sentence on stderr says why |
 | 2 | unknown key or invalid value; one sentence names it and the limit |
 | 70 | an invariant or a critical part failed. Nothing was flushed: the next start replays the log |
 | 75 | the stop took more than twice `stop_timeout_ms` and was aborted. Give supervisors a longer kill timeout |

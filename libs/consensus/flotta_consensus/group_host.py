@@ -87,6 +87,10 @@ class GroupHost(Groups):
                 raise
             raise HostClosed(self._closed_because) from error
 
+    def find_lost_file(self) -> str | None:
+        """A needed file of the log that was deleted or truncated. Blocks, and may be called from any thread."""
+        return self._host.find_lost_segment()
+
     def now_ms(self) -> int:
         return time.monotonic_ns() // 1_000_000
 

@@ -158,6 +158,16 @@ class DataDirectory:
                 "missing: restore it, or remove the node and add it again with an empty directory"
             )
 
+    def find_lost_file(self) -> str | None:
+        """The identity file if it is gone, or the directory if another one has taken its place. Blocks."""
+        if not (self.path / IDENTITY_FILE).exists():
+            return str(self.path / IDENTITY_FILE)
+        try:
+            is_same = os.path.samestat(os.fstat(self._lock), (self.path / LOCK_FILE).stat())
+        except FileNotFoundError:  # the next start needs no lock file
+            return None
+        return None if is_same else str(self.path)
+
     def close(self) -> None:
         if self._lock >= 0:
             os.close(self._lock)

@@ -16,6 +16,7 @@ use crate::raft::guard::Change;
 use crate::raft::host::{GroupStatus, Membership};
 use crate::raft::log::LogStats;
 use crate::raft::mix;
+use crate::raft::needed_segments::NeededSegments;
 use crate::raft::options::Options;
 use crate::raft::sync_times::SyncTimes;
 use bytes::Bytes;
@@ -35,6 +36,7 @@ pub struct RaftHost {
     in_runs: bool,
     entry_bytes_max: u64,
     sync_times: Arc<SyncTimes>,
+    segments: Arc<NeededSegments>,
 }
 
 impl RaftHost {
@@ -159,8 +161,16 @@ impl RaftHost {
         });
         let host = host.map_err(open_error)?;
         let sync_times = host.sync_times();
+        let segments = host.needed_segments();
         let clock = if manual { Clock::manual() } else { Clock::System };
-        Ok(RaftHost { runner: Runner::new(host, clock)?, manual, in_runs, entry_bytes_max, sync_times })
+        Ok(RaftHost {
+            runner: Runner::new(host, clock)?,
+            manual,
+            in_runs,
+            entry_bytes_max,
+            sync_times,
+            segments,
+        })
     }
 
     fn notify_fd(&self) -> i32 {
@@ -387,6 +397,10 @@ impl RaftHost {
     fn log_stats(&self, py: Python<'_>) -> PyResult<LogStats> {
         let stats = self.ask(py, |host| Ok(host.log_stats()))?;
         Ok(LogStats { wakes: self.runner.mailbox.wakes.get(), ..stats })
+    }
+
+    fn find_lost_segment(&self, py: Python<'_>) -> Option<String> {
+        py.detach(|| self.segments.find_lost())
     }
 
     fn sync_times(&self) -> (Vec<u64>, u64, u64) {

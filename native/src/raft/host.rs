@@ -12,6 +12,7 @@ use super::files::Files;
 use super::full_followers::DiskState;
 use super::group::{role_number, Group};
 use super::log::{Checkpoint, Log, LogStats, Opened};
+use super::needed_segments::NeededSegments;
 use super::options::Options;
 use super::out::Out;
 use super::record::{Base, Hard, Writer};
@@ -254,6 +255,10 @@ impl<R: Responder> Host<R> {
 
     pub fn sync_times(&self) -> Arc<SyncTimes> {
         self.log.sync_times().clone()
+    }
+
+    pub fn needed_segments(&self) -> Arc<NeededSegments> {
+        self.log.needed_segments().clone()
     }
 
     pub fn log_stats(&self) -> LogStats {

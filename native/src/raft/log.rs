@@ -19,6 +19,7 @@ use super::failpoints::{self as points, Failpoints};
 use super::files::{Files, LogFile};
 use super::frame;
 use super::live_entries::{Change, LiveIndex};
+use super::needed_segments::NeededSegments;
 use super::options::Options;
 use super::record::{entry_bytes, Writer};
 use super::recover::{recover, Active, Recovered};
@@ -96,6 +97,7 @@ pub struct Log {
     spare: Option<Spare>,
     stats: LogStats,
     sync_times: Arc<SyncTimes>,
+    needed: Arc<NeededSegments>,
 }
 
 /// A log and its content, after it was opened.
@@ -136,7 +138,9 @@ impl Log {
             groups, tombstones, node_num, incarnation, live, mut segments, next_sequence, ..
         } = found;
         segments.insert(header.number, offset);
+        let oldest = segments.keys().next().copied().unwrap_or(header.number);
         let log = Log {
+            needed: Arc::new(NeededSegments::new(files.clone(), oldest, header.number)),
             files,
             failpoints,
             segment_bytes: options.segment_bytes,
@@ -170,6 +174,10 @@ impl Log {
 
     pub fn sync_times(&self) -> &Arc<SyncTimes> {
         &self.sync_times
+    }
+
+    pub fn needed_segments(&self) -> &Arc<NeededSegments> {
+        &self.needed
     }
 
     /// Adds records to the next frame. A record that adds or removes entries also needs a `note`.
@@ -284,6 +292,7 @@ impl Log {
         self.offset = segment::HEADER_BYTES as u64;
         self.fresh = true;
         self.segments.insert(next.number, 0);
+        self.needed.add(next.number);
         self.stats.rotations += 1;
         self.failpoints.pass(points::AFTER_ROTATE)
     }
@@ -341,6 +350,7 @@ impl Log {
         while let Some(oldest) = self.segments.keys().next().copied().filter(|oldest| *oldest < keep) {
             self.failpoints.pass(points::BEFORE_SEGMENT_REMOVE)?;
             let name = segment::name(oldest);
+            self.needed.release(oldest);
             // The oldest first, and each durably, so that no crash leaves a gap.
             self.files
                 .remove(&name)

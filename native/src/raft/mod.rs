@@ -4,7 +4,7 @@
 //! - What waits for the application: `outbox`, `delayed_entries` and `backlog`.
 //! - What the I/O thread runs itself: `inline`.
 //! - Answers that need no application: `responder`.
-//! - The log: `log`, `segment`, `frame`, `record`, and `recover` at the start.
+//! - The log: `log`, `segment`, `frame`, `record`, and `recover` at the start. `needed_segments` finds lost files.
 //! - Read barriers for many groups at once: `direct_reads` and `node_beats`.
 //! - How a follower learns of a commit: `commit_notices`.
 //! - How a replica that is far behind gets its entries: `spill` and `catch_up`.
@@ -30,6 +30,7 @@ pub mod inline;
 pub mod live_entries;
 pub mod log;
 pub mod mailbox;
+pub mod needed_segments;
 pub mod node_beats;
 pub mod options;
 pub mod out;

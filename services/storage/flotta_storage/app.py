@@ -17,7 +17,10 @@ from typing import Any, TypeVar
 from flotta_cluster.health.findings import CERTIFICATE_IS_SHORT, PLAINTEXT_ACCEPTED
 from flotta_consensus import failpoints
 from flotta_consensus.api import Failpoints
+from flotta_consensus.group_host import GroupHost
 from flotta_consensus.identity import DataDirectory, IdentityError
+from flotta_consensus.lost_files import watch_files
+from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.failpoints import FAILPOINTS as EMBEDDED_FAILPOINTS
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.errors import StartupError
@@ -256,6 +259,9 @@ class StorageNode:
             backend.notices.add(kind, partial(self._certificates.notice, kind))
         backend.notices.add(PLAINTEXT_ACCEPTED, lambda: "".join(exposure.plaintext_notices(self._network.tls).values()))
         await backend.run(self._supervisor)
+        assert isinstance(backend.engine, RocksEngine) and isinstance(backend.host, GroupHost)
+        checks = (self.directory.find_lost_file, backend.host.find_lost_file, backend.engine.find_lost_file)
+        self._supervisor.spawn("files", watch_files(*checks))
         self._requests.telemetry.watch_backend(
             backend, self.replicas, self.model.table_name, armada=self._settings.regatta_metrics
         )

@@ -123,7 +123,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         self._founders = Founders(tuple(sorted(members.items())), node)
         self._members = MemberList(self._founders)
         self._options = NodeOptions(
-            data_dir=Path(path).expanduser(),
+            data_dir=Path(path).expanduser().absolute(),  # the program may change its working directory
             space=SPACE,
             group=GROUP,
             tokens=(token or default_token(members),),

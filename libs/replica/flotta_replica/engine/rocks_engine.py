@@ -41,6 +41,7 @@ from flotta_replica.api import Row
 from flotta_replica.engine.column_families import DEFAULT_FAMILY, ColumnFamilies
 from flotta_replica.engine.corrupt_files import CorruptFiles
 from flotta_replica.engine.garbage import CHECK_MS, STEP_BYTES, Contents, Deletes, job_input_bytes, step_ranges
+from flotta_replica.engine.needed_files import find_missing
 from flotta_replica.engine.properties import (
     contents_of,
     files_of,
@@ -154,7 +155,19 @@ class RocksEngine:
 
     def _forget_files(self) -> None:
         if self._files.names:
-            self._files.keep_only([str(file["name"]).lstrip("/") for file in self._families.db().live_files()])
+            self._files.keep_only(self._table_files())
+
+    def _table_files(self) -> list[str]:
+        return [str(file["name"]).lstrip("/") for file in self._families.db().live_files()]
+
+    def find_lost_file(self) -> str | None:
+        """A needed file that was deleted. Blocks, and may be called from any thread."""
+
+        def table_files() -> set[str]:
+            with self._lock:
+                return set() if self._is_closed else set(self._table_files())
+
+        return find_missing(Path(self._path), table_files)
 
     def _is_readable(self, space: Space) -> bool:
         """Read the whole space. Unreadable rows are recorded in `corrupt_spaces`."""

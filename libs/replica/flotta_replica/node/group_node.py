@@ -24,6 +24,7 @@ from flotta_consensus.group_host import GroupHost, HostOptions, MissingMachine
 from flotta_consensus.groups import HostClosed
 from flotta_consensus.identity import DataDirectory, IdentityError
 from flotta_consensus.link_transport import LINK_KEEPALIVE_MS, LinkTransport
+from flotta_consensus.lost_files import watch_files
 from flotta_consensus.snapshot_files import SnapshotCorrupt
 from flotta_consensus.tasks import wait_for_event
 from flotta_runtime.clock import Clock
@@ -252,6 +253,10 @@ class GroupNode:
         host.on_role(lambda _: self._wake_leave())
         host.on_event(self._on_event)
         self.tasks.spawn("raft", host.run())
+        assert self._engine is not None
+        self.tasks.spawn(
+            "files", watch_files(self.directory.find_lost_file, host.find_lost_file, self._engine.find_lost_file)
+        )
         if group not in host.groups():
             voters = self.machine.members().voters
             await host.create_group(group, replica_id(number, 1), voters, self.machine)
