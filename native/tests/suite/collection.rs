@@ -4,6 +4,27 @@ use crate::common::*;
 use flotta_native::raft::failpoints;
 use std::collections::BTreeSet;
 
+#[test]
+fn only_segments_that_others_delete_are_lost() {
+    use flotta_native::raft::files::Files;
+    let disk = flotta_native::raft::simdisk::SimDisk::new(1);
+    let mut host = lone(&disk, &[]);
+    let needed = host.needed_segments();
+    for request in 1..=150u64 {
+        put(&mut host, GROUP, request, &request.to_le_bytes().repeat(60)).unwrap();
+        if request % 25 == 7 {
+            host.compact(GROUP, request - 5).unwrap();
+        }
+        assert_eq!(needed.find_lost(), None);
+    }
+    assert!(host.log_stats().removed > 0 && host.log_stats().segments > 1);
+    let dir = disk.dir(DIR);
+    for name in dir.list().unwrap().iter().rev() {
+        dir.remove(name).unwrap();
+        assert_eq!(needed.find_lost(), Some(dir.describe(name)));
+    }
+}
+
 /// One node writes, compacts and begins segments. A power cut ends it at pass n of each failpoint.
 #[test]
 fn power_cuts_during_rotation_and_collection_lose_nothing_synced() {

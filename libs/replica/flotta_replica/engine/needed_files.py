@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -17,7 +16,7 @@ def find_missing(directory: Path, table_files: Callable[[], set[str]]) -> str | 
         if missing:
             missing &= _needed(directory, table_files)
     except FileNotFoundError as error:
-        return os.fspath(error.filename)
+        return str(error.filename)
     return str(directory / min(missing)) if missing else None
 
 

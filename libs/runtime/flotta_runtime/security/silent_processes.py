@@ -71,8 +71,9 @@ async def of_silent_processes(
 async def _is_stalled(tls: Tls | None, address: str) -> bool:
     """Whether the event loop of a process is blocked. Another thread accepts connections, but health checks need it."""
     async with open_channel(tls, address, [("grpc.enable_http_proxy", 0)]) as channel:
+        check = channel.unary_unary("/grpc.health.v1.Health/Check", bytes, bytes)
         try:
-            await channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=HEALTH_CHECK_S)
+            await check(b"", timeout=HEALTH_CHECK_S)
         except grpc.aio.AioRpcError as error:
             is_connected = channel.get_state() is grpc.ChannelConnectivity.READY
             return is_connected and error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
