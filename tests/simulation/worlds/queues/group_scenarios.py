@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any
 from unittest.mock import patch
 
-from flotta import AsyncClient
+from flotta import AsyncClient, outside_transaction
 from flotta_gateway.cross_shard.commit import _Commit
 
 from tests.simulation.worlds.queues.checker import ACK, BURY, RETRY, JobRecord, require
@@ -69,7 +69,8 @@ class GroupScenarios:
         async def lose_conflict(t: Any) -> None:
             if await t.get("spoiler") is not None:
                 raise _Refused
-            await self._client.put("spoiler", "")
+            with outside_transaction():
+                await self._client.put("spoiler", "")
             t.put("spoiler", "")
             self._enqueue_with_row(t, body)
 
