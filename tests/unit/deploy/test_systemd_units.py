@@ -11,6 +11,7 @@ import re
 import shlex
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -83,6 +84,12 @@ def test_each_service_may_write_where_its_settings_say() -> None:
         assert f'{setting} = "/var/lib/{folder}"' in (UNITS / f"{name}.toml").read_text()
     template = (UNITS / "flotta-storage@.service").read_text()
     assert " --data-dir /var/lib/flotta/node-%i\nStateDirectory=flotta/node-%i\n" in template
+
+
+def test_setting_appended_to_a_file_is_at_the_top_level() -> None:
+    files = sorted(UNITS.glob("*.toml"))
+    assert files
+    assert [file.name for file in files if "added" not in tomllib.loads(f"{file.read_text()}added = 1")] == []
 
 
 def test_bad_setting_exits_with_a_code_that_prevents_restart(tmp_path: Path) -> None:
