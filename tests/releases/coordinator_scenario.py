@@ -162,6 +162,23 @@ def note_starts(cluster: Cluster) -> Fields:
     return {"starts": [{"node_id": name, "number": max(1, number), "start_id": "a" * 32} for name in names]}
 
 
+ARCHIVES = ("/backups/archive", "s3://bucket/folder")
+
+
+def expect_archive(cluster: Cluster) -> Fields:
+    random = cluster.random
+    replaces = random.sample(ARCHIVES, random.choice((0, 0, 2)))
+    return {"place": random.choice(ARCHIVES), "writer": random.choice(("db1:8089", "db2:8089")), "replaces": replaces}
+
+
+def mark_archive_stopped(cluster: Cluster) -> Fields:
+    return {"place": cluster.random.choice(ARCHIVES)}
+
+
+def end_archives(cluster: Cluster) -> Fields:
+    return {"places": [cluster.random.choice(ARCHIVES)]}
+
+
 def init_shards(cluster: Cluster) -> Fields:
     return {"num_shards": 3, "replication_factor": 3, "revision_base": 0}
 
@@ -727,7 +744,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     rotate_credential, set_grant, create_namespace, hold_default, restore_tables, finish_restore, abandon_restore,
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
-    mirror_indexes,
+    mirror_indexes, expect_archive, mark_archive_stopped, end_archives,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -68,6 +68,7 @@ class Feature(enum.Enum):
     EXTENDED_PUTS = 26, "the steps rewrite and put_unless"
     SCHEDULE_STATES = 26, "schedules without overlap"  # `no_overlap` and `error` in a schedule's row
     GROUP_TURNS = 26, "groups that take turns"  # an older leader would report such jobs as overdue
+    EXPECTED_ARCHIVES = 27, "a record of archives"  # expect_archive, mark_archive_stopped, end_archives
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

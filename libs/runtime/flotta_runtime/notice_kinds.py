@@ -1,4 +1,4 @@
-"""Kinds of notices that programs compare. A process sends a notice about itself with its heartbeats."""
+"""Notices, and their kinds, which programs compare. A process sends a notice about itself with its heartbeats."""
 
 from __future__ import annotations
 
@@ -12,6 +12,17 @@ ROWS_UNREADABLE: Final = "rows-unreadable"
 CATCHING_UP: Final = "catching-up"
 KEYS_BLOCKED: Final = "keys-blocked"
 CERTIFICATE_ENDS: Final = "certificate-ends"
+CERTIFICATE_REJECTED: Final = "certificate-rejected"
+TOKEN_KEYS_REJECTED: Final = "token-keys-rejected"
+MIRROR_TOKEN_REJECTED: Final = "mirror-token-rejected"
 ARCHIVE_FAILING: Final = "archive-failing"
 MIRROR_OPEN: Final = "mirror-open"
 MIRROR_STOPPED: Final = "mirror-stopped"
+
+REASON_CHARS_MAX: Final = 500  # the coordinators refuse an announcement with a notice of over 1,000 characters
+
+
+def rejection_notices(kind: str, what: str, reason: str) -> dict[str, str]:
+    """The notice about replaced files that a running process cannot use. Empty without a reason."""
+    text = f"rejected its new {what}: {reason[:REASON_CHARS_MAX]}; the process cannot restart until you correct this"
+    return {kind: text} if reason else {}

@@ -162,7 +162,8 @@ class AdminService:
         self._supervisor.spawn("credentials", self._follow())
         self._supervisor.spawn("figures", self.context.figures.run(), critical=False)
         self._supervisor.spawn("readiness", self._watch_readiness())
-        self._presence = AdminPresence(self._coordinators, self._http.listen, self._notices)
+        archive = "" if self._archiver is None else self._archiver.report.place
+        self._presence = AdminPresence(self._coordinators, self._http.listen, archive, self._notices)
         self._supervisor.spawn("presence", self._presence.run())
         self._supervisor.spawn("backup times", self._backup_times.run(self.context.known_map), critical=False)
         if self._archiver is not None:
@@ -198,6 +199,8 @@ class AdminService:
 
     def _notices(self) -> dict[str, str]:
         found = self._certificates.notices() | exposure.plaintext_notices(self._tls) | self._admin_keys.notices()
+        if self._signed is not None:
+            found |= self._signed.notices()
         if self._archiver is not None and (problem := self._archiver.report.problem(SYSTEM_CLOCK.wall_ms())):
             found[ARCHIVE_FAILING] = problem
         elif self._keep_warning:

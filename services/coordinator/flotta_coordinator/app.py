@@ -48,6 +48,7 @@ from flotta_coordinator.api import (
     wire,
 )
 from flotta_coordinator.api.watch import Watchers
+from flotta_coordinator.archive_monitor import monitor_archives
 from flotta_coordinator.cluster_metrics import ClusterMetrics
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
@@ -291,6 +292,7 @@ class CoordinatorApp:
         tasks.spawn("background checks", self.checker.run(), critical=False)
         tasks.spawn("idle links", self.node.transport.check_links(lambda: self.node.machine.members().nodes()))
         tasks.spawn("peer reports", poll_peers(self.member))
+        tasks.spawn("archives", monitor_archives(self.member))
         tasks.spawn("starts", self._starts.run())
         changes = MemberChanges(host, GROUP, partial(wanted, self.member), self._coordinators, "coordinator")
         tasks.spawn("member changes", changes.run())
@@ -320,7 +322,7 @@ class CoordinatorApp:
             notes += [finding_of_notice(notice.kind, address, notice.text) for address, notice in others]
             listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
             notes += outdated_admins([listed])
-            notes += session.links.findings(now_ms)
+            notes += session.findings(state, now_ms)
             notes += self.member.planner_loop.advise(state)
             notes += self.checker.findings()
         return self._map(), notes

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable
 
 from flotta_cluster.errors import NotLeader, ServiceError, Unavailable
+from flotta_cluster.health.findings import ClusterFinding
 from flotta_consensus.api import RoleChange
 from flotta_proto.flotta.cluster_pb2 import DiskReport, NodeHeartbeatResponse
 from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
@@ -19,6 +20,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.security.unused_codes import UnusedCodes
 
+from flotta_coordinator.core.archives.archive_writers import ArchiveWriters, stopped_archives
 from flotta_coordinator.core.broken_links import BrokenLinks
 from flotta_coordinator.core.commands import ClusterCommand, with_coded_decisions, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
@@ -35,6 +37,7 @@ from flotta_coordinator.core.operations.copy_reservations import CopyReservation
 from flotta_coordinator.core.operations.split_readiness import NodeReadiness
 from flotta_coordinator.core.planner.node_restrictions import NodeRestrictions, restrictions_of
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
+from flotta_coordinator.core.presence_findings import presence_findings
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.size_reports import SizeReports
@@ -74,6 +77,7 @@ class LeaderSession:
         self.copies: dict[str, tuple[str, int]] = {}  # by node: why a copy of its directory was refused, and when
         self.gateways = KnownGateways[Gateway]()
         self.admins = KnownGateways[AdminService]()
+        self.archive_writers = ArchiveWriters(now_ms)
         self.console_codes = UnusedCodes()
         self.ended = False
         self._wakers: dict[asyncio.Event, None] = {}  # in the order in which they came
@@ -135,6 +139,14 @@ class LeaderSession:
         """Problems that gateways and admin services report, each with the address of the process."""
         there: list[Gateway | AdminService] = [*self.gateways.there(now_ms), *self.admins.there(now_ms)]
         return [(place.address, notice) for place in there for notice in place.notices]
+
+    def findings(self, state: ClusterState, now_ms: int) -> list[ClusterFinding]:
+        """Broken links, and the archives, gateways and admin services that are missing."""
+        return [
+            *self.links.findings(now_ms),
+            *stopped_archives(state.archives, self.admins.running(now_ms)),
+            *presence_findings(self.gateways, self.admins, now_ms, has_credentials=bool(state.credentials)),
+        ]
 
     def restrictions(self, node: Node, now_ms: int) -> NodeRestrictions:
         return restrictions_of(self.addresses.doubt(node.node_id, now_ms), self.failure_detector.notices(node))

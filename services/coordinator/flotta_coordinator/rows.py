@@ -24,6 +24,7 @@ from flotta_coordinator.core.state import (
     ClusterState,
     Counters,
     Decision,
+    ExpectedArchive,
     Former,
     Node,
     NodeStart,
@@ -48,6 +49,7 @@ _OPERATION = keys.DATA + b"job/"
 _GONE = keys.DATA + b"gone/"
 _CREDENTIAL = keys.DATA + b"credential/"
 _START = keys.DATA + b"start/"
+_ARCHIVE = keys.DATA + b"archive/"
 _ACCESS = keys.DATA + b"access/"
 
 
@@ -94,6 +96,7 @@ def load(view: View) -> ClusterState:
         former=decode(Former, former) if former is not None else Former(),
         credentials={one.name: one for one in rows_of(_CREDENTIAL, Credential)},
         starts={one.node_id: one for one in rows_of(_START, NodeStart)},
+        archives={one.place: one for one in rows_of(_ARCHIVE, ExpectedArchive)},
         access_log=rows_of(_ACCESS, Decision),
     )
 
@@ -109,6 +112,7 @@ def write(overlay: Overlay, applied: Applied) -> None:
     _put(overlay, _NOTE, applied.notes, state.notes)
     _put(overlay, _CREDENTIAL, applied.credentials, state.credentials)
     _put(overlay, _START, applied.starts, state.starts)
+    _put(overlay, _ARCHIVE, applied.archives, state.archives)
     if applied.recoveries:
         overlay.put(_RECOVERIES, encode(state.recoveries))
     if applied.former:

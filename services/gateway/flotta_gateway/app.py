@@ -12,7 +12,7 @@ from typing import Any
 from uuid import uuid4
 
 from flotta_cluster.cluster_ids import cluster_metadata
-from flotta_cluster.health.health_call import ADDRESS, CREDENTIALS, PROBLEM, REMARK
+from flotta_cluster.health.health_call import ADDRESS, COORDINATORS, CREDENTIALS, PROBLEM, REMARK
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -221,6 +221,7 @@ class Gateway:
             cross_shard_transactions=self._settings.cross_shard_transactions,
         )
         self._server.report(ADDRESS, own_record.address)
+        self._server.report(COORDINATORS, ",".join(self._settings.coordinators))
         following = self.core.other_gateways.follow(own_record, self._notices, self.core.mirrors, self._unreachable)
         self._supervisor.spawn("other gateways", following, critical=False)  # no request depends on it
 
@@ -231,6 +232,10 @@ class Gateway:
         """The problems of this gateway that `flotta status` shows."""
         address = self._settings.advertised(self.port)
         found = self._certificates.notices() | exposure.plaintext_notices(self._tls)
+        if self._signed is not None:
+            found |= self._signed.notices()
+        if self.core.source_token is not None:
+            found |= self.core.source_token.notices()
         notices = [NodeNotice(kind=kind, text=f"gateway {address}: {text}") for kind, text in found.items()]
         if self.core.mirrors is not None:
             notices += [NodeNotice(kind=MIRROR_STOPPED, text=text) for text in self.core.mirrors.problems()]

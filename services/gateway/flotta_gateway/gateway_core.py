@@ -32,7 +32,7 @@ from flotta_gateway.link_pool import LinkPool
 from flotta_gateway.mirrors.forwarding import SourceLink
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.replication.local_shard import still_follows
-from flotta_gateway.mirrors.replication.table_sources import open_source
+from flotta_gateway.mirrors.replication.table_sources import SourceToken, open_source
 from flotta_gateway.other_gateways import OtherGateways
 from flotta_gateway.own_zone import InferZone, OwnZone
 from flotta_gateway.permissions import Permissions
@@ -95,6 +95,7 @@ class GatewayCore:
         self.watches = Watches(self.scanner, settings.watches_max, spawn)
         self.coordinators = CoordinatorChannels(settings.coordinators, dial, clock, jitter, permissions.client)
         self.other_gateways = OtherGateways(self.coordinators, clock)
+        self.source_token: SourceToken | None = None
         self.mirrors = self._open_mirrors(dial_source or dialer(None, None)) if settings.mirror_source else None
         self.faces = open_faces(self._face_context(metrics))
 
@@ -137,9 +138,10 @@ class GatewayCore:
         """Also lets the dispatcher forward writes to their source."""
         settings = self._settings
         clock = self._clock
+        self.source_token = SourceToken(settings, clock)
         mirrors = Mirrors(
             settings,
-            open_source(settings, dial, clock),
+            open_source(settings, dial, self.source_token, clock),
             self.dispatcher,
             self.maps,
             self.coordinators,

@@ -14,7 +14,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from flotta_cluster.health.findings import CERTIFICATE_IS_SHORT, PLAINTEXT_ACCEPTED
+from flotta_cluster.health.findings import PLAINTEXT_ACCEPTED
 from flotta_consensus import failpoints
 from flotta_consensus.api import Failpoints
 from flotta_consensus.group_host import GroupHost
@@ -26,7 +26,6 @@ from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import CERTIFICATE_ENDS
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.log_sync_metrics import LogSyncMetrics
@@ -38,7 +37,7 @@ from flotta_runtime.security import exposure
 from flotta_runtime.stats.log_disk import LogDiskStats
 from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.threads import to_thread
-from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.certificate_times import CERTIFICATE_KINDS, CertificateTimes
 from flotta_runtime.tls.tls_watch import follow_files
 from flotta_runtime.tracing import open_tracer
 from flotta_runtime.web.server import HttpServer, status_server
@@ -255,7 +254,7 @@ class StorageNode:
         self.model.join(answer.cluster_id)
 
     async def _serve(self, backend: Backend, parts: NodeParts) -> None:
-        for kind in (CERTIFICATE_ENDS, CERTIFICATE_IS_SHORT):
+        for kind in CERTIFICATE_KINDS:
             backend.notices.add(kind, partial(self._certificates.notice, kind))
         backend.notices.add(PLAINTEXT_ACCEPTED, lambda: "".join(exposure.plaintext_notices(self._network.tls).values()))
         await backend.run(self._supervisor)

@@ -50,7 +50,10 @@ async def test_a_healthy_cluster(web: httpx.AsyncClient) -> None:
         ("node-2", 0, 1),
     ]
     assert [one["state"] for one in found["coordinators"]] == ["follower"] * 3
-    assert "No problems" in await page(web)
+    text = await page(web)
+    assert "No problems" in text
+    assert (found["fault_tolerance"]["machines"], found["fault_tolerance"]["limiting_tables"]) == (0, ["default"])
+    assert found["fault_tolerance"]["text"] in text
 
 
 async def test_a_dead_node_and_a_shard_without_a_leader(cluster: Cluster, web: httpx.AsyncClient) -> None:

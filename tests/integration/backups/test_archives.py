@@ -137,6 +137,8 @@ async def test_unwritable_archive_is_reported_and_resumes_later(
 
         await until(reports(f"the archive in {folder} does not work: Not a directory"))
         assert (await cluster.web.get("/admin/archive")).status_code == 503
+        assert list(await until(lambda: cluster.leader.store.state().archives)) == [str(folder)]
+        assert "is still archiving" in await flotta(cluster, "archive", "--end", code=3)
         await cluster.client.put("key", "value")  # the cluster does not wait for it
         folder.unlink()
         folder.mkdir()

@@ -289,7 +289,12 @@ async def test_status_fits_problems_and_advice_on_one_screen(flotta_cli: Run) ->
     where["FLOTTA_GATEWAY"] = f"127.0.0.1:{await gateway.start()}"
     try:
         ended = await flotta_cli("status", **where)
-        assert (ended.exit_code, ended.stdout.splitlines()[-1]) == (0, "100 more shards: `flotta shards` lists them")
+        tolerance = "note: no machine may fail without an outage; limited by "
+        assert ended.exit_code == 0
+        assert ended.stdout.splitlines()[-2:] == [
+            "100 more shards: `flotta shards` lists them",
+            f"{tolerance}the coordinators (1 member)",
+        ]
         cluster.coordinator.notices.append(cp.NodeNotice(kind="disk-filling", text="coordinator-1: the disk fills up"))
         cluster.state.nodes["node-2"].MergeFrom(cp.NodeRecord(status=cp.DEAD, address="127.0.0.1:1"))
         for number in (7, 8):
@@ -298,8 +303,9 @@ async def test_status_fits_problems_and_advice_on_one_screen(flotta_cli: Run) ->
         assert ended.exit_code == 1
         lines = ended.stdout.splitlines()
         assert [line.split()[0] for line in lines if line.startswith("shard-")] == ["shard-7", "shard-8"]
-        assert lines[-4:] == [
+        assert lines[-5:] == [
             "98 more shards: `flotta shards` lists them",
+            f"{tolerance}table default (3 replicas, 2 running) and the coordinators (1 member)",
             "! coordinator-1: the disk fills up",
             "! node node-2 is DEAD and holds 100 replicas: check its log, then restart it with its data directory",
             "! 2 shards have no leader, so writes are blocked; see `flotta why shard-7`",
@@ -360,6 +366,7 @@ async def test_lost_quorum_is_not_reported_as_an_empty_cluster(flotta_cli: Run, 
         "FLOTTA_COORDINATORS": f"{here.address},{UNREACHABLE}",
     }
     where["FLOTTA_COORDINATORS"] += ",127.0.0.1:2"
+    here.peers = where["FLOTTA_COORDINATORS"].split(",")
     try:
         here.leads = False
         ended = await flotta_cli("status", **where)

@@ -151,6 +151,10 @@ def test_replaced_token_is_loaded_unless_corrupt(tmp_path: Path) -> None:
     file.write_text("")
     clock.advance(LOOK_MS)
     assert token() == "second"
+    assert "mirror_token_file" in token.notices()["mirror-token-rejected"]
+    file.write_text("third\n")
+    clock.advance(LOOK_MS)
+    assert (token(), token.notices()) == ("third", {})
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from flotta_runtime.tls.certificate_dates import certificates_in, date_text, wit
 from flotta_runtime.tls.certificate_problems import certificate_problem
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.tls.certificate_warnings import CA_CERTIFICATES_MAX, WARN_S
-from flotta_runtime.tls.process_tls import Tls, TlsFiles
+from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles
 
 from tests.harness.network.certificates import Authority, Pair, replace
 
@@ -47,6 +47,25 @@ def test_dates_match_another_parser(authority: Authority) -> None:
         begins, ends = parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
         (found,) = certificates_in(cert.read_bytes())
         assert (found.begins_s, found.ends_s) == (begins, ends)
+
+
+@pytest.mark.parametrize("correction", ["first", "third"])
+def test_rejected_renewal_is_reported_until_corrected(correction: str, authority: Authority, tmp_path: Path) -> None:
+    pair = Pair(tmp_path / "server.pem", tmp_path / "server.key")
+    pairs = {name: authority.sign(name, ends=100) for name in ("first", "second", "third")}
+    replace(pair, pairs["first"])
+    tls = Tls(authority.files(pair))
+    reported = CertificateTimes(tls, prefix="mirror_")
+    pair.cert.write_bytes(pairs["second"].cert.read_bytes())
+    tls.refresh()
+    assert reported.notices() == {}, "the key may follow in a moment"
+    with pytest.raises(TlsError):
+        tls.refresh()
+    tls.refresh()
+    assert f"mirror_tls_key_file {pair.key} is not the key of" in reported.notices()["certificate-rejected"]
+    replace(pair, pairs[correction])
+    tls.refresh()
+    assert reported.notices() == {}
 
 
 def test_expiry_warning_starts_weeks_early_and_clears_on_replacement(authority: Authority, tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.signed_tokens import SignedTokens, SignedTokenSettings
 
 from tests.harness.network.web_answers import WebAnswers, body, endless, web_answers
+from tests.harness.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -212,6 +213,25 @@ async def test_key_removed_from_the_file_is_no_longer_accepted(
             await changed.wait()
         with pytest.raises(Unauthenticated):
             credentials.holder(token(OLD))
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+@pytest.mark.parametrize("text", ["{", '{"keys": []}'])
+async def test_unusable_key_file_is_reported_until_it_is_corrected(text, monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr(signed_tokens, "LOOK_S", 0.01)
+    path = tmp_path / "keys.json"
+    path.write_text(key_set(public(OLD)))
+    signed = SignedTokens(Settings(token_keys_file=path), Credentials(SYSTEM_CLOCK))
+    task = asyncio.create_task(signed.run())
+    try:
+        path.write_text(text)
+        await until(signed.notices)
+        await asyncio.sleep(0.05)  # further checks find the file unchanged
+        assert "token_keys_file" in signed.notices()["token-keys-rejected"]
+        path.write_text(key_set(public(NEW)))
+        await until(lambda: not signed.notices())
     finally:
         task.cancel()
         await asyncio.wait([task])

@@ -15,6 +15,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from flotta_runtime.config.texts import secret_in, trimmed
@@ -34,6 +35,7 @@ LOCAL_DATA_DIR = "data"  # data of a cluster that `make up` started
 GATEWAY_DEFAULT = ("localhost:7000",)
 COORDINATORS_DEFAULT = ("localhost:9001", "localhost:9002", "localhost:9003")
 ADMIN_DEFAULT = "http://localhost:8089"
+FROM_DEFAULT = "the default"
 KEY_VARIABLES = ("FLOTTA_ADMIN_API_KEY", "KVDB_ADMIN_SECURITY_API_KEY")
 
 
@@ -52,6 +54,16 @@ class Flags:
 NO_FLAGS = Flags()
 
 
+class Guesses(NamedTuple):
+    """Which addresses are only defaults. No process has to be there."""
+
+    gateways: bool = False
+    coordinators: bool = False
+
+
+NO_GUESSES = Guesses()
+
+
 @dataclass(frozen=True, slots=True)
 class Endpoints:
     """The addresses, their sources for error messages, and the secrets and certificates for them."""
@@ -62,9 +74,13 @@ class Endpoints:
     coordinators_from: str
     tls: TlsFiles = NO_TLS
     admin: str = ADMIN_DEFAULT
-    admin_from: str = "the default"
+    admin_from: str = FROM_DEFAULT
     token: str = field(default="", repr=False)
     find_key: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
+
+    @property
+    def guesses(self) -> Guesses:
+        return Guesses(self.gateway_from == FROM_DEFAULT, self.coordinators_from == FROM_DEFAULT)
 
     @property
     def admin_key(self) -> str:
@@ -100,7 +116,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
             (environ.get(variable), variable),
             (config.get(name), str(config.path)),
             (written.get(name), str(path)),
-            ("" if is_named else default, "the default"),
+            ("" if is_named else default, FROM_DEFAULT),
         )
         found = next(((text, source) for text, source in candidates if text), ("", DATA_VARIABLE))
         if not found[0] and name in needs:
@@ -116,7 +132,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         tls = TlsFiles(ca_file=Path(written["tls_ca"]))
     if not is_named:
         _require_local(path, written, {"gateway": gateway_from, "coordinators": coordinators_from, "admin": admin_from})
-    local_dir = {str(path): path.parent, "the default": Path(LOCAL_DATA_DIR)}.get(admin_from)
+    local_dir = {str(path): path.parent, FROM_DEFAULT: Path(LOCAL_DATA_DIR)}.get(admin_from)
     return Endpoints(
         parse_addresses(gateway, gateway_from, GATEWAY_PORT) if gateway else (),
         parse_addresses(coordinators, coordinators_from, COORDINATOR_PORT) if coordinators else (),

@@ -10,8 +10,10 @@ import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 
+from flotta_cluster.health.fault_tolerance import fault_tolerance, weakest_placements
 from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.map_survey import in_order, quorum_of, survey
+from flotta_cluster.health.members import MEMBERS_MAX, ask_members
 from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
 from flotta_cluster.health.overview import Overview, node_rows, shard_row
 from flotta_cluster.health.process_findings import (
@@ -19,12 +21,13 @@ from flotta_cluster.health.process_findings import (
     CoordinatorAnswers,
     check_summary,
     collect_answers,
+    coordinator_placement,
     findings_of,
     gateway_peers,
     newest_map,
 )
 from flotta_cluster.health.processes import CoordinatorAnswer, GatewayAnswer, Peer
-from flotta_runtime.security.loopback import is_loopback
+from flotta_runtime.security.loopback import host_of, is_among, is_loopback
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 
@@ -33,7 +36,7 @@ from flotta._core.arguments import tls_of
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.certificates import own_certificate_findings
 from flotta.command_line.config import EndpointError
-from flotta.command_line.endpoints import Endpoints
+from flotta.command_line.endpoints import NO_GUESSES, Endpoints, Guesses
 from flotta.command_line.process_health import ask_coordinator, ask_gateway
 from flotta.errors import FlottaError
 
@@ -52,12 +55,13 @@ async def gather(
     tls: TlsFiles | None = None,
     *,
     has_token: bool = False,
+    guesses: Guesses = NO_GUESSES,
 ) -> Overview:
-    """Ask all named processes at once, then the other gateways that the coordinators know; without `gateways`, only the
+    """Ask all named processes at once, then the others that the cluster knows; without `gateways`, only the
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
     process may get several, one after the other. `has_token`: commands here send a credential's token."""
     loaded = tls_of(tls)
-    replies, named, found, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded)
+    replies, named, found, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded, guesses)
     peers = gateway_peers(replies, named, found, unasked)
     silent = sorted(replies.silent - {peer.address for peer in peers})
     state = newest_map(replies.answers)
@@ -87,11 +91,12 @@ async def gather(
         admins=replies.admins,
         mirrors=tuple(mirrors_on_map(state)),
         checks=check_summary(replies.answers),
+        fault_tolerance=fault_tolerance(weakest_placements(state), coordinator_placement(replies.answers)),
     )
 
 
 async def _ask_processes(
-    gateways: Sequence[str], coordinators: Sequence[str], timeout_s: float, tls: Tls | None
+    gateways: Sequence[str], coordinators: Sequence[str], timeout_s: float, tls: Tls | None, guesses: Guesses
 ) -> tuple[CoordinatorAnswers, list[GatewayAnswer], list[GatewayAnswer], list[str]]:
     """The answers of the coordinators, the named gateways and the other ones, and the gateways that were not asked.
     A gateway is asked as soon as any coordinator lists it, so that the timeouts for a silent host overlap."""
@@ -105,21 +110,35 @@ async def _ask_processes(
 
     async def query_coordinator(address: str) -> CoordinatorAnswer:
         answer = await ask_coordinator(address, timeout_s, tls)
-        query([other for other in collect_answers([answer]).gateways if not _among(other, gateways)][:others_max])
+        query([other for other in collect_answers([answer]).gateways if not is_among(other, gateways)][:others_max])
         return answer
 
     try:
         query(gateways)
-        replies = collect_answers(await asyncio.gather(*map(query_coordinator, coordinators)))
+        answers = await ask_members(query_coordinator, coordinators, is_among, are_guesses=guesses.coordinators)
+        if guesses.coordinators and not any(answer.peer.up for answer in answers):
+            lists = [(await task).health.coordinators[:MEMBERS_MAX] for task in query(gateways)]
+            if configured := next(filter(None, lists), None):
+                answers = await ask_members(query_coordinator, configured, is_among, are_guesses=True)
+        replies = collect_answers(answers)
         identified = [_with_own_address(await task, list(replies.gateways)) for task in query(gateways)]
         named = list({answer.peer: answer for answer in identified}.values())
+        if guesses.gateways:
+            named = [answer for answer in named if _is_expected(answer.peer, replies)]
         reached = [answer.peer.address for answer in named]
-        others = sorted(address for address in replies.gateways if not _among(address, reached))
+        others = sorted(address for address in replies.gateways if not is_among(address, reached))
         return replies, named, await asyncio.gather(*query(others[:others_max])), others[others_max:]
     finally:
         for task in queries.values():
             task.cancel()
         await asyncio.gather(*queries.values(), return_exceptions=True)
+
+
+def _is_expected(gateway: Peer, replies: CoordinatorAnswers) -> bool:
+    """Whether a gateway should be at a default address. If the cluster has no other, its absence is the problem."""
+    if gateway.answers or not replies.gateways:
+        return True
+    return is_among(gateway.address, [*replies.gateways, *replies.silent])
 
 
 def open_to_all(gateways: Sequence[Peer], tls: TlsFiles | None) -> list[str]:
@@ -128,7 +147,7 @@ def open_to_all(gateways: Sequence[Peer], tls: TlsFiles | None) -> list[str]:
     if tls is not None and tls.cert_file is not None:
         return []
     up = [peer.address for peer in gateways if peer.up]
-    found = [address for address in up if not address.startswith(GRPC_TARGETS) and not is_loopback(_host(address))]
+    found = [address for address in up if not address.startswith(GRPC_TARGETS) and not is_loopback(host_of(address))]
     return [
         f"any client that can reach {address} can read and write all keys; set tls_client_ca_file on the gateway to "
         "require client certificates"
@@ -138,20 +157,9 @@ def open_to_all(gateways: Sequence[Peer], tls: TlsFiles | None) -> list[str]:
 
 def _with_own_address(answer: GatewayAnswer, registered: Sequence[str]) -> GatewayAnswer:
     """A shared port, a proxy or a DNS alias is no further gateway: the answer belongs to the one behind it."""
-    if answer.health.address not in registered or _among(answer.peer.address, registered):
+    if answer.health.address not in registered or is_among(answer.peer.address, registered):
         return answer
     return answer._replace(peer=replace(answer.peer, address=answer.health.address))
-
-
-def _among(address: str, others: Sequence[str]) -> bool:
-    """Whether `others` has the address, perhaps under another name of this machine."""
-    here = is_loopback(_host(address))
-    ports = [other.rpartition(":")[2] for other in others if here and is_loopback(_host(other))]
-    return address in others or address.rpartition(":")[2] in ports
-
-
-def _host(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]")
 
 
 def with_mirror_reports(overview: Overview, where: Endpoints, timeout_ms: int) -> Overview:

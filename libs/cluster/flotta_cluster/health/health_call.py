@@ -17,6 +17,7 @@ NOT_READY = "x-flotta-not-ready"  # why the process cannot do its work
 CUT_OFF = "x-flotta-cut-off"  # why slow calls at this gateway should move to another one
 CUT_OFF_CODE = "x-flotta-cut-off-code"  # the same for programs
 ADDRESS = "x-flotta-address"  # the address that a gateway reports to the coordinators
+COORDINATORS = "x-flotta-coordinators"  # the addresses in a gateway's settings, with commas
 CREDENTIALS = "x-flotta-credentials"  # "none": no credential exists yet, so tokens are not checked
 # Values of CUT_OFF_CODE:
 PARTIAL_CODE = "partial"  # some shards are out of reach

@@ -8,6 +8,7 @@ from typing import Any
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
+from flotta_cluster.health.fault_tolerance import FaultTolerance
 from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.map_survey import MapSurvey, shard_condition
 from flotta_cluster.health.mirror_reports import MirrorReport
@@ -81,6 +82,8 @@ class Overview:
     """The mirrors on the map. Callers add their progress (`mirror_reports.reports_of_list`)."""
     checks: CheckSummary | None = None
     """None: the background checks are turned off, or no coordinator reported them."""
+    fault_tolerance: FaultTolerance | None = None
+    """None: no coordinator returned the map."""
 
     @property
     def problems(self) -> tuple[str, ...]:

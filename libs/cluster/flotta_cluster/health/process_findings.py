@@ -14,8 +14,10 @@ from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
+from flotta_cluster.health.fault_tolerance import Placement, placement_of
 from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
+    GATEWAY_SILENT,
     ClusterFinding,
     finding_of_notice,
     findings_of_notes,
@@ -124,6 +126,19 @@ def findings_of(
     )
 
 
+def coordinator_placement(answers: Sequence[CoordinatorAnswer]) -> Placement:
+    members = _members(answers)
+    running = {answer.member or answer.peer.address for answer in members if answer.peer.up and not answer.not_ready}
+    total = len({answer.member or answer.peer.address for answer in members})
+    return placement_of(total, (address.rpartition(":")[0] for address in running))
+
+
+def _members(answers: Sequence[CoordinatorAnswer]) -> list[CoordinatorAnswer]:
+    """Without the addresses of no member, if the members are known."""
+    members = [answer for answer in answers if answer.member]
+    return members if any(answer.members for answer in answers) and members else list(answers)
+
+
 def _reported(address: str, releases: Mapping[str, str], why: str = "") -> Peer:
     return Peer(address, REPORTING, release=releases.get(address, UNKNOWN), why=why)
 
@@ -185,12 +200,14 @@ def _of_coordinators(
             text = f"the service at {answer.peer.address} is not a coordinator: {advice.correct}"
             yield ClusterFinding("coordinator-down", answer.peer.address, text)
     answers = [answer for answer in answers if answer.peer.state != OTHER_SERVICE]
-    silent = [answer.peer for answer in answers if not answer.peer.up]
+    members = _members(answers)
+    yield from _of_unreached(answers, members, advice)
+    silent = [answer.peer for answer in members if not answer.peer.up]
     if state is None and answers:
         down = [peer.address for peer in silent if peer.seems_down]
         unknown = [peer.address for peer in silent if not peer.seems_down]
-        found = no_leader_finding(down, len(answers), data_is_served=is_served, unknown=unknown)
-        are_some = len(silent) not in (0, len(answers))
+        found = no_leader_finding(down, len(members), data_is_served=is_served, unknown=unknown)
+        are_some = len(silent) not in (0, len(members)) or any(answer.members for answer in answers)
         yield (found if are_some else found._replace(text=f"{found.text}; if there are others, {advice.add}"))
     for peer in silent:
         if state is not None or not peer.seems_down:
@@ -204,6 +221,22 @@ def _of_coordinators(
         yield from (finding_of_notice(notice.kind, address, notice.text) for notice in answer.notices)
     if state is not None and all(answer.nodes is None for answer in answers):
         yield ClusterFinding("nodes-unheard", "", "no coordinator returned the nodes' warnings")
+
+
+def _of_unreached(
+    answers: Sequence[CoordinatorAnswer], members: Sequence[CoordinatorAnswer], advice: AddressAdvice
+) -> Iterator[ClusterFinding]:
+    """Addresses that do not answer, although no member is known to be down there."""
+    for answer in answers:
+        peer = answer.peer
+        if peer.state == REPORTING:
+            text = f"coordinator {peer.address} cannot be queried from here, but the other coordinators reach it"
+            yield ClusterFinding("coordinator-not-reached", peer.address, text, False)
+        elif not peer.up and answer not in members:
+            known = ", ".join(sorted({member.member for member in members}))
+            hint = f"; unless it is another address of one of the members ({known}), {advice.correct}"
+            text = f"coordinator {peer.address}: {peer.state}{_advice(peer) if peer.why else hint}"
+            yield ClusterFinding("coordinator-down", peer.address, text)
 
 
 def outdated_admins(lists: Sequence[GatewayList]) -> Iterator[ClusterFinding]:
@@ -247,7 +280,7 @@ def _remarks(
             f"gateway {address} has not reported for {silent_ms // 1000} s: if it is still running, it may "
             "accept tokens revoked since then, for up to an hour"
         )
-        yield ClusterFinding("gateway-silent", address, text, False)
+        yield ClusterFinding(GATEWAY_SILENT, address, text, False)
 
 
 def _advice(peer: Peer) -> str:

@@ -18,6 +18,7 @@ from flotta_cluster.health.health_call import (
     ADDRESS,
     ASK,
     CHECK,
+    COORDINATORS,
     CREDENTIALS,
     NOT_READY,
     PROBLEM,
@@ -97,7 +98,20 @@ async def ask_coordinator(
     )
     peer = Peer(address, state, node_id, leader.term, leader.release or UNKNOWN)
     cluster_id = leader.cluster_id or (shard_map.state.cluster_id if shard_map is not None else "")
-    return CoordinatorAnswer(peer, health.not_ready, leader.notices, shard_map, nodes, notes, gateways, cluster_id)
+    member = leader.address or (leader.leader_address if leader.is_leader else "")  # earlier releases report none
+    return CoordinatorAnswer(
+        peer,
+        health.not_ready,
+        leader.notices,
+        shard_map,
+        nodes,
+        notes,
+        gateways,
+        cluster_id,
+        leader.peers,
+        leader.unreachable,
+        member,
+    )
 
 
 async def _diagnose(state: str, details: str, reason: Reason) -> Diagnosis:
@@ -128,6 +142,7 @@ async def _health(call: Call, service: str, timeout_s: float) -> Health:
         trailers.get(RELEASE) or UNKNOWN,
         checks_tokens=trailers.get(CREDENTIALS) != "none",
         address=trailers.get(ADDRESS, ""),
+        coordinators=tuple(filter(None, trailers.get(COORDINATORS, "").split(","))),
     )
 
 

@@ -76,6 +76,7 @@ class Health(NamedTuple):
     details: str = ""  # grpc's error; empty if the process reported its health
     checks_tokens: bool = True  # False: no credential exists yet; True also if the process does not report it
     address: str = ""  # a gateway's own, whichever address it was asked at; empty if it does not report it
+    coordinators: Sequence[str] = ()  # the addresses in a gateway's settings; empty if it does not report them
 
 
 class GatewayAnswer(NamedTuple):
@@ -92,3 +93,6 @@ class CoordinatorAnswer(NamedTuple):
     notes: cluster_pb2.ListNotesResponse | None = None
     gateways: GatewayList | None = None
     cluster_id: str = ""
+    members: Sequence[str] = ()  # addresses of all coordinators, by its settings
+    unreachable: Sequence[str] = ()  # the members that it cannot connect to
+    member: str = ""  # the member at the address that was asked; empty: unknown

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Sequence
 
 
 def is_loopback(host: str) -> bool:
@@ -11,3 +12,14 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host.lower() == "localhost"
+
+
+def is_among(address: str, others: Sequence[str]) -> bool:
+    """Whether `others` has the address, perhaps under another name of this machine."""
+    here = is_loopback(host_of(address))
+    ports = [other.rpartition(":")[2] for other in others if here and is_loopback(host_of(other))]
+    return address in others or address.rpartition(":")[2] in ports
+
+
+def host_of(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]")

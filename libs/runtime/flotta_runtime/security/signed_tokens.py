@@ -21,6 +21,7 @@ from flotta_runtime.config.settings import Settings
 from flotta_runtime.config.texts import read_text
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
+from flotta_runtime.notice_kinds import TOKEN_KEYS_REJECTED, rejection_notices
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.fetched_keys import FetchedKeys
 from flotta_runtime.security.loopback import is_loopback
@@ -66,7 +67,7 @@ class SignedTokens:
         self._settings = settings
         self._of_file: Sequence[jwt.PyJWK] = ()
         self._read_stamp: tuple[int, ...] = ()  # state of the file when it was read
-        self._trouble = ""  # the last logged problem of the file
+        self._trouble = ""  # why the file cannot be used
         self._credentials = credentials
         self._log = get_logger("signed tokens")
         if settings.token_keys_file is not None:
@@ -89,6 +90,10 @@ class SignedTokens:
         """None if no signed tokens are accepted."""
         given = settings.token_keys_file is not None or settings.token_keys_url is not None
         return SignedTokens(settings, credentials) if given else None
+
+    def notices(self) -> dict[str, str]:
+        """By kind of notice."""
+        return rejection_notices(TOKEN_KEYS_REJECTED, "token_keys_file", self._trouble)
 
     def verify(self, token: str) -> tuple[str, float]:
         """Implements `credentials.Verify`."""
@@ -137,12 +142,14 @@ class SignedTokens:
             await asyncio.sleep(LOOK_S)
             try:
                 self._use(await asyncio.to_thread(self._read_changes, path))
-                self._trouble = ""
             except NoKeys as error:  # keys that were removed from the file must not stay valid
                 self._of_file = ()
+                self._trouble = str(error)
                 self._credentials.forget()
                 self._log.error("the replaced file has no usable key, so its tokens are refused", reason=str(error))
             except (OSError, ValueError) as error:
+                if isinstance(error, OSError):  # the same file may return
+                    self._read_stamp = ()
                 if str(error) != self._trouble:  # logged once
                     self._trouble = str(error)
                     text = "the replaced keys cannot be used; keeping the old ones"
@@ -165,6 +172,7 @@ class SignedTokens:
             for reason in found.left_out:
                 self._log.warning("a key in the file is ignored", reason=reason)
             self._of_file = found.usable
+            self._trouble = ""
             self._credentials.forget()
 
 

@@ -1,10 +1,12 @@
-"""Reports when the certificates of a process expire: as a metric, and as a notice weeks before.
+"""Reports when the certificates of a process expire: as a metric, and as a notice weeks before. Also reports
+replaced files that the process has rejected, because its next start would fail.
 
 Each report reads the certificates in force, so a replaced file clears the notice.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator
 
@@ -13,7 +15,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import CERTIFICATE_ENDS
+from flotta_runtime.notice_kinds import CERTIFICATE_ENDS, CERTIFICATE_REJECTED, rejection_notices
 from flotta_runtime.tls.certificate_warnings import (
     CertificateWarnings,
     UsedCertificate,
@@ -21,6 +23,13 @@ from flotta_runtime.tls.certificate_warnings import (
     warnings,
 )
 from flotta_runtime.tls.process_tls import Tls, TlsContent
+
+CERTIFICATE_KINDS = (CERTIFICATE_ENDS, CERTIFICATE_IS_SHORT, CERTIFICATE_REJECTED)
+
+
+def with_prefix(reason: str, prefix: str) -> str:
+    """Puts `prefix` before the names of TLS settings."""
+    return re.sub(r"(?<![\w/.-])(?=tls_)", prefix, reason)
 
 
 class CertificateTimes(Collector):
@@ -54,6 +63,8 @@ class CertificateTimes(Collector):
         """The warnings, by kind of notice."""
         found = self.warnings()
         texts = {CERTIFICATE_ENDS: found.problem, CERTIFICATE_IS_SHORT: found.remark}
+        reasons = (with_prefix(tls.rejection, prefix) for prefix, tls in self._watched.items() if tls.rejection)
+        texts |= rejection_notices(CERTIFICATE_REJECTED, "certificate files", "; ".join(reasons))
         return {kind: text for kind, text in texts.items() if text}
 
     def notice(self, kind: str) -> str:

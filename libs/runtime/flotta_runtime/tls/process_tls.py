@@ -95,6 +95,7 @@ class Tls:
         self._loaded = load(files)
         self.generation = 0
         self._doubt = ""
+        self.rejection = ""  # why the files on disk cannot be used, from its report until they can
         self._takers: list[Callable[[TlsContent], object]] = []
 
     def __reduce__(self) -> tuple[type[Tls], tuple[TlsFiles, TlsMode]]:
@@ -145,12 +146,16 @@ class Tls:
         if change is None:
             doubt, self._doubt = self._doubt, ""
             if doubt:
+                self.rejection = doubt
                 raise TlsError(doubt)
             return False
         self._seen = change.signature
         self._doubt = change.error
         loaded = change.loaded
-        if loaded is None or loaded.content == self.content:
+        if loaded is None:
+            return False
+        if loaded.content == self.content:
+            self.rejection = ""
             return False
         taken: list[Callable[[TlsContent], object]] = []
         try:
@@ -164,6 +169,7 @@ class Tls:
             self._doubt = str(error)
             return False
         self._loaded = loaded
+        self.rejection = ""
         self.generation += 1
         return True
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import Callable
 
 from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
-from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.certificate_times import CertificateTimes, with_prefix
 from flotta_runtime.tls.certificate_warnings import CertificateWarnings
 from flotta_runtime.tls.process_tls import Tls, TlsError
 
@@ -39,7 +38,7 @@ async def follow_files(
         try:
             replaced = tls.apply(await to_thread(tls.read_changes))
         except TlsError as error:
-            reason = re.sub(r"(?<![\w/.-])(?=tls_)", prefix, str(error))
+            reason = with_prefix(str(error), prefix)
             log.error("the replaced TLS files cannot be used; keeping the old ones", reason=reason)
             continue
         if replaced:

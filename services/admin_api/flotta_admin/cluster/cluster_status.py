@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from flotta_cluster.health.fault_tolerance import fault_tolerance
 from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.health.overview import Overview, node_rows
@@ -13,6 +14,7 @@ from flotta_cluster.health.process_findings import (
     AddressAdvice,
     CoordinatorAnswers,
     add_notices,
+    coordinator_placement,
     findings_of,
     gateway_peers,
 )
@@ -72,6 +74,9 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
     if answers.mirrors is not None:
         mirrors = reports_of_list(answers.mirrors, view.state)
         findings = with_mirrors(findings, mirrors)
+    tolerance = None
+    if answers.has_leader and state.map_version:
+        tolerance = fault_tolerance(view.placements, coordinator_placement(answers.coordinators.answers))
     return Overview(
         gateway_peers(answers.coordinators, (), answers.gateways, answers.unasked),
         answers.coordinators.peers,
@@ -84,6 +89,7 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
         has_map=state.map_version > 0,
         admins=answers.coordinators.admins,
         mirrors=tuple(mirrors),
+        fault_tolerance=tolerance,
     )
 
 

@@ -192,6 +192,11 @@ class CoordinatorClient:
         request = gateways_pb2.AnnounceAdminRequest(admin=admin, leaving=leaving)
         await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.AnnounceAdmin, request)
 
+    async def end_archives(self) -> Sequence[str]:
+        """Stop expecting the archives that no admin service writes. Returns their places."""
+        request = gateways_pb2.EndArchivesRequest()
+        return list((await self._write(gateways_pb2_grpc.GatewaysStub, "EndArchives", request)).places)
+
     async def add_console_code(self, code_id: str) -> None:
         """Have the leading coordinator keep the id of a new code. If this raises, do not use the id: it is not retried,
         since two leaders could then both have it."""

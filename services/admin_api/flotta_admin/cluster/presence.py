@@ -1,5 +1,5 @@
-"""Announces this admin service, with its release and notices, to the coordinators every few seconds, for `flotta
-status`."""
+"""Announces this admin service, with its release, archive and notices, to the coordinators every few seconds, for
+`flotta status`."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 
 PERIOD_S: Final = 5.0
 LEAVE_S: Final = 0.3
+PLACE_CHARS_MAX: Final = 1_000  # the coordinators refuse more
 
 
 def named(listen: str) -> str:
@@ -29,11 +30,15 @@ def named(listen: str) -> str:
 
 
 class AdminPresence:
-    """Announces one admin service. `notices`: what is wrong with it now, by kind."""
+    """Announces one admin service. `archive`: where it archives, or empty. `notices`: what is wrong with it now, by
+    kind."""
 
-    def __init__(self, coordinators: CoordinatorClient, listen: str, notices: Callable[[], Mapping[str, str]]) -> None:
+    def __init__(
+        self, coordinators: CoordinatorClient, listen: str, archive: str, notices: Callable[[], Mapping[str, str]]
+    ) -> None:
         self._coordinators = coordinators
         self._mine = AdminService(admin_id=uuid4().hex, address=named(listen), release=release(), whole_backups=True)
+        self._mine.archive = archive[:PLACE_CHARS_MAX]
         self._notices = notices
         self._log = get_logger("admin.presence")
 

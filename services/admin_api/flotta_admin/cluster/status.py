@@ -16,6 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 import grpc.aio
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.health import process_queries as questions
+from flotta_cluster.health.members import ask_members
 from flotta_cluster.health.overview import Overview
 from flotta_cluster.health.process_findings import collect_answers
 from flotta_cluster.health.processes import CoordinatorAnswer, Diagnosis, GatewayAnswer
@@ -26,6 +27,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import Clock
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc.server import Channels, Dial
+from flotta_runtime.security.loopback import is_among
 from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls
@@ -135,9 +137,9 @@ class StatusReader:
         await self._channels.close()
 
     async def _ask(self) -> ProcessAnswers:
-        coordinators = collect_answers(
-            await asyncio.gather(*map(self._coordinator, self._addresses)), self._own.cluster_id
-        )
+        cluster_id = self._own.cluster_id
+        answers = await ask_members(self._coordinator, self._addresses, is_among, own_cluster=cluster_id)
+        coordinators = collect_answers(answers, cluster_id)
         has_leader = any(answer.map is not None for answer in coordinators.answers)
         if has_leader:
             self._gateways = tuple(sorted(coordinators.gateways))

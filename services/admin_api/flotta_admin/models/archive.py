@@ -46,6 +46,12 @@ class FullBackupRequested(Answer):
     requested_ms: int = Field(description="It is complete once full_backup_ms of the archive is at least this.")
 
 
+class EndedArchives(Answer):
+    """Archives that the cluster no longer expects."""
+
+    archives: list[str] = Field(description="Their directories or S3 locations.")
+
+
 class ArchivedTable(Answer):
     """A table at a point in time."""
 

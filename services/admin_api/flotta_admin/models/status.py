@@ -37,6 +37,15 @@ class StatusNode(Answer):
     machine: str = Field(description="The machine that runs it; empty if it did not report one.")
 
 
+class FaultTolerance(Answer):
+    """How many machines may fail before a table or the coordinators lose their quorum (preview)."""
+
+    machines: int = Field(description="How many may fail at once, in addition to those that are down.")
+    limiting_tables: list[str] = Field(description="Names of the tables that survive no more failures than that.")
+    limited_by_coordinators: bool = Field(description="Whether the coordinators survive no more either.")
+    text: str = Field(description="The same, as a sentence.")
+
+
 class Status(Answer):
     """The cluster's health and recommended actions, as `flotta status` reports them."""
 
@@ -56,7 +65,10 @@ class Status(Answer):
         description="Shard counts by state: STABLE, MOVING, CREATING, QUORUM_LOST or CONFIG_STATE_UNSPECIFIED."
     )
     shards_without_leader: int = Field(description="Number of shards that have a quorum and no leader.")
-    coordinators: list[Process] = Field(description="The coordinators in this service's settings.")
+    coordinators: list[Process] = Field(description="All coordinators, and other addresses in this service's settings.")
     gateways: list[Process] = Field(description="The gateways that report to the coordinators.")
     admins: list[Process] = Field(description="The admin services that report to the coordinators.")
     nodes: list[StatusNode] = Field(description="The storage nodes, by id.")
+    fault_tolerance: FaultTolerance | None = Field(
+        description="How many machines may fail (preview); null while no coordinator returns the map."
+    )

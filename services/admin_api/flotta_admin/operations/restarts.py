@@ -49,7 +49,8 @@ async def may_restart(
     gateways = [one.address for one in listed.gateways]
     if name in gateways or (listed.incomplete and _is_address(name)):
         return _answer(name, "gateway", rules.of_gateway(gateways, name))
-    known = ", ".join([*sorted(state.nodes), *sorted(surveys), *gateways, *sorted(set(machines.values()))][:12])
+    names = [*sorted(state.nodes), *sorted(surveys), *sorted(set(gateways)), *sorted(set(machines.values()))]
+    known = ", ".join(names[:12])
     raise NotFound(f"there is no process {name[:128]!r}; choose one of {known}")
 
 

@@ -155,9 +155,10 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session = self._member.leadership.require()
         notices = session.notices_of_others(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in notices]
-        broken = session.links.findings(self._member.clock.monotonic_ms())
-        notes += [pb.Note(kind=link.kind, subject=link.subject, text=link.text) for link in broken]
         advice = [note for note in notes if note.kind in ADVICE_KINDS]
+        for finding in session.findings(state, self._member.clock.monotonic_ms()):
+            section = notes if finding.is_problem else advice
+            section.append(pb.Note(kind=finding.kind, subject=finding.subject, text=finding.text))
         capacity = self._member.planner_loop.advise(state)
         advice += [pb.Note(kind=note.kind, subject=note.subject, text=note.text) for note in capacity]
         for notice, node_ids in session.nodes_by_advice(state).items():

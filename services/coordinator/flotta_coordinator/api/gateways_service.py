@@ -3,15 +3,17 @@ which have fallen silent. The leader also keeps the ids of unused sign-in codes 
 
 from __future__ import annotations
 
-from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed
 from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta import gateways_pb2_grpc
 
 from flotta_coordinator.api import wire
+from flotta_coordinator.core.archives.archive_writers import without_writer
 from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.checks import TABLES_MAX
+from flotta_coordinator.core.commands.archive_commands import EndArchives
 from flotta_coordinator.core.known_gateways import HEARD_MS, KnownGateways, T
-from flotta_coordinator.member import Context, MemberService, at_leader, require_text
+from flotta_coordinator.member import Context, MemberService, at_leader, reply_of, require_text
 
 TEXT_CHARS_MAX = 1_000
 NOTICES_MAX = 10
@@ -32,11 +34,27 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         self._member.leadership.require().gateways.bye(request.gateway_id)
         return pb.LeaveResponse()
 
-    @at_leader(check=lambda request: _check(request.admin, "admin_id", "address", "release"))
+    @at_leader(check=lambda request: _check(request.admin, "admin_id", "address", "release", "archive"))
     async def AnnounceAdmin(self, request: pb.AnnounceAdminRequest, context: Context) -> pb.AnnounceAdminResponse:
         admin = request.admin
         self._take(self._member.leadership.require().admins, admin.admin_id, admin, leaving=request.leaving)
         return pb.AnnounceAdminResponse()
+
+    @at_leader()
+    async def EndArchives(self, request: pb.EndArchivesRequest, context: Context) -> pb.EndArchivesResponse:
+        session = await self._member.ready_session()
+        expected = (await self._member.fresh(context)).archives
+        if not expected:  # also while a coordinator does not know the command
+            raise PreconditionFailed("the cluster expects no archive")
+        admins = session.admins.running(self._member.clock.monotonic_ms())
+        places = without_writer(expected, admins)
+        if not places:
+            writer = min(admin.address for admin in admins if admin.archive)
+            raise PreconditionFailed(
+                f"admin service {writer} is still archiving: restart it without its `archive` setting first"
+            )
+        reply_of(await self._member.pipeline.submit(EndArchives(places)))
+        return pb.EndArchivesResponse(places=places)
 
     @at_leader(check=lambda request: _check_texts(request, "code_id"))
     async def AddConsoleCode(self, request: pb.ConsoleCode, context: Context) -> pb.AddConsoleCodeResponse:
@@ -53,6 +71,8 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         answer = self._there()
         for gateway in answer.gateways:
             gateway.ClearField("mirror_source")  # anybody may ask, and only gateways need it
+        for admin in answer.admins:
+            admin.ClearField("archive")  # likewise
         led_ms = self._member.clock.monotonic_ms() - self._member.leadership.require().began_ms
         answer.incomplete = led_ms < HEARD_MS
         return answer

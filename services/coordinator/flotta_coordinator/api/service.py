@@ -63,6 +63,7 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
             cluster_id=self._member.store.state().cluster_id,
             peers=[address for _, address in self._member.coordinators.members],
             unreachable=self._member.unreachable(),
+            address=dict(self._member.coordinators.members)[self._member.coordinators.node_id],
             release=release(),
         )
 

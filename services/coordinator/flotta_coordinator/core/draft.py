@@ -31,6 +31,7 @@ from flotta_coordinator.core.state import (
     OPERATIONS_MAX,
     ClusterState,
     Decision,
+    ExpectedArchive,
     Node,
     NodeStart,
     Note,
@@ -70,6 +71,7 @@ class Draft:
         self._notes: dict[str, Note | None] = {}  # None: removed
         self._credentials: dict[str, Credential | None] = {}  # None: removed
         self._starts: dict[str, NodeStart] = {}
+        self._archives: dict[str, ExpectedArchive | None] = {}  # None: removed
         self._decisions: list[Decision] = []
         self._access_log: list[Decision] = []
         self.recoveries = base.recoveries
@@ -107,6 +109,12 @@ class Draft:
 
     def put_start(self, start: NodeStart) -> None:
         self._starts[start.node_id] = start
+
+    def put_archive(self, archive: ExpectedArchive) -> None:
+        self._archives[archive.place] = archive
+
+    def drop_archive(self, place: str) -> None:
+        self._archives[place] = None
 
     def remove_node(self, node_id: str) -> None:
         self._gone.add(node_id)
@@ -297,7 +305,7 @@ class Draft:
         changed = (
             visible
             or bool(self._decisions or self._notes or self._operations or self._credentials or self._access_log)
-            or bool(self._starts)
+            or bool(self._starts or self._archives)
             or self.cluster_id != base.cluster_id
         )
         version = self.leap_to or base.map_version + (1 if visible else 0)
@@ -323,6 +331,7 @@ class Draft:
             former=self.former,
             credentials=self.credentials(),
             starts=_with(base.starts, self._starts, self._gone),
+            archives=_with(base.archives, self._archives),
             access_log=(base.access_log + access_log)[-ACCESS_LOG_MAX:],
         )
         if not self._dropped:  # otherwise the index would grow without bound
@@ -341,6 +350,7 @@ class Draft:
             former=self.former != base.former,
             credentials=tuple(sorted(self._credentials)),
             starts=tuple(sorted({*self._starts, *(self._gone & base.starts.keys())})),
+            archives=tuple(sorted(self._archives)),
             access_log=len(access_log),
             leap=bool(self.leap_to),
         )

@@ -8,6 +8,7 @@ that fell silent before.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Generic, TypeVar
 
 from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
@@ -25,15 +26,18 @@ class KnownGateways(Generic[T]):
     def __init__(self) -> None:
         self._heard: dict[str, tuple[int, T]] = {}
         self._silent: dict[str, tuple[int, T]] = {}
+        self._first_ms: dict[str, int] = {}  # of those in `_heard`
 
     def hear(self, gateway_id: str, info: T, now_ms: int) -> None:
         self._mark_silent(now_ms)
         self._silent.pop(gateway_id, None)
         if gateway_id in self._heard or len(self._heard) < GATEWAYS_MAX:
             self._heard[gateway_id] = (now_ms, info)
+            self._first_ms.setdefault(gateway_id, now_ms)
 
     def bye(self, gateway_id: str) -> None:
         self._heard.pop(gateway_id, None)
+        self._first_ms.pop(gateway_id, None)
         self._silent.pop(gateway_id, None)
 
     def silent(self, now_ms: int) -> list[tuple[T, int]]:
@@ -45,6 +49,8 @@ class KnownGateways(Generic[T]):
     def _mark_silent(self, now_ms: int) -> None:
         late = {known: heard for known, heard in self._heard.items() if now_ms - heard[0] >= HEARD_MS}
         self._heard = {known: heard for known, heard in self._heard.items() if known not in late}
+        for known in late:
+            del self._first_ms[known]
         silent = {**self._silent, **late}
         left = ((known, heard) for known, heard in silent.items() if now_ms - heard[0] < SILENT_MS_MAX)
         self._silent = dict(list(left)[-GATEWAYS_MAX:])
@@ -52,6 +58,20 @@ class KnownGateways(Generic[T]):
     def there(self, now_ms: int) -> list[T]:
         """The gateways that announced themselves lately, in the order of their addresses."""
         return sorted(self.newest_first(now_ms), key=lambda one: one.address)
+
+    def shared_addresses(self, now_ms: int) -> dict[str, int]:
+        """The addresses that several running processes report, each with their number."""
+        counts = Counter(info.address for info in self.running(now_ms))
+        return {address: number for address, number in sorted(counts.items()) if number > 1}
+
+    def running(self, now_ms: int) -> list[T]:
+        """Like `there`, but a process that has not been heard since another one appeared at its address is left out: it
+        was probably killed and restarted."""
+        lately = {known: heard for known, heard in self._heard.items() if now_ms - heard[0] < HEARD_MS}
+        appeared_ms: dict[str, int] = {}
+        for known, (_, info) in lately.items():
+            appeared_ms[info.address] = max(self._first_ms[known], appeared_ms.get(info.address, 0))
+        return [info for heard_ms, info in lately.values() if heard_ms >= appeared_ms[info.address]]
 
     def newest_first(self, now_ms: int) -> list[T]:
         """The gateways that announced themselves lately, the newest announcement first."""

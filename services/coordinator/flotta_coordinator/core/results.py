@@ -65,6 +65,7 @@ class Applied:
     former: bool = False  # the records of dropped tables changed
     credentials: tuple[str, ...] = ()  # names of changed and removed ones; not part of the map
     starts: tuple[str, ...] = ()  # ids of nodes whose start is newer or removed; not part of the map
+    archives: tuple[str, ...] = ()  # places of changed and removed ones; not part of the map
     access_log: int = 0  # how many entries were added
     leap: bool = False  # the map's version leapt: watchers with an earlier one need the whole map
 

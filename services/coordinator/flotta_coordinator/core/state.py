@@ -1,4 +1,4 @@
-"""The state that the coordinators replicate: nodes, tables, shards, operations, credentials, decisions, notes.
+"""The state that the coordinators replicate: nodes, tables, shards, operations, credentials, decisions and more.
 
 A `ClusterState` never changes; `transitions.apply` makes the next one. Fields are stored under their names, so these
 stay as they are.
@@ -278,6 +278,15 @@ class Note:
         return f"{self.kind}/{self.subject}"
 
 
+@dataclass(frozen=True, slots=True)
+class ExpectedArchive:
+    """An archive that an admin service has written, and that no operator has ended."""
+
+    place: str  # a directory on the admin service's host, or an S3 location
+    writer: str  # address of the admin service that last wrote it
+    stopped_ms: int = 0  # group time at which it was found to have no writer; 0: it has one
+
+
 class OperationKind(enum.Enum):
     DRAIN = "drain"  # subject: a node
     DECOMMISSION = "decommission"  # a drain, and the node is removed at its end
@@ -426,6 +435,7 @@ class ClusterState:
     former: Former = Former()
     credentials: Mapping[str, Credential] = field(default_factory=dict)  # by name; not part of the map
     starts: Mapping[str, NodeStart] = field(default_factory=dict)  # by node id; not part of the map
+    archives: Mapping[str, ExpectedArchive] = field(default_factory=dict)  # by place; not part of the map
     access_log: tuple[Decision, ...] = ()  # changes of credentials, the newest ACCESS_LOG_MAX, oldest first
     # Table ids by `name` and `stands_for`, built on demand. States share this index, so it may have surplus ids.
     _ids: dict[str, set[str]] = field(default_factory=dict, init=False, compare=False, repr=False)

@@ -23,9 +23,11 @@ from flotta_coordinator.core import (
     node_transitions,
     shard_transitions,
 )
+from flotta_coordinator.core.archives import archive_transitions
 from flotta_coordinator.core.commands import (
     ClusterCommand,
     access_commands,
+    archive_commands,
     coordinator_commands,
     copy_commands,
     index_commands,
@@ -131,6 +133,9 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "cancel_mirror.1": (mirror_commands.CancelMirror, mirror_promotions.cancel_mirror),
     "drop_mirror.1": (mirror_commands.DropMirror, mirrors.drop_mirror),
     "finish_mirror.1": (mirror_commands.FinishMirror, mirror_promotions.finish_mirror),
+    "expect_archive.1": (archive_commands.ExpectArchive, archive_transitions.expect_archive),
+    "mark_archive_stopped.1": (archive_commands.MarkArchiveStopped, archive_transitions.mark_archive_stopped),
+    "end_archives.1": (archive_commands.EndArchives, archive_transitions.end_archives),
     "move_shard.1": (planner_commands.MoveShard, planner_transitions.move_shard),
     "hand_over.1": (planner_commands.HandOver, planner_transitions.hand_over),
     "give_up.1": (planner_commands.GiveUp, planner_transitions.give_up),

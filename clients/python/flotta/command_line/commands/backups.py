@@ -141,6 +141,15 @@ def restore(
     report_started(service, service.ask("post", "restores", body=body), wait)
 
 
+def _end_archives(service: Service, *, has_other_flags: bool) -> None:
+    if has_other_flags:
+        fail("--end cannot be combined with other actions", Exit.USAGE, "use two commands")
+    service.about = "--end needs a newer release of the admin service"
+    service.not_now = "nothing was done; `flotta status` shows an archive that has stopped"
+    ended = service.ask("post", "archive", "end", body={})
+    service.report(ended, f"no longer expected: {', '.join(ended['archives'])}; the files are kept")
+
+
 @admin_command("10s", "set `archive` on the admin service to enable it; see Backups in the manual")
 def archive(
     service: Service,
@@ -153,6 +162,9 @@ def archive(
     directory: Annotated[
         str | None, Option("--directory", metavar="DIRECTORY", help="List the tables of another archive.")
     ] = None,
+    end: Annotated[
+        bool, Option("--end", help="Stop reporting an archive that you turned off. Its files are kept. (preview)")
+    ] = False,
 ) -> None:
     """Show the point-in-time restore window.
 
@@ -165,6 +177,9 @@ def archive(
         flotta archive --full-backup --wait
     """
     is_listing = tables or at is not None or directory is not None
+    if end:
+        _end_archives(service, has_other_flags=is_listing or full_backup or wait)
+        return
     if (wait and not full_backup) or (full_backup and is_listing):
         fail("--full-backup can only be combined with --wait", Exit.USAGE, "use two commands")
     if is_listing:

@@ -57,8 +57,9 @@ def status(
 ) -> None:
     """Show cluster health and any problems.
 
-    Lists the coordinators, gateways, nodes and shards. Exit codes: 0 if the cluster is healthy, 1 if it has a problem,
-    4 if it is unreachable.
+    Lists the coordinators, gateways, nodes and shards, and says how many machines may fail. The address of any one
+    coordinator or gateway is enough. Exit codes: 0 if the cluster is healthy, 1 if it has a problem, 4 if it is
+    unreachable.
 
     Examples:
         flotta status
@@ -66,7 +67,9 @@ def status(
     """
     where = find(gateway=gateway, coordinators=coordinators)
     timeout_ms = duration_ms(timeout, "--timeout")
-    work = gather(where.gateway, where.coordinators, timeout_ms, where.tls, has_token=bool(where.token))
+    work = gather(
+        where.gateway, where.coordinators, timeout_ms, where.tls, has_token=bool(where.token), guesses=where.guesses
+    )
     overview = with_mirror_reports(run(work, where), where, timeout_ms)
     if json_:
         print(json.dumps(overview.as_json(), indent=2))
@@ -165,7 +168,7 @@ def shards(
 
 def _shard_sizes(where: Endpoints, cluster_id: str, timeout: str) -> ReadSizesResponse:
     """A gateway is not required, and the default one is not asked about coordinators that the user chose."""
-    if not where.gateway or (where.gateway_from == "the default" != where.coordinators_from):
+    if not where.gateway or (where.guesses.gateways and not where.guesses.coordinators):
         return no_sizes("specify a gateway with --gateway")
     sizes = read_sizes(where, duration_ms(timeout, "--timeout"), with_shards=True)
     if sizes.cluster_id not in ("", cluster_id):
@@ -176,7 +179,9 @@ def _shard_sizes(where: Endpoints, cluster_id: str, timeout: str) -> ReadSizesRe
 def _map(coordinators: str | None, timeout: str) -> Overview:
     """The state that the coordinators report. Ends the command if none has a map, or if they belong to two clusters."""
     where = find(coordinators=coordinators)
-    found = run(gather((), where.coordinators, duration_ms(timeout, "--timeout"), where.tls), where)
+    found = run(
+        gather((), where.coordinators, duration_ms(timeout, "--timeout"), where.tls, guesses=where.guesses), where
+    )
     for finding in found.findings:
         if finding.kind == CLUSTERS_MIXED:
             fail(f"{where.coordinators_from}: {finding.text}", Exit.USAGE)
@@ -230,6 +235,8 @@ def _print(overview: Overview, out: Console) -> None:
 
 
 def _print_findings(overview: Overview, out: Console) -> None:
+    if overview.fault_tolerance is not None:
+        out.print("note:", overview.fault_tolerance.text, soft_wrap=True)
     for remark in overview.remarks:
         out.print("note:", remark)
     for problem in overview.problems:

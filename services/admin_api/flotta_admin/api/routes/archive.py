@@ -12,7 +12,7 @@ from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR
 from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.inventory.overview import look_at_archive
 from flotta_admin.context import Context, check_disk
-from flotta_admin.models.archive import Archive, ArchivedTables, FullBackupRequested
+from flotta_admin.models.archive import Archive, ArchivedTables, EndedArchives, FullBackupRequested
 from flotta_admin.models.backups import PATH_CHARS_MAX
 
 
@@ -33,6 +33,11 @@ def router(context: Context) -> APIRouter:
     async def full_backup() -> FullBackupRequested:
         """Start a full backup of all tables into the archive."""
         return FullBackupRequested(requested_ms=archiver().request_full_backup())
+
+    @routes.post("/archive/end")
+    async def end_archives() -> EndedArchives:
+        """Stop reporting archives that no admin service writes any more (preview). Their files are kept."""
+        return EndedArchives(archives=list(await context.coordinators.end_archives()))
 
     @routes.get("/archive/tables", responses=BAD_REQUEST)
     async def archived_tables(

@@ -6,6 +6,10 @@
 from typing import Final
 
 SENTENCES: Final = {
+    "archive-ended": "an operator ended the archive in {subject}, so it is no longer expected",
+    "archive-ended/replaced": "the archive in {subject} is no longer expected, because {successor} replaces it",
+    "archive-started": "admin service {writer} writes the archive in {subject}",
+    "archive-stopped": "no admin service writes the archive in {subject}; the last was {writer}",
     "backup-begun": "an operator began operation {operation}, the backup to {subject}",
     "cluster-founded": "cluster {subject} was created",
     "compaction-begun": (

@@ -11,6 +11,7 @@ from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_runtime.clock import Clock
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
+from flotta_runtime.notice_kinds import MIRROR_TOKEN_REJECTED, rejection_notices
 from flotta_runtime.rpc.server import Dial
 from flotta_runtime.security.loopback import is_loopback
 
@@ -53,6 +54,10 @@ class SourceToken:
                 self._trouble = str(error)
         return self._token
 
+    def notices(self) -> dict[str, str]:
+        """By kind of notice."""
+        return rejection_notices(MIRROR_TOKEN_REJECTED, "mirror token", self._trouble)
+
 
 class TableSource(Protocol):
     """`SourceClient` describes the methods."""
@@ -81,8 +86,8 @@ class TableSource(Protocol):
     async def close(self) -> None: ...
 
 
-def open_source(settings: GatewaySettings, dial: Dial, clock: Clock) -> TableSource:
+def open_source(settings: GatewaySettings, dial: Dial, token: SourceToken, clock: Clock) -> TableSource:
     """`dial` makes a connection without the internal token."""
     if settings.mirror_source_kind == ARMADA:
         return ArmadaSource(ArmadaClient(settings.mirror_source, dial), clock, Spool(settings.mirror_spool_bytes_max))
-    return SourceClient(settings.mirror_source, dial, SourceToken(settings, clock), clock)
+    return SourceClient(settings.mirror_source, dial, token, clock)

@@ -1,0 +1,100 @@
+"""How many machines may fail before a table or the coordinators lose their quorum. Pure.
+
+It is the worst case: any machines, at the same time, on top of those that are down now. A coordinator's machine is the
+host in its address.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from flotta_proto.kvdb import coordinator_pb2 as pb
+
+from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.machines import shared_machines
+from flotta_cluster.text_format import count, name_some
+
+GROUPS_NAMED_MAX: Final = 3
+
+
+class Placement(NamedTuple):
+    """Where the members of one Raft group are."""
+
+    may_fail: int
+    members: int
+    running: int
+    machines: int  # of the running members
+
+    def describe(self, noun: str) -> str:
+        text = count(self.members, noun)
+        if self.running < self.members:
+            text += f", {self.running} running"
+        if self.machines < self.running:
+            text += f" on {count(self.machines, 'machine')}"
+        return text
+
+
+@dataclass(frozen=True, slots=True)
+class FaultTolerance:
+    machines: int
+    """How many may fail."""
+    limiting_tables: tuple[str, ...]
+    limited_by_coordinators: bool
+    text: str
+
+
+def placement_of(members: int, machines: Iterable[Hashable]) -> Placement:
+    """`machines`: that of each running member."""
+    sizes = sorted(Counter(machines).values(), reverse=True)
+    spare = sum(sizes) - (members // 2 + 1)
+    may_fail = 0
+    for size in sizes:
+        spare -= size
+        if spare < 0:
+            break
+        may_fail += 1
+    return Placement(may_fail, members, sum(sizes), len(sizes))
+
+
+def weakest_placements(state: pb.ClusterState) -> dict[str, Placement]:
+    """By the name of each table, that of its weakest shard."""
+    shared = shared_machines(state.nodes.values())
+    machines = {name: shared.get(name, name) for name, node in state.nodes.items() if node.status == pb.ALIVE}
+    names = {DEFAULT_TABLE: DEFAULT_TABLE} | {one.table_id: one.name for one in state.tables if not one.dropping}
+    groups = {
+        (table_of(shard_id), tuple(shard.replicas))
+        for shard_id, shard in state.shards.items()
+        if shard.replicas and shard.detail.phase != pb.ShardDetail.AWAITED
+    }
+    weakest: dict[str, Placement] = {}
+    for table_id, replicas in groups:
+        if name := names.get(table_id):
+            placement = placement_of(len(replicas), (machines[node] for node in replicas if node in machines))
+            weakest[name] = min(placement, weakest.get(name, placement))
+    return weakest
+
+
+def fault_tolerance(tables: Mapping[str, Placement], coordinators: Placement) -> FaultTolerance:
+    may_fail = min(placement.may_fail for placement in (coordinators, *tables.values()))
+    limiting = sorted(name for name, placement in tables.items() if placement.may_fail == may_fail)
+    groups: dict[Placement, list[str]] = {}
+    for name in limiting:
+        groups.setdefault(tables[name], []).append(name)
+    ordered = sorted(groups.items())
+    limits = [_describe_tables(names, placement) for placement, names in ordered[:GROUPS_NAMED_MAX]]
+    if unnamed := sum(len(names) for _, names in ordered[GROUPS_NAMED_MAX:]):
+        limits.append(count(unnamed, "more table"))
+    by_coordinators = coordinators.may_fail == may_fail
+    if by_coordinators:
+        limits.append(f"the coordinators ({coordinators.describe('member')})")
+    machines = count(may_fail, "machine") if may_fail else "no machine"
+    text = f"{machines} may fail without an outage; limited by {' and '.join(limits)}"
+    return FaultTolerance(may_fail, tuple(limiting), by_coordinators, text)
+
+
+def _describe_tables(names: Sequence[str], placement: Placement) -> str:
+    noun = "table" if len(names) == 1 else "tables"
+    return f"{noun} {name_some(names)} ({placement.describe('replica')})"

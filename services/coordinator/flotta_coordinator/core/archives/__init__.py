@@ -1,0 +1,1 @@
+"""The archives that the cluster expects, so that one without a writer is reported."""

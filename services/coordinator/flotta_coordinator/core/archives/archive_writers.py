@@ -1,0 +1,84 @@
+"""Compares the expected archives with those that admin services report to the leader. Pure.
+
+An archive is identified by its place, because the address of its writer may change at each restart, as a pod's does.
+That it has stopped is logged, so a new leader reports it at once. Otherwise a new leader allows the full grace period.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from flotta_cluster.health.findings import ARCHIVE_STOPPED, ClusterFinding
+from flotta_cluster.times import format_time
+from flotta_proto.flotta.gateways_pb2 import AdminService
+
+from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.commands.archive_commands import ExpectArchive, MarkArchiveStopped
+from flotta_coordinator.core.known_gateways import HEARD_MS
+from flotta_coordinator.core.state import ExpectedArchive
+
+GRACE_MS: Final = 60_000 - HEARD_MS
+"""For a restart of the writer. A killed one is still listed for `HEARD_MS`, so it is reported after a minute."""
+
+Archives = Mapping[str, ExpectedArchive]
+
+
+class ArchiveWriters:
+    """When the leader of one term last saw a writer of each archive."""
+
+    def __init__(self, began_ms: int) -> None:
+        self._began_ms = began_ms
+        self._seen_ms: dict[str, int] = {}
+
+    def due_changes(self, expected: Archives, admins: Sequence[AdminService], now_ms: int) -> list[ClusterCommand]:
+        """`admins`: those that run. An archive in a new place replaces those without a writer: it has moved."""
+        writers = _writers(admins)
+        unwritten = without_writer(expected, admins)
+        self._seen_ms = {place: self._seen_ms.get(place, self._began_ms) for place in unwritten}
+        self._seen_ms |= dict.fromkeys(writers, now_ms)
+        changes: list[ClusterCommand] = []
+        for place, addresses in writers.items():
+            known = expected.get(place)
+            if known is None:
+                changes.append(ExpectArchive(place, min(addresses), unwritten))
+            elif known.stopped_ms or known.writer not in addresses:
+                changes.append(ExpectArchive(place, min(addresses)))
+        overdue = [place for place in unwritten if now_ms - self._seen_ms[place] >= GRACE_MS]
+        return [*changes, *(MarkArchiveStopped(place) for place in overdue if not expected[place].stopped_ms)]
+
+
+def without_writer(expected: Archives, admins: Sequence[AdminService]) -> tuple[str, ...]:
+    """Places of the expected archives that none of these admin services reports."""
+    return tuple(sorted(expected.keys() - _writers(admins).keys()))
+
+
+def stopped_archives(expected: Archives, admins: Sequence[AdminService]) -> Iterator[ClusterFinding]:
+    """An admin service of an earlier release may be the writer, as after a rollback. Then the finding is a note."""
+    older = [admin.address for admin in admins if not admin.HasField("archive")]
+    for place in without_writer(expected, admins):
+        archive = expected[place]
+        if not archive.stopped_ms:
+            continue
+        if older:
+            text = (
+                f"the archive in {place} cannot be monitored, because admin service {min(older)} runs an earlier "
+                "release: upgrade it, or check `flotta archive`"
+            )
+        else:
+            since = format_time(archive.stopped_ms // 1000 * 1000)
+            text = (
+                f"no admin service writes the archive in {place} (detected at {since}; the last was {archive.writer}), "
+                "so newer changes cannot be restored: start one with that `archive` setting or, if you turned "
+                "archiving off, run `flotta archive --end`"
+            )
+        yield ClusterFinding(ARCHIVE_STOPPED, place, text, is_problem=not older)
+
+
+def _writers(admins: Sequence[AdminService]) -> dict[str, set[str]]:
+    """Addresses, by place."""
+    writers: dict[str, set[str]] = {}
+    for admin in admins:
+        if admin.archive:
+            writers.setdefault(admin.archive, set()).add(admin.address)
+    return writers

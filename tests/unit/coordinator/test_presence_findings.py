@@ -1,0 +1,32 @@
+"""Notes about gateways and admin services that fell silent, or share an address."""
+
+from __future__ import annotations
+
+from flotta_coordinator.core.known_gateways import HEARD_MS, KnownGateways
+from flotta_coordinator.core.presence_findings import presence_findings
+from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
+
+
+def notes(gateways, admins, now_ms: int) -> list[tuple[str, str]]:
+    findings = list(presence_findings(gateways, admins, now_ms, has_credentials=False))
+    assert not any(finding.is_problem for finding in findings)
+    return [(finding.kind, finding.subject) for finding in findings]
+
+
+def test_killed_process_is_noted_but_not_one_that_left_or_was_restarted():
+    gateways = KnownGateways[Gateway]()
+    admins = KnownGateways[AdminService]()
+    for name in ("killed", "left", "restarted"):
+        gateways.hear(name, Gateway(address=f"{name}:7000"), 0)
+    admins.hear("killed", AdminService(address="killed:8089"), 0)
+    gateways.bye("left")
+    gateways.hear("successor", Gateway(address="restarted:7000"), 1_000)
+    assert notes(gateways, admins, 1_000) == []
+    assert notes(gateways, admins, HEARD_MS) == [("gateway-silent", "killed:7000"), ("admin-silent", "killed:8089")]
+
+
+def test_running_gateways_with_one_address_are_noted():
+    gateways = KnownGateways[Gateway]()
+    for now_ms, name in enumerate(("first", "second", "first")):
+        gateways.hear(name, Gateway(address="localhost:7000"), now_ms)
+    assert notes(gateways, KnownGateways[AdminService](), 3) == [("gateway-address-shared", "localhost:7000")]
