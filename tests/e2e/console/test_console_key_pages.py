@@ -206,6 +206,7 @@ def test_gateways_authorize_with_the_viewers_token(client: Client, cluster: Dev)
     client.table(name).put("k", "hidden")
     key = place(name, b"k")
     token = cluster.cli("credential", "create", "key-reader").stdout.decode().strip()
+    assert b"left out" not in cluster.cli("table", "list").stderr
     with ExitStack() as at_the_end:
         for credential in ("anonymous", "key-reader"):  # without the first, everybody may do everything again
             at_the_end.callback(cluster.cli, "credential", "drop", credential, "--yes")
@@ -215,6 +216,13 @@ def test_gateways_authorize_with_the_viewers_token(client: Client, cluster: Dev)
         page = operator.see(f"key?{key}", 403)
         assert "This needs a token that has read on table key-pages-secret." in page
         assert "hidden</pre>" not in page
+        queues = operator.see("queues")
+        assert "Tables that you may not read are left out." in queues and "Enter a token" in queues
+        assert "No jobs or consumers" not in queues
+        for command in (("table", "list"), ("queue", "list"), ("queue", "workers"), ("queue", "stats", "mail")):
+            ended = cluster.cli(*command, "--json")
+            assert (ended.returncode, ended.stderr.count(b"tables that you may not read are left out")) == (0, 1)
+            assert b"left out" not in ended.stdout
         assert operator.http.post("key-token", data={"token": "wrong", "to": f"key?{key}"}).status_code == 401
         answer = operator.http.post("key-token", data={"token": token, "to": f"key?{key}"})
         assert answer.headers["location"] == f"key?{key}"

@@ -120,6 +120,13 @@ async def listed(calls: AsyncCalls, timeout_ms: Duration | None) -> Sequence[pb.
     return await _list(calls, pb.ListTablesRequest(), calls.attempts(timeout_ms))
 
 
+async def listing(calls: AsyncCalls, timeout_ms: Duration | None) -> pb.ListTablesResponse:
+    """The whole reply to `listed`, which also says whether it omits tables."""
+    with nothing_written("the tables cannot be listed"):
+        response: pb.ListTablesResponse = await _ask(calls, "List", pb.ListTablesRequest(), calls.attempts(timeout_ms))
+    return response
+
+
 async def _found(calls: AsyncCalls, request: pb.ListTablesRequest, attempts: Attempts) -> pb.Table:
     """The table that a request names. An empty name would list all tables."""
     if not (tables := await _list(calls, request, attempts)) or not request.name:

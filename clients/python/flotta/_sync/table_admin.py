@@ -119,6 +119,13 @@ def listed(calls: Calls, timeout_ms: Duration | None) -> Sequence[pb.Table]:
     return _list(calls, pb.ListTablesRequest(), calls.attempts(timeout_ms))
 
 
+def listing(calls: Calls, timeout_ms: Duration | None) -> pb.ListTablesResponse:
+    """The whole reply to `listed`, which also says whether it omits tables."""
+    with nothing_written("the tables cannot be listed"):
+        response: pb.ListTablesResponse = _ask(calls, "List", pb.ListTablesRequest(), calls.attempts(timeout_ms))
+    return response
+
+
 def _found(calls: Calls, request: pb.ListTablesRequest, attempts: Attempts) -> pb.Table:
     """The table that a request names. An empty name would list all tables."""
     if not (tables := _list(calls, request, attempts)) or not request.name:

@@ -6,8 +6,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
+from flotta_cluster.tables.table_lists import has_hidden_tables
 
+from flotta._sync import table_admin
 from flotta._sync.client import Client
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.queues import calls_of
@@ -25,6 +28,7 @@ class TableQueue(NamedTuple):
 class FoundQueues:
     queues: list[TableQueue] = field(default_factory=list)
     errors: dict[str, UnavailableError] = field(default_factory=dict)  # by the table that could not be read
+    has_hidden_tables: bool = False  # permissions have kept the search from some tables
 
 
 def find_queues(client: Client, table: str | None) -> FoundQueues:
@@ -74,9 +78,10 @@ def read_settings(client: Client, name: str, table: str, timeout_ms: int | None 
 
 
 def _search(client: Client, read: Callable[[str], list[QueueStats]], timeout_ms: int | None = None) -> FoundQueues:
-    found = FoundQueues()
-    for table in client.tables(timeout_ms=timeout_ms):
-        if not table.tags:
+    listed = table_admin.listing(calls_of_table(client.table(DEFAULT_TABLE)), timeout_ms)
+    found = FoundQueues(has_hidden_tables=has_hidden_tables(listed))
+    for table in listed.tables:
+        if not has_tags(table.table_id):
             continue
         try:
             found.queues += [TableQueue(table.name, stats) for stats in read(table.name)]

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 import grpc.aio
@@ -20,6 +20,7 @@ from flotta_cluster import errors
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.hashing import has_tags
+from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_names import table_name_fault
 from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
@@ -57,6 +58,12 @@ _ERRORS: Final[dict[int, type[ServiceError]]] = {
 _UNKNOWN: Final = "Timed out: the change may or may not have been applied. Check the key before you retry. Cause: "
 
 
+class ReadableTables(NamedTuple):
+    names: list[str]
+    for_queues: list[str]  # those that can hold queues
+    are_others_hidden: bool
+
+
 class KeyClient:
     """`dial` makes a connection without the internal token."""
 
@@ -71,18 +78,13 @@ class KeyClient:
     async def close(self) -> None:
         await self._channels.close()
 
-    async def tables(self, token: str) -> list[str]:
-        """The names of the tables that the holder of the token may read, without those of namespaces."""
-        return [table.name for table in await self._readable_tables(token)]
-
-    async def queue_tables(self, token: str) -> list[str]:
-        """Those of `tables` that can hold queues."""
-        return [table.name for table in await self._readable_tables(token) if has_tags(table.table_id)]
-
-    async def _readable_tables(self, token: str) -> list[tables_pb2.Table]:
+    async def tables(self, token: str) -> ReadableTables:
+        """The tables that the holder of the token may read, without those of namespaces."""
         request = tables_pb2.ListTablesRequest()
         found: tables_pb2.ListTablesResponse = await self._send(token, TablesStub, "List", request)
-        return [one for one in found.tables if not table_name_fault(one.name)]
+        tables = [one for one in found.tables if not table_name_fault(one.name)]
+        with_tags = [one.name for one in tables if has_tags(one.table_id)]
+        return ReadableTables([one.name for one in tables], with_tags, has_hidden_tables(found))
 
     async def page(
         self, token: str, table: str, prefix: bytes, rows: int, page_token: bytes, *, keys_only: bool = True

@@ -13,6 +13,7 @@ from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
 from flotta._core.plain_text import printable
 from flotta._sync.client import Client
 from flotta._sync.queues.queues import Queue
+from flotta.command_line.hidden_tables import note_hidden_tables
 from flotta.command_line.queue_search import FoundQueues, locate_queue, read_settings
 from flotta.errors import FlottaError, InvalidArgumentError, PermissionDeniedError
 
@@ -47,6 +48,13 @@ def queue_in_default_table(client: Client, name: str, table: str | None) -> Queu
     default = client.queue(name)
     _warn_of_other_tables(_find_other_tables(client, name, ADVICE_TIMEOUT_MS))
     return default
+
+
+def report_omissions(found: FoundQueues) -> None:
+    """Tables that the client may not read are worth a note. An unavailable one fails the command."""
+    if found.has_hidden_tables:
+        note_hidden_tables()
+    fail_if_incomplete(found)
 
 
 def fail_if_incomplete(found: FoundQueues) -> None:

@@ -15,7 +15,7 @@ from flotta._sync.client import Client
 from flotta.command_line import tables
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
-from flotta.command_line.commands.queue_tables import AnyTable, fail_if_incomplete
+from flotta.command_line.commands.queue_tables import AnyTable, report_omissions
 from flotta.command_line.queue_search import locate_queues
 from flotta.command_line.support import explained, find, gateway_hint
 
@@ -50,7 +50,7 @@ def workers(
                 print(json.dumps({"table": worker.table, "queue": worker.queue} | asdict(worker.consumer)))
         else:
             _print_workers(listed)
-        fail_if_incomplete(found)
+        report_omissions(found)
 
 
 def _read_workers(client: Client, table: str, queue: str) -> list[_Worker]:

@@ -28,6 +28,7 @@ from flotta.command_line.commands.queue_tables import (
     fail_if_incomplete,
     queue_in_default_table,
     queue_in_own_table,
+    report_omissions,
 )
 from flotta.command_line.commands.tables import is_terminal
 from flotta.command_line.help_pages import GroupWithHelp
@@ -84,7 +85,7 @@ def list_(table: AnyTable = None, gateway: Gateway = None, timeout: Timeout = "3
         else:
             _print_stats(found.queues, with_table=table is None)
         _warn_if_partial(found.queues)
-        fail_if_incomplete(found)
+        report_omissions(found)
 
 
 @group.command()
@@ -111,7 +112,7 @@ def stats(
         else:
             _print_stats(found.queues, with_table=table is None)
         _warn_if_partial(found.queues)
-        fail_if_incomplete(found)
+        report_omissions(found)
 
 
 @group.command()

@@ -12,6 +12,7 @@ import typer
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.overview import shard_row
 from flotta_cluster.size_display import reclaimable_cell, size_cells, size_json
+from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_options import options_in_words
 from flotta_proto.flotta import tables_pb2 as pb
 from typer import Argument, Option
@@ -24,6 +25,7 @@ from flotta.command_line.commands.operations import Admin, KeyFile, Service
 from flotta.command_line.commands.undo import undo
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.help_pages import GroupWithHelp
+from flotta.command_line.hidden_tables import note_hidden_tables
 from flotta.command_line.sizes import read_sizes
 from flotta.command_line.support import Exit, confirm_by_typing, duration_ms, fail, find
 from flotta.command_line.tables import console, shard_table, table, with_size_columns
@@ -86,7 +88,10 @@ def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False)
         flotta table list
     """
     with _calls(gateway, timeout) as calls:
-        found = table_admin.listed(calls, None)
+        listed = table_admin.listing(calls, None)
+    if has_hidden_tables(listed):
+        note_hidden_tables()
+    found = listed.tables
     sizes = read_sizes(find(gateway=gateway), duration_ms(timeout, "--timeout")).tables
     if json_:
         print(json.dumps([_facts(one) | {"size": size_json(sizes.get(one.table_id))} for one in found], indent=2))

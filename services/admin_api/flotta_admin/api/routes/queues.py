@@ -49,7 +49,7 @@ def router(context: Context) -> APIRouter:
         else:
             listed = await list_one_table(context.keys, token, table or DEFAULT_QUEUE_TABLE, page_token)
         queues = [_summary(table_name, counts) for table_name, counts in listed.queues]
-        return QueuePage(queues=queues, next_page=listed.next_page_token.hex())
+        return QueuePage(queues=queues, next_page=listed.next_page_token.hex(), tables_hidden=listed.tables_hidden)
 
     @routes.patch("/admin/queues", responses=REFUSALS)
     async def set_queue_limits(

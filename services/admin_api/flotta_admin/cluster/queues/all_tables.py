@@ -16,6 +16,7 @@ _SEPARATOR: Final = b"\0"  # in a page token, between a table's name and the tok
 class QueueListing(NamedTuple):
     queues: list[tuple[str, QueueCounts]]  # each with its table
     next_page_token: bytes
+    tables_hidden: bool = False  # the caller may not read some tables
 
 
 async def list_one_table(client: KeyClient, token: str, table: str, page_token: bytes) -> QueueListing:
@@ -27,14 +28,16 @@ async def list_all_tables(
     client: KeyClient, token: str, page_token: bytes, is_late: Callable[[], bool]
 ) -> QueueListing:
     first_table, _, inner_token = page_token.partition(_SEPARATOR)
-    tables = sorted(table for table in await client.queue_tables(token) if table.encode() >= first_table)
+    readable = await client.tables(token)
+    hidden = readable.are_others_hidden
+    tables = sorted(table for table in readable.for_queues if table.encode() >= first_table)
     queues: list[tuple[str, QueueCounts]] = []
     for table in tables:
         name = table.encode()
         if table != tables[0] and (len(queues) >= QUEUES_PER_PAGE or is_late()):
-            return QueueListing(queues, name + _SEPARATOR)
+            return QueueListing(queues, name + _SEPARATOR, hidden)
         listed = await list_one_table(client, token, table, inner_token if name == first_table else b"")
         queues += listed.queues
         if listed.next_page_token:
-            return QueueListing(queues, name + _SEPARATOR + listed.next_page_token)
-    return QueueListing(queues, b"")
+            return QueueListing(queues, name + _SEPARATOR + listed.next_page_token, hidden)
+    return QueueListing(queues, b"", hidden)

@@ -14,7 +14,7 @@ from flotta_admin.cluster.queues.markers import check_queue_name
 async def change_limits(client: KeyClient, token: str, table: str, name: str, change: LimitChange) -> None:
     check_queue_name(name)
     shard = await client.queue_shard(token, table, name)
-    if table not in await client.queue_tables(token):
+    if table not in (await client.tables(token)).for_queues:
         raise InvalidArgument(f"table {table} has no tags, so it cannot hold queues")
     if shard.is_mirror:
         raise PreconditionFailed(f"table {table} is a mirror: pause and limit its queues at its source, or promote it")

@@ -44,7 +44,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         status = 200
         try:
             if not found.table:
-                found.tables = await client.tables(visit.viewer.token)
+                readable = await client.tables(visit.viewer.token)
+                found.tables = readable.names
+                found.tables_hidden = readable.are_others_hidden
                 if len(found.tables) == 1:
                     found.table, found.tables = found.tables[0], None
             if found.table:
@@ -123,6 +125,7 @@ class _Found:
     typed: str
     written: str
     page: str
+    tables_hidden: bool = False
     tables: list[str] | None = None
     rows: list[dict[str, Any]] = field(default_factory=list)
     first: str = ""

@@ -57,6 +57,7 @@ class _Listing:
     following: str = ""
     problem: str = ""
     needs_token: bool = False
+    tables_hidden: bool = False
     status: int = 200
 
     def add(self, table: str, listed: ListQueuesResponse) -> None:
@@ -94,7 +95,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         token = visit.viewer.token
         if listing.name:
             check_queue_name(listing.name)
-        tables = sorted(table for table in await client.queue_tables(token) if table > after)
+        readable = await client.tables(token)
+        listing.tables_hidden = readable.are_others_hidden
+        tables = sorted(table for table in readable.for_queues if table > after)
         shown = tables[:TABLES]
         counts = [client.queues(token, table, listing.name, count_max=COUNT_MAX) for table in shown]
         problems = []
@@ -108,7 +111,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                 if listed.next_page_token:
                     listing.longer.append(table)
         listing.problem = " ".join(problems)
-        listing.needs_token = visit.viewer.has_key and not token and not tables
+        listing.needs_token = visit.viewer.has_key and not token and (listing.tables_hidden or not tables)
         if len(tables) > TABLES:
             listing.following = link("queues", name=listing.name, having=listing.having, after=shown[-1])
 

@@ -127,8 +127,11 @@ class FlottaTablesService(CoordinatorProxy, TablesServicer):
         """The tables that the client may read."""
         response: pb.ListTablesResponse = await self._ask("List", request, context)
         permissions = self._gateway.permissions
+        response.tables_hidden = False
         if not permissions.is_open:
             shown = [one for one in response.tables if permissions.may(Right.READ, one.table_id)]
+            # With a name, the flag would reveal that this table exists.
+            response.tables_hidden = not request.name and len(shown) < len(response.tables)
             del response.tables[:]
             response.tables.extend(shown)
         return response
