@@ -93,15 +93,15 @@ def test_equal_value_of_another_type_is_a_change(client):
     assert client.get("ann").value == b'{"active":true}'
 
 
-def test_row_whose_number_would_be_rounded_fails(client):
-    rounded = ["12345678901234567.89", "1e400", "[-0.1234567890123456789]"]
-    exact = ["0.10000000000000001", "0.30000000000000004", "1.1000000000000000000", "1e300", "1" * 30]
-    client.put_many({number: f'{{"name": "ann", "sum": {number}}}' for number in rounded + exact})
-    with pytest.raises(RewriteError) as raised:
-        client.table("default", dict).rewrite(lambda user: user | {"age": 1})
-    assert [key.decode() for key in raised.value.failures] == rounded
-    assert client.table("default", User).rewrite(lambda user: user).changed == 8  # unknown fields keep their text
-    assert all(number.encode() in client.get(number).value for number in rounded)
+def test_untouched_numbers_keep_their_digits(client):
+    numbers = ["12345678901234567.89", "1e400", "[-0.1234567890123456789]", "0.10000000000000001", "1" * 30]
+    client.put_many({number: f'{{"name": "ann", "sum": {number}}}' for number in numbers})
+    users = client.table("default", dict)
+    assert users.rewrite(lambda user: user | {"age": 1}).changed == len(numbers)
+    assert client.table("default", User).rewrite(lambda user: user).changed == len(numbers)
+    for number in numbers:
+        assert users.update(number, lambda user: user | {"age": 2})["age"] == 2
+        assert f'"sum":{number}'.encode() in client.get(number).value
 
 
 def test_failed_rows_are_named_and_others_written(client):

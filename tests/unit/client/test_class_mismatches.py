@@ -181,8 +181,8 @@ def test_two_fields_with_one_stored_name_are_refused():
         Values(model(address=Field(alias="email"), email=Field()), by_alias=True)
 
 
-def test_rewrite_refuses_to_round_a_number_that_an_unknown_field_repeats():
-    converter = Converter(lambda old: old, Values(create_model("Bill", net=float, tax=(int, 0))))
+def test_rewrite_refuses_to_change_a_long_number_that_an_unknown_field_repeats():
+    converter = Converter(lambda old: type(old)(net=old.net * 2), Values(create_model("Bill", net=float)))
     row = SimpleNamespace(key=b"k", value=b'{"net":12345678901234567.89,"gross":12345678901234567.89}')
     with pytest.raises(InvalidArgumentError, match="a float would round"):
         converter.edit_of(row)

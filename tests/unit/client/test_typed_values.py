@@ -5,7 +5,7 @@ import math
 import pickle
 import signal
 import uuid
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated
@@ -15,6 +15,7 @@ import pydantic
 import pytest
 from flotta import DecodeError, InvalidArgumentError
 from flotta._core.values import Values
+from typing_extensions import TypedDict
 
 
 class Colour(enum.Enum):
@@ -82,15 +83,24 @@ def test_text_and_numbers_are_stored_plainly():
 @pytest.mark.parametrize(
     ("kind", "value", "words"),
     [
-        (Order, Order("hunter2"), "total must be int"),
+        (Order, Order("hunter2"), r"total \(str\): Input should be a valid integer"),
+        (Order, Order("5"), r"total \(str\) would not survive a round trip, because it would come back as int"),
+        (Order, Order(object()), r"total \(object\) has no JSON form"),
+        (list[Order], [Order(1), Order(1.5)], r"\[1\].total \(float\)"),
         (Order, {"total": "hunter2"}, "is of type dict, and does not fit Order"),
+        (Order, {"total": 1}, "is of type dict, and does not fit Order"),
         (Order, None, "is None"),
-        (User, User(userName="ann", password="hunter2"), "password would not survive a round trip"),
-        (Flags, Flags(hidden="hunter2"), "hidden would not survive a round trip"),
-        (Order, type("Special", (Order,), {})(1), "its class would not survive a round trip"),
-        (dict, {"hunter2": date.min}, "the value would not survive a round trip"),
-        (dict, {1: 2}, "the value would not survive a round trip"),
-        (dict, {"hunter2": object()}, "does not fit dict"),
+        (User, User(userName="ann", password="hunter2"), r"password \(SecretStr\) would not survive a round trip"),
+        (Flags, Flags(hidden="hunter2"), r"hidden \(str\) would not survive a round trip"),
+        (Order, type("Special", (Order,), {})(1), r"the value \(Special\) .* would come back as Order"),
+        (Order, make_dataclass("Order", ["total"])(1), "another class named Order .* defined again"),
+        (Order, Order(1, [make_dataclass("Line", ["price", "photo"])(1, b"")]), r"lines\[0\] is of another class"),
+        (dict, {"a": 1, "hunter2": date.min}, r"(?<='k' )does not fit dict: entry 2 \(date\) .* come back as str"),
+        (dict, {"a": [{"hunter2": date.min}]}, r"entry 1 of \[0\] of entry 1 \(date\)"),
+        (dict, {1: 2}, r"the key of entry 1 \(int\) .* come back as str"),
+        (dict, {"hunter2": object()}, r"entry 1 \(object\) has no JSON form"),
+        (dict[str, int], {"hunter2": "x"}, r"entry 1 \(str\): Input should be a valid integer"),
+        (TypedDict("Row", {"extra": object}), {"extra": date.min}, r"extra \(date\)"),
         (int, "hunter2", "does not fit int"),
         (int, 1.5, "does not fit int"),
         (str, b"hunter2", "does not fit str"),

@@ -3,12 +3,13 @@
 import enum
 import ipaddress
 import re
-from collections import defaultdict, deque
+from collections import UserDict, defaultdict, deque
 from dataclasses import make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
+from types import MappingProxyType
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -162,3 +163,39 @@ def test_lossy_value_is_rejected_at_any_depth(case):
 )
 def test_harmless_difference_is_accepted(kind, value):
     assert round_trip(*in_dataclass(kind, value)).content == value
+
+
+@pytest.mark.parametrize("wrap", [in_dataclass, in_model])
+@pytest.mark.parametrize(
+    ("kind", "written", "declared"),
+    [
+        (Decimal, 0, Decimal(0)),
+        (Decimal | None, 0.5, Decimal("0.5")),
+        (float, Decimal("0.5"), 0.5),
+        (int, 2.0, 2),
+        (int, Decimal(2), 2),
+        (Colour, "red", Colour.RED),
+        (list[Colour], ("red",), [Colour.RED]),
+        (list[bytes], deque([b"\xff"]), [b"\xff"]),
+        (list[int], range(2), [0, 1]),
+        (tuple[int, str], [1, "a"], (1, "a")),
+        (frozenset[int], {1}, frozenset({1})),
+        (set[int], frozenset({1}), {1}),
+        (dict[str, Decimal], MappingProxyType({"a": 1}), {"a": Decimal(1)}),
+        (dict, UserDict(a=1), {"a": 1}),
+    ],
+)
+def test_equal_value_of_another_kind_is_stored_as_the_declared_one(wrap, kind, written, declared):
+    box, value = wrap(kind, written)
+    values = Values(box)
+    assert values.encode("k", value) == values.encode("k", box(content=declared))
+    assert repr(round_trip(box, value).content) == repr(declared)
+
+
+@pytest.mark.parametrize(
+    ("kind", "written"),
+    [(Decimal, 0.1), (Decimal, "1"), (int, 1.5), (str, 1), (Colour, "blue"), (Size, "big"), (set[int], [1, 1])],
+)
+def test_unequal_value_of_another_kind_is_rejected(kind, written):
+    with pytest.raises(InvalidArgumentError, match=rf"content \({type(written).__name__}\)"):
+        round_trip(*in_dataclass(kind, written))

@@ -2,19 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
 from typing import Annotated, Any, get_origin
 
 import pydantic
+from pydantic_core import CoreConfig, PydanticSerializationError
 from typing_extensions import TypeAliasType
 
-from flotta._core.field_names import FieldNames
+from flotta._core.caller_warnings import warn
+from flotta._core.exact_numbers import ExactNumbers, may_round
+from flotta._core.field_names import FieldNames, schemas_in
+from flotta._core.generated_defaults import FactoryWatch
+from flotta._core.misfits import (
+    describe_change,
+    describe_invalid,
+    describe_path,
+    describe_redefined,
+    describe_unsupported,
+)
 from flotta._core.round_trips import first_change
 from flotta._core.unknown_fields import UnknownFields, typed_dicts_in
-from flotta.errors import InvalidArgumentError
+from flotta.errors import FlottaWarning, InvalidArgumentError
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
+_VALIDATOR_CONFIG = CoreConfig(val_json_bytes=_CONFIG["val_json_bytes"])
+_ROUNDED = (
+    "an update rounds a stored number that has more digits than a float holds, because it is unclear where in the new"
+    " value it belongs. Update this row as bytes, through client.table(name)"
+)
+Matches = Callable[[Any, bytes], bool]
 
 
 class JsonCodec:
@@ -33,24 +50,85 @@ class JsonCodec:
         self._validate = adapter.validator.validate_json
         self._dump = partial(adapter.serializer.to_json, by_alias=by_alias, round_trip=True)
         self._typed_dicts = set(typed_dicts_in(adapter.core_schema))
+        self._factories = FactoryWatch(self.schema)
+        self.read: Callable[[bytes], Any] = self.decode
+        """Like `decode`, but warns if the next read of the same bytes would give another value."""
+        if self._factories.has_factories:
+            self._validate_watched = self._factories.build_validator(_VALIDATOR_CONFIG).validate_json
+            self.read = self._read_watched
 
     def decode(self, data: bytes) -> Any:
         return self._validate(data, by_name=True)
 
+    def _read_watched(self, data: bytes) -> Any:
+        suspect_calls = self._factories.suspect_calls
+        value = self._validate_watched(data, by_name=True)
+        if self._factories.suspect_calls != suspect_calls and (change := first_change(value, self.decode(data))):
+            self._factories.suspect_all()
+            field = describe_path(change.path, self.names.stored)
+            problem = f"{field} of {type(value).__name__} differs on each read, because the stored row lacks it"
+            warn(FlottaWarning(f"{problem}. Store the generated defaults with the table's rewrite(lambda row: row)"))
+        return value
+
     def encode(self, value: Any) -> bytes:
-        data = self._dump(value, warnings="error")
-        if where := first_change(value, self.decode(data)):
-            raise TypeError(f"{where} would not survive a round trip")
+        try:
+            data = self._dump(value, warnings="error")
+        except PydanticSerializationError:
+            data = self._dump(self._as_declared(value), warnings="error")
+        if change := first_change(value, self.decode(data)):
+            raise TypeError(describe_change(change, self.names.stored))
         return data
+
+    def _as_declared(self, value: Any) -> Any:
+        """A copy whose parts have the declared types, so that equal values are stored alike."""
+        declared = self.names.stored
+        unsupported: list[Any] = []
+        try:
+            data = self._dump(value, warnings=False, fallback=partial(_plain_container, unsupported))
+            if unsupported:
+                raise TypeError(describe_unsupported(value, unsupported[0], declared))
+            return self.decode(data)
+        except (PydanticSerializationError, pydantic.ValidationError) as error:
+            classes = {part["cls"] for part in schemas_in(self.schema) if "cls" in part}
+            if problem := describe_redefined(value, classes, declared):
+                raise TypeError(problem) from error
+            if isinstance(error, pydantic.ValidationError):
+                raise TypeError(describe_invalid(value, error.errors(), declared)) from error
+            raise
 
     def is_same(self, value: Any, decoded: Any) -> bool:
         return not first_change(value, decoded)
 
-    def encoder_after(self, stored: bytes, value: Any, matches: Callable[[Any, bytes], bool]) -> Callable[[Any], bytes]:
-        """Like `encode`, but keeps the unknown fields of `stored`, which has just been decoded to `value`."""
+    def encoder_after(self, stored: bytes, value: Any, matches: Matches) -> Callable[[Any], bytes]:
+        """Like `encode`, but keeps the unknown fields and digits of `stored`, which was just decoded to `value`."""
         if (known := self._dump(value, warnings=False)) == stored:
             return self.encode
         if stored.endswith(b"}") and known.startswith(stored[:-1] + b","):  # the type has only appended fields
             return self.encode
         unknown = UnknownFields(stored, known, value, self._typed_dicts, self.names)
-        return lambda new: unknown.add_to(self.encode(new), new, partial(matches, new))
+
+        def with_unknown_fields(new: Any) -> bytes:
+            return unknown.add_to(self.encode(new), new, partial(matches, new))
+
+        if not may_round(stored):
+            return with_unknown_fields
+        numbers = ExactNumbers(stored, unknown.add_to(known, value, lambda _: True))
+        return lambda new: _with_stored_digits(with_unknown_fields(new), numbers, partial(matches, new))
+
+
+def _with_stored_digits(data: bytes, numbers: ExactNumbers, decodes_to_value: Callable[[bytes], bool]) -> bytes:
+    restored = numbers.restore(data)
+    is_usable = restored.data == data or decodes_to_value(restored.data)
+    if not is_usable or not restored.is_complete:
+        warn(FlottaWarning(_ROUNDED))
+    return restored.data if is_usable else data
+
+
+def _plain_container(unsupported: list[Any], part: Any) -> Any:
+    """For a part that pydantic cannot write. If it is no container, it is added to `unsupported`."""
+    if isinstance(part, Mapping):
+        return dict(part)
+    if isinstance(part, Sequence | Set):
+        return list(part)
+    unsupported.append(part)
+    return None

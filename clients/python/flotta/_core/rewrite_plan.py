@@ -6,7 +6,6 @@ Invariant: a new value is written only on condition that the row still has the v
 from __future__ import annotations
 
 import json
-import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from decimal import Context, Decimal
@@ -19,13 +18,13 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
 
 from flotta._core import arguments
+from flotta._core.exact_numbers import may_round
 from flotta._core.values import Values
 from flotta.errors import InvalidArgumentError
 from flotta.models import Entry, Page
 
 BATCH_ROWS_MAX = 1_000
 BATCH_BYTES_MAX = 1 << 20  # the shard's other writes wait behind a batch
-_LONG_NUMBER = re.compile(rb"[:,\[]\s*-?(?:[0-9.]{17}|[0-9.]+[eE][+-]?[0-9]{3})")  # a float holds any other
 
 
 class Edit(NamedTuple):
@@ -87,21 +86,24 @@ def _is_same_json(old: bytes, new: bytes) -> bool:
 
 
 def _refuse_rounding(old: bytes, new: bytes) -> None:
-    """Decoding makes a float of each number with a point, also in fields that the function does not touch."""
-    if _LONG_NUMBER.search(old) and not all(map(_fits_float, _non_integers(old) - _non_integers(new))):
+    """A long number that is gone has been changed or removed, by a function that saw only its rounded value."""
+    if not may_round(old):
+        return
+    floats: list[Decimal] = []
+    json.loads(old.decode(), parse_float=lambda text: floats.append(Decimal(text)))
+    if not all(map(_fits_float, (_count_numbers(old) - _count_numbers(new)).keys() & floats)):
         raise InvalidArgumentError("the row has a number that a float would round; rewrite it as bytes (--raw)")
 
 
-def _non_integers(data: bytes) -> Counter[str]:
+def _count_numbers(data: bytes) -> Counter[Decimal]:
     numbers: list[str] = []
-    json.loads(data.decode(), parse_float=numbers.append)
-    return Counter(numbers)
+    json.loads(data.decode(), parse_float=numbers.append, parse_int=numbers.append)
+    return Counter(map(Decimal, numbers))
 
 
-def _fits_float(number: str) -> bool:
+def _fits_float(exact: Decimal) -> bool:
     """Also true of 0.10000000000000001, which is how C prints the float 0.1."""
-    exact = Decimal(number)
-    nearest = float(number)
+    nearest = float(exact)
     printed = Context(prec=len(exact.as_tuple().digits)).create_decimal_from_float(nearest)
     return exact in (Decimal(repr(nearest)), printed)
 

@@ -9,19 +9,42 @@ from __future__ import annotations
 import marshal
 import sys
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time
 from enum import Enum
 from functools import cached_property, lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 _SCALARS = frozenset({str, int, float, bool, bytes, date, type(None)})
 _MISSING = object()
 
 
+class EntryStep(NamedTuple):
+    """Leads to the value of a mapping's entry, or to its key."""
+
+    number: int  # from 1
+    key: Any
+    is_key: bool = False
+
+
+Step = str | int | EntryStep  # an attribute, an index, or an entry
+Path = tuple[Step, ...]
+
+
+class Change(NamedTuple):
+    """A part that differs between two values."""
+
+    before: Any
+    after: Any
+    path: Path = ()
+
+    def within(self, step: Step) -> Change:
+        return self._replace(path=(step, *self.path))
+
+
 @lru_cache(maxsize=1024)
-def _field_names(kind: Any) -> tuple[str, ...] | None:
+def field_names(kind: Any) -> tuple[str, ...] | None:
     """The fields of a dataclass or pydantic model; None for other classes."""
     if is_dataclass(kind):
         return tuple(field.name for field in fields(kind))
@@ -33,12 +56,11 @@ def class_of(value: Any) -> Any:
     return getattr(type(value), "__pydantic_generic_metadata__", {}).get("origin") or type(value)
 
 
-def first_change(before: Any, after: Any, name: str = "the value") -> str:
-    """The name of a field that differs; empty if none does."""
+def first_change(before: Any, after: Any) -> Change | None:
     kind: type = type(before)
-    if (names := _field_names(kind)) is not None:
+    if (names := field_names(kind)) is not None:
         if kind is not type(after) and class_of(before) is not class_of(after):
-            return "its class"
+            return Change(before, after)
         if getattr(before, "__pydantic_extra__", None) is not None:
             names = (*names, "model_extra")
         for field in names:
@@ -46,56 +68,66 @@ def first_change(before: Any, after: Any, name: str = "the value") -> str:
             new = getattr(after, field, _MISSING)
             if old is new or (type(old) in _SCALARS and type(old) is type(new) and old == new):
                 continue
-            if change := first_change(old, new, field):
-                return change
-        return ""
-    if isinstance(before, datetime) and isinstance(after, datetime) and before.tzinfo and after.tzinfo:
-        # In a repeated hour, `==` ignores the offset within a zone, and is always false between zones.
-        if before.tzinfo is after.tzinfo and before.utcoffset() != after.utcoffset():
-            return name
-        return name if datetime.__sub__(before, after) else ""
-    if before is after or (kind in (dict, list) and _is_same_plain_data(before, after)):
-        return ""
-    if isinstance(before, Enum) and isinstance(after, Enum):
-        return f"{name} (an enum in a union)"
-    if isinstance(before, list | tuple | deque) and isinstance(after, list | tuple | deque):
-        return _first_change_in_sequence(before, after, name)
-    pairs = _parts_to_compare(before, after)
-    return name if pairs is None else _first_change_among(pairs, name)
-
-
-def _first_change_in_sequence(before: Sequence[Any], after: Sequence[Any], name: str) -> str:
-    if len(before) != len(after) or getattr(before, "maxlen", None) != getattr(after, "maxlen", None):
-        return name
-    if hasattr(before, "_fields") and hasattr(after, "_fields") and type(before) is not type(after):
-        return "its class"
-    return _first_change_among(zip(before, after, strict=True), name)
-
-
-def _parts_to_compare(before: Any, after: Any) -> list[tuple[Any, Any]] | None:
-    """The pairs that must still be equal in a mapping, set, secret or scalar; None if the values already differ."""
-    if any(isinstance(before, base) and isinstance(after, base) for base in (Mapping, Set)):
-        keys = {key: key for key in after}  # they are data, which messages do not show
-        if len(before) != len(keys) or not all(key in keys for key in before):
-            return None
-        pairs = [(key, keys[key]) for key in before if type(key) is not str]
-        if isinstance(before, Mapping):
-            pairs += [(before[key], after[key]) for key in before]
-        return pairs
-    if hasattr(before, "get_secret_value") and hasattr(after, "get_secret_value"):
-        return [(before.get_secret_value(), after.get_secret_value())]
-    if not _is_same_scalar(before, after):
+            if change := first_change(old, new):
+                return change.within(field)
         return None
+    if isinstance(before, datetime) and isinstance(after, datetime) and before.tzinfo and after.tzinfo:
+        return None if _is_same_instant(before, after) else Change(before, after)
+    if before is after or (kind in (dict, list) and _is_same_plain_data(before, after)):
+        return None
+    if isinstance(after, list | tuple | deque) and isinstance(before, Sequence) and not isinstance(before, str | bytes):
+        return _first_change_in_sequence(before, after)
+    if any(isinstance(before, base) and isinstance(after, base) for base in (Mapping, Set)):
+        return _first_change_by_key(before, after)
+    return None if _is_same_leaf(before, after) else Change(before, after)
+
+
+def _is_same_instant(before: datetime, after: datetime) -> bool:
+    """In a repeated hour, `==` ignores the offset within a zone, and is always false between zones."""
+    if before.tzinfo is after.tzinfo and before.utcoffset() != after.utcoffset():
+        return False
+    return not datetime.__sub__(before, after)
+
+
+def _first_change_in_sequence(before: Sequence[Any], after: Sequence[Any]) -> Change | None:
+    if len(before) != len(after) or getattr(before, "maxlen", None) != getattr(after, "maxlen", None):
+        return Change(before, after)
+    if hasattr(before, "_fields") and hasattr(after, "_fields") and type(before) is not type(after):
+        return Change(before, after)
+    for index, (old, new) in enumerate(zip(before, after, strict=True)):
+        if change := first_change(old, new):
+            return change.within(index)
+    return None
+
+
+def _first_change_by_key(before: Any, after: Any) -> Change | None:
+    """Of two mappings, or two sets."""
+    keys = {key: key for key in after}
+    if len(before) != len(keys):
+        return Change(before, after)
+    is_mapping = isinstance(before, Mapping)
+    for index, key in enumerate(before):
+        if key not in keys:
+            change: Change | None = Change(key, list(keys)[index] if is_mapping else key)
+        else:
+            change = None if type(key) is str else first_change(key, keys[key])
+        if change:
+            return change.within(EntryStep(index + 1, key, is_key=True) if is_mapping else index)
+        if is_mapping and (change := first_change(before[key], after[key])):
+            return change.within(EntryStep(index + 1, key))
+    return None
+
+
+def _is_same_leaf(before: Any, after: Any) -> bool:
+    if isinstance(before, Enum) and isinstance(after, Enum):
+        return before is after
+    if hasattr(before, "get_secret_value") and hasattr(after, "get_secret_value"):
+        return not first_change(before.get_secret_value(), after.get_secret_value())
+    if not _is_same_scalar(before, after):
+        return False
     if _is_standard(type(after)) or _is_standard(type(before)):
-        return []
-    return [(type(before), type(after)), (_state(before), _state(after))]
-
-
-def _first_change_among(pairs: Iterable[tuple[Any, Any]], name: str) -> str:
-    for old, new in pairs:
-        if change := first_change(old, new, name):
-            return change
-    return ""
+        return True
+    return type(before) is type(after) and not first_change(_state(before), _state(after))
 
 
 def _is_same_plain_data(before: Any, after: Any) -> bool:

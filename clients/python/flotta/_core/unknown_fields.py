@@ -58,6 +58,7 @@ class UnknownFields:
         """`data`, the encoding of the new `value`, with the unknown fields."""
         if not self._root.has_unknown():
             return data
+        self._additions.clear()
         self._plan(self._root, tree := _parse(data.decode()), value)
         # A validator may read a field under an earlier name. Keeping such a field could undo the update.
         groups = [list(self._additions)]
@@ -65,7 +66,7 @@ class UnknownFields:
             additions = [(field[1], *addition) for field in group for addition in self._additions[field]]
             for name, target, content in additions:
                 target[name] = content
-            if decodes_to_value(merged := _dump(tree).encode()):
+            if decodes_to_value(merged := format_tree(tree).encode()):
                 data = merged
                 continue
             for name, target, _ in additions:
@@ -307,10 +308,11 @@ def _pair(old: Iterable[tuple[int, Hashable]], new: Iterable[tuple[int, Hashable
     return {index: queues[key].popleft() for index, key in new if queues[key]}
 
 
-def _dump(tree: Any) -> str:
+def format_tree(tree: Any) -> str:
+    """JSON text. Bytes in the tree are the text of numbers."""
     try:
         return tree.decode() if type(tree) is bytes else _format(tree)
     except TypeError:  # it contains a number as bytes
         if type(tree) is list:
-            return f"[{','.join(map(_dump, tree))}]"
-        return f"{{{','.join(f'{_format(name)}:{_dump(member)}' for name, member in tree.items())}}}"
+            return f"[{','.join(map(format_tree, tree))}]"
+        return f"{{{','.join(f'{_format(name)}:{format_tree(member)}' for name, member in tree.items())}}}"

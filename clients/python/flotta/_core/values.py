@@ -7,12 +7,12 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from flotta._core import arguments
 from flotta._interruptions import is_interruption
 from flotta.changes import Change
-from flotta.errors import DecodeError, InvalidArgumentError
+from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 
 if TYPE_CHECKING:
     from flotta._core.json_codec import JsonCodec
@@ -51,7 +51,7 @@ class Values:
         else:
             self.json = _json_of(_Type(kind), by_alias)
             self._encode = self.json.encode
-            self._decode = self.json.decode
+            self._decode = self.json.read
 
     def __reduce__(self) -> tuple[type[Values], tuple[Any, ...]]:
         if self.json is not None and self.json.by_alias:
@@ -66,7 +66,7 @@ class Values:
 
     def update(self, key: bytes, stored: bytes, function: Callable[[Any], Any]) -> tuple[Any, bytes]:
         """Apply `function` to a stored value. Returns the result, and its bytes with the unknown fields of `stored`."""
-        value = self.decode(key, stored)
+        value = self.decode_once(key, stored)
         encode = self._encode
         if self.json is not None:
             encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
@@ -79,7 +79,7 @@ class Values:
     def matches(self, value: object, data: bytes) -> bool:
         """Whether `data` is JSON that decodes to `value`."""
         try:
-            return self.json is not None and self.json.is_same(value, self.decode(b"", data))
+            return self.json is not None and self.json.is_same(value, self.decode_once(b"", data))
         except DecodeError:
             return False
 
@@ -88,12 +88,14 @@ class Values:
             raise InvalidArgumentError(f"the value of {key!r:.80} is None, which stands for a missing key")
         try:
             return convert(value)
-        except InvalidArgumentError:
+        except (InvalidArgumentError, FlottaWarning):
             raise
         except Exception as error:
             if is_interruption(error, error.__context__, is_cancelled=False):
                 raise
-            problem = f"is of type {type(value).__name__}, and does not fit {self.name}: {_problem(error)}"
+            problem = f"does not fit {self.name}: {_problem(error)}"
+            if type(value).__name__ != self.name:
+                problem = f"is of type {type(value).__name__}, and {problem}"
             raise InvalidArgumentError(f"the value of {key!r:.80} {problem}") from error
 
     def decode(self, key: bytes, data: bytes) -> Any:
@@ -102,9 +104,18 @@ class Values:
                 raise TypeError("it is null")
             return value
         except Exception as error:
-            if is_interruption(error, error.__context__, is_cancelled=False):
-                raise
-            raise self._decode_error(key, error) from error
+            self._raise_for_decoding(key, error)
+
+    def decode_once(self, key: bytes, data: bytes) -> Any:
+        """Like `decode`, without its warning of generated defaults. For a job, or a row that is written again."""
+        if self.json is None:
+            return self.decode(key, data)
+        try:
+            if (value := self.json.decode(data)) is None:
+                raise TypeError("it is null")
+            return value
+        except Exception as error:
+            self._raise_for_decoding(key, error)
 
     def decode_all(self, keys: Sequence[bytes], stored: Iterable[bytes]) -> list[Any]:
         """Like `decode` for each. A loop that does nothing else keeps the decoder in the CPU's caches."""
@@ -115,14 +126,15 @@ class Values:
                 if (value := decode(data)) is None:
                     raise TypeError("it is null")
             except Exception as error:
-                if is_interruption(error, error.__context__, is_cancelled=False):
-                    raise
-                raise self._decode_error(key, error) from error
+                self._raise_for_decoding(key, error)
             decoded.append(value)
         return decoded
 
-    def _decode_error(self, key: bytes, error: Exception) -> DecodeError:
-        return DecodeError(f"the stored value of {key!r} does not fit {self.name}: {_problem(error)}", key=key)
+    def _raise_for_decoding(self, key: bytes, error: Exception) -> NoReturn:
+        if isinstance(error, FlottaWarning) or is_interruption(error, error.__context__, is_cancelled=False):
+            raise error
+        problem = f"does not fit {self.name}: {_problem(error)}"
+        raise DecodeError(f"the stored value of {key!r} {problem}", key=key) from error
 
 
 class _Unread(Values):

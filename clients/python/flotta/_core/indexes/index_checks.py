@@ -130,7 +130,7 @@ def misplaced_field(suspects: Sequence[SuspectField], values: Values, data: byte
         for suspect in relevant:
             member = stored_member(document, suspect.field.path)
             may_differ = suspect.if_missing if member is MISSING else _may_differ_if_present(suspect, data)
-            if may_differ and _is_misplaced(suspect, member, values.decode(b"", data)):
+            if may_differ and _is_misplaced(suspect, member, values.decode_once(b"", data)):
                 return suspect.field.path
     except (InvalidArgument, DecodeError):
         return ""  # such a row is reported as invalid, or when it is read

@@ -46,7 +46,7 @@ def _condition_at(query: QueryRequest, place: int) -> QueryRequest:
 def takes_default(path: str, values: Values, data: bytes) -> bool:
     """Whether the row lacks the field, and the class can read it."""
     try:
-        return stored_member(parse_row(data), path) is MISSING and values.decode(b"", data) is not None
+        return stored_member(parse_row(data), path) is MISSING and values.decode_once(b"", data) is not None
     except (InvalidArgument, DecodeError):
         return False  # such a row is reported as invalid, or when it is read
 
@@ -66,7 +66,7 @@ def missing_required_field(paths: Sequence[str], values: Values, data: bytes) ->
     if not missing:
         return ""
     try:
-        values.decode(b"", data)
+        values.decode_once(b"", data)
     except DecodeError as error:
         cause = error.__cause__
         lacks_only_these = isinstance(cause, ValidationError) and cause.error_count() <= len(missing)

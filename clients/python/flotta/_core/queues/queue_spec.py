@@ -16,7 +16,7 @@ from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
 from flotta._core.values import values_of
-from flotta.errors import InvalidArgumentError, PayloadTooLargeError
+from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration
 
 ATTEMPTS_WITH_OWN_BACKOFF = 5  # programs that set only the backoff have tuned it to this number
@@ -68,6 +68,7 @@ class QueueSpec:
             warnings.warn(
                 f"jobs of queue {self.name!r} get only {self._attempts_max} attempts instead of "
                 f"{layout.ATTEMPTS_DEFAULT}, because client.queue() has a backoff but no attempts_max; pass that too",
+                FlottaWarning,
                 stacklevel=1,
             )
             self._is_warning_due = False
@@ -118,4 +119,4 @@ class QueueSpec:
         return body
 
     def decode(self, job_id: str, body: bytes) -> Any:
-        return body if self._values is None else self._values.decode(job_id.encode(), body)
+        return body if self._values is None else self._values.decode_once(job_id.encode(), body)

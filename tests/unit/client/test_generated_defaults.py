@@ -1,0 +1,80 @@
+"""Reading a row that lacks a field warns if the field's default differs on each read."""
+
+from dataclasses import dataclass, field
+from typing import Literal
+from uuid import UUID, uuid4
+
+import pytest
+from flotta import FlottaWarning
+from flotta._core.queues.queue_spec import QueueSpec
+from flotta._core.values import Values
+from pydantic import BaseModel, Field, create_model
+
+OLD = b'{"name":"pear"}'
+
+
+class Product(BaseModel):
+    name: str
+    public_id: UUID = Field(default_factory=uuid4)
+
+
+@dataclass
+class Item:
+    name: str
+    public_id: UUID = field(default_factory=uuid4)
+    photo: bytes = b""
+
+
+class Shelf(BaseModel):
+    products: list[Product]
+
+
+@pytest.mark.parametrize(
+    ("kind", "row", "words"),
+    [
+        (Product, OLD, "public_id of Product"),
+        (Item, OLD, "public_id of Item"),
+        (Shelf, b'{"products":[{"name":"fig","public_id":"%s"},%s]}' % (b"0" * 32, OLD), r"products\[1\].public_id"),
+    ],
+)
+def test_every_read_of_an_old_row_warns(kind, row, words):
+    values = Values(kind)
+    with pytest.warns(FlottaWarning, match=f"{words} .*differs on each read.*rewrite") as caught:
+        for _ in range(20):
+            values.decode(b"k", row)
+        values.decode_all([b"k"], [row])
+    assert [warning.filename for warning in caught] == [__file__] * 21
+
+
+def test_warning_that_is_an_error_is_no_decode_error():
+    with pytest.raises(FlottaWarning):
+        Values(Product).decode(b"k", OLD)
+
+
+@pytest.mark.parametrize("kind", [Product, Item])
+def test_update_stores_the_default_without_a_warning(kind):
+    values = Values(kind)
+    value, data = values.update(b"k", OLD, lambda row: row)
+    assert values.decode(b"k", data) == value
+
+
+def test_watched_reads_decode_bytes_as_other_reads_do():
+    item = Item("pear", photo=b"\xff")
+    assert Values(Item).decode(b"k", Values(Item).encode("k", item)) == item
+
+
+def test_constant_default_is_silent_and_rarely_checked():
+    calls = []
+    values = Values(create_model("Plan", plan=(str, Field(default_factory=lambda: calls.append(1) or "free"))))
+    assert {values.decode(b"k", b"{}").plan for _ in range(1_000)} == {"free"}
+    assert len(calls) < 1_030
+
+
+def test_other_member_of_a_union_is_silent():
+    cat = create_model("Cat", kind=Literal["cat"])
+    dog = create_model("Dog", kind=Literal["dog"], tag=(UUID, Field(default_factory=uuid4)))
+    assert Values(dog | cat).decode(b"k", b'{"kind":"cat"}') == cat(kind="cat")
+
+
+def test_job_is_silent():
+    assert QueueSpec("products", Product, None, None, None).decode("1", OLD).name == "pear"
