@@ -12,6 +12,7 @@ import tracemalloc
 import zipfile
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -26,7 +27,7 @@ from flotta.bulk.records.reading import Records, read_records
 from flotta.bulk.records.writing import write_records
 from flotta.bulk.unpacking import unpacked
 from flotta.command_line.record_flags import parse_types, parse_zone
-from hypothesis import given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 pytestmark = pytest.mark.slow
@@ -473,10 +474,59 @@ def test_export_then_load_gives_equal_records(fields: list[dict[str, Any]], form
     assert list(load(content, **advised_options(warnings)).values()) == records
 
 
+AWKWARD_WORDS = ["a", "id", "1", "red;green", "x|y", "a,b", "a;b,c", "sep=;", "{", '["', "=1", "Total", "NA"]
+AWKWARD_NAMES = st.sampled_from(AWKWARD_WORDS)
+AWKWARD_TEXT = st.sampled_from([*AWKWARD_WORDS, "id;a", "a\tb", " ", " 2026-01-31", "id|a\n" * 120]) | st.text(
+    'a1,;|\t" \n[{', min_size=1, max_size=5
+)
+AWKWARD_COLUMNS = st.sampled_from([AWKWARD_TEXT, AWKWARD_TEXT, TRICKY_TEXT, st.integers(0, 2), NUMBERS | TEXT])
+AWKWARD_RECORDS = st.dictionaries(AWKWARD_NAMES, AWKWARD_COLUMNS, min_size=1, max_size=3).flatmap(
+    lambda columns: st.lists(
+        st.fixed_dictionaries({name: cells | st.none() | st.just(name) for name, cells in columns.items()}), max_size=4
+    )
+)
+
+
+@settings(max_examples=300)
+@given(AWKWARD_RECORDS, st.booleans())
+@example([{"1": 1}, {"1": 2}], False)
+@example([{"a": "a", "b": "b"}], False)
+@example([{"a": " 2026-01-31"}], False)
+@example([{"sep=;": "a"}], False)
+@example([{"a;b": "1;2", "c": "3"}], False)
+@example([{"a": "x;id"}, {"a": "y;z"}], False)
+@example([{"a": "x", "b": "id|a\n" * 120}], True)
+def test_awkward_columns_load_as_they_were_exported(records: list[dict[str, Any]], has_id: bool) -> None:
+    if has_id:
+        records = [record | {"id": number} for number, record in enumerate(records)]
+    content, warnings = export([json.dumps(record).encode() for record in records], "csv")
+    assert list(load(content, "id" if has_id else "$row", **advised_options(warnings)).values()) == records
+
+
+@pytest.mark.parametrize("separator", ";|\t,")
+def test_single_column_with_separators_needs_no_flags(separator: str) -> None:
+    records = [{"colours": f"red{separator}{other}"} for other in ("green", "blue", "grey")]
+    content, warnings = export([json.dumps(record).encode() for record in records], "csv")
+    assert warnings == []
+    assert list(load(content, "$row").values()) == records
+
+
+def test_number_beyond_floats_survives_a_round_trip() -> None:
+    content, warnings = export([b'{"a":1e400}'], "csv")
+    assert list(read(content, "$row", **advised_options(warnings))[0].values()) == [b'{"a":1e400}']
+
+
 def advised_options(warnings: list[str]) -> dict[str, Any]:
     words = [word for warning in warnings for word in shlex.split(warning.partition(", add ")[2])]
-    types = parse_types([word for word in words if "=" in word])
-    return {"types": types, "unescape": "--unescape" in words, "keep_empty": "--keep-empty" in words}
+    values = dict(pairwise(words))
+    return {
+        "types": parse_types([value for flag, value in pairwise(words) if flag == "--type"]),
+        "separator": values.get("--separator", ""),
+        "header_line": int(values.get("--header-line", 0)),
+        "unescape": "--unescape" in words,
+        "keep_empty": "--keep-empty" in words,
+        "keep_headers": "--keep-headers" in words,
+    }
 
 
 def test_formulas_are_escaped_but_numbers_are_not() -> None:

@@ -51,6 +51,7 @@ SkipLast = Annotated[
 ]
 Zone = Annotated[str, Option("--zone", metavar="ZONE", help="Zone of times without one, as in Europe/Oslo or +01:00.")]
 KeepEmpty = Annotated[bool, Option("--keep-empty", help="Store a row of empty cells as a record of nulls.")]
+KeepHeaders = Annotated[bool, Option("--keep-headers", help="Store a row that repeats the header as a record.")]
 Unescape = Annotated[bool, Option("--unescape", help="Remove the apostrophe that export puts before a formula.")]
 FirstRow = Annotated[
     int, Option("--first-row", metavar="NUMBER", min=0, max=10**18, help="The $row of the first record.")

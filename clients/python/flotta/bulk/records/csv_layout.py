@@ -101,7 +101,7 @@ def _most_regular(candidates: Sequence[tuple[float, CsvHeader]]) -> CsvHeader:
 def titles_above(header: CsvHeader, sample: Sequence[str]) -> list[int]:
     """The numbers of the lines above the header that have content."""
     lines = enumerate(sample[: header.line - 1], start=1)
-    return [number for number, line in lines if line.strip(f"{SEPARATORS} \r\n") and not _is_separator_line(line)]
+    return [number for number, line in lines if line.strip(f"{SEPARATORS} \r\n") and not is_separator_line(line)]
 
 
 def field_name(cell: str) -> str:
@@ -130,7 +130,7 @@ def field_names(header: CsvHeader) -> list[str]:
     return names
 
 
-def _is_separator_line(line: str) -> bool:
+def is_separator_line(line: str) -> bool:
     return bool(_SEPARATOR_LINE.fullmatch(line))
 
 

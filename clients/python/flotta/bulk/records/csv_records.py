@@ -33,13 +33,10 @@ def scan_csv(
     lines: Lines, options: RecordOptions, spool: ChunkSpool, on_progress: Callable[[int], None]
 ) -> ScannedFile:
     """Reads the whole file. `lines` starts at line 1."""
-    csv.field_size_limit(CELL_CHARS_MAX)
     if options.skip_last:
         lines = without_last(lines, options.skip_last)
-    sample = _take_sample(lines, options.first_line)
-    header = find_header(sample, options)
-    if not options.header_line:
-        _reject_json(header, sample, options.skip_first)
+    sample = take_sample(lines, options.first_line)
+    header = find_csv_header(sample, options)
     names = field_names(header)
     key_positions = [_position(name, header, names) for name in options.key_columns if name != ROW_NUMBER]
     types = {names[_position(name, header, names)]: declared for name, declared in options.types.items()}
@@ -90,7 +87,7 @@ def _stored_columns(
     return stored
 
 
-def _take_sample(lines: Lines, header_line: int) -> list[str]:
+def take_sample(lines: Lines, header_line: int) -> list[str]:
     sample = []
     chars = 0
     for number, text in lines:
@@ -99,6 +96,15 @@ def _take_sample(lines: Lines, header_line: int) -> list[str]:
         if number > header_line and (number >= header_line + SAMPLE_LINES or chars > SAMPLE_CHARS):
             break
     return sample
+
+
+def find_csv_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
+    """BadInput if the layout is ambiguous, or the file is JSON."""
+    csv.field_size_limit(CELL_CHARS_MAX)
+    header = find_header(sample, options)
+    if not options.header_line:
+        _reject_json(header, sample, options.skip_first)
+    return header
 
 
 def _reject_json(header: CsvHeader, sample: Sequence[str], skipped: int) -> None:

@@ -31,6 +31,10 @@ def without_last(lines: Lines, number: int) -> Lines:
         yield held.popleft()
 
 
+def repeats_header(cells: Sequence[str], names: list[str]) -> bool:
+    return cells[0].lstrip("\ufeff") == names[0] and list(cells[1:]) == names[1:]
+
+
 class CsvRowReader:
     """The rows below the header, all as wide as the header."""
 
@@ -103,12 +107,13 @@ class CsvRowReader:
             self._warnings.add(self._empty_line, ("empty", text))
             self._empty_line = 0
         names = self._header.cells
-        if cells[1:] != names[1:] or cells[0].lstrip("\ufeff") != names[0]:
+        if self._options.keep_headers or not repeats_header(cells, names):
             return True
         if self._is_list_of_text and cells == names:
             self._warnings.add(line, ("like-header", "read as a record, although it equals the header"))
             return True
-        self._warnings.add(line, ("header", "skipped, because it repeats the header"))  # files that were joined
+        text = "skipped, because it repeats the header; --keep-headers stores it"  # as in files that were joined
+        self._warnings.add(line, ("header", text))
         return False
 
     def _is_empty_record(self, cells: list[str], line: int) -> bool:

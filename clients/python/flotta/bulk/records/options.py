@@ -50,6 +50,8 @@ class RecordOptions:
     zone: tzinfo | None = None
     keep_empty: bool = False
     """A row of empty cells is a record."""
+    keep_headers: bool = False
+    """A row that repeats the header is a record."""
     unescape: bool = False
     first_row: int = 1
 
@@ -72,6 +74,7 @@ class RecordOptions:
             "--skip-last": self.skip_last,
             "--zone": self.zone,
             "--keep-empty": self.keep_empty,
+            "--keep-headers": self.keep_headers,
             "--unescape": self.unescape,
         }
         return [flag for flag, value in values.items() if value]

@@ -9,6 +9,7 @@ import csv
 import io
 import json
 import operator
+import re
 import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -23,17 +24,22 @@ from flotta_cluster.text_format import count
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formulas import escape
 from flotta.bulk.json_text import NumberText, parse_strictly
-from flotta.bulk.records.cells import MISSING
-from flotta.bulk.records.csv_layout import field_name
+from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, json_encoder
+from flotta.bulk.records.csv_layout import SEPARATORS, field_name, is_separator_line
+from flotta.bulk.records.csv_records import SAMPLE_CHARS, find_csv_header, take_sample
+from flotta.bulk.records.csv_rows import repeats_header
 from flotta.bulk.records.inference import ColumnProfile, infer_columns
 from flotta.bulk.records.key_shapes import KeyFields
-from flotta.bulk.records.options import TIME_TYPES, RecordOptions
+from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, ColumnType, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool, temporary_space
 from flotta.models import Entry
 
 COLUMNS_MAX = 16_384  # as in Excel
 KEYS_SAMPLED = 100
 Output = BinaryIO | GzipFile
+_KEY_COLUMNS_TRIED = 8
+_SEPARATOR_LINE = "sep=,\r\n"  # Excel's own first line
+_MISLEADING_CELL = re.compile(rf"[{SEPARATORS}]|^[\s\ufeff\[{{]")
 _NO_OPTIONS = RecordOptions(key=())
 _JSON_TYPES = {NumberText: "number", str: "str", bool: "bool", list: "json", dict: "json"}
 
@@ -121,7 +127,7 @@ def _write_csv(pages: Iterable[Sequence[Entry]], writer: _CsvWriter) -> list[_Cs
                 spool.append([entry.value for entry in entries])
         columns = [_CsvColumn(name, found) for name, found in types.items()]
         if columns:
-            writer.write([list(types)])
+            writer.write_header(list(types))
         for values in spool:
             records = [parse_strictly(value.decode()) for value in values]
             cells = [column.cells_of(records) for column in columns]
@@ -142,19 +148,45 @@ class _CsvWriter:
     def __init__(self, file: Output, *, raw: bool) -> None:
         self._file = file
         self._raw = raw
+        self._header: list[str] = []
+        self._sample = ""  # the start of the file, from which a load finds its layout
+        self._rows_like_header = 0
         self._escaped_cells = 0
         self._empty_rows = 0
 
+    def write_header(self, names: list[str]) -> None:
+        if not any(map(str.strip, names)):  # a load skips an empty line, and gives such columns these names
+            names = [f"column_{position}" for position in range(1, len(names) + 1)]
+        self._header = names
+        cells = self._escaped(names)
+        line = io.StringIO()
+        csv.writer(line, quoting=csv.QUOTE_ALL if _may_mislead(cells) else csv.QUOTE_MINIMAL).writerow(cells)
+        if is_separator_line(line.getvalue()) or not names[0][:2].isprintable():  # the first bytes give the encoding
+            self._write_text(_SEPARATOR_LINE)
+        self._write_text(line.getvalue())
+
     def write(self, rows: Iterable[Sequence[str]]) -> None:
         text = io.StringIO()
-        writer = csv.writer(text)
+        plain = csv.writer(text)
+        quoted = csv.writer(text, quoting=csv.QUOTE_ALL)
         for row in rows:
-            cells = row if self._raw else list(map(escape, row))
-            self._escaped_cells += sum(map(operator.ne, row, cells))
+            cells = self._escaped(row)
             self._empty_rows += not any(map(str.strip, row))
+            self._rows_like_header += repeats_header(row, self._header)
+            writer = quoted if len(cells) == 1 and _may_mislead(cells) else plain
             writer.writerow(cells)
+        self._write_text(text.getvalue())
+
+    def _escaped(self, row: Sequence[str]) -> Sequence[str]:
+        cells = row if self._raw else list(map(escape, row))
+        self._escaped_cells += sum(map(operator.ne, row, cells))
+        return cells
+
+    def _write_text(self, text: str) -> None:
+        if len(self._sample) <= SAMPLE_CHARS:
+            self._sample += text
         try:
-            self._file.write(text.getvalue().encode())
+            self._file.write(text.encode())
         except UnicodeEncodeError as error:
             raise BadInput("a string has an unpaired surrogate, which CSV cannot hold") from error
 
@@ -165,7 +197,30 @@ class _CsvWriter:
             warnings.append(f"{change} (--raw omits it); to load this file, add --unescape")
         if self._empty_rows:
             warnings.append(f"to load the {count(self._empty_rows, 'record')} with only empty cells, add --keep-empty")
+        if self._rows_like_header:
+            records = count(self._rows_like_header, "record")
+            warnings.append(f"to load the {records} whose cells equal the header, add --keep-headers")
+        if self._header and not self._is_layout_found():
+            line = 2 if self._sample.startswith(_SEPARATOR_LINE) else 1
+            warnings.append(f"to load this file with the same columns, add --separator , --header-line {line}")
         return warnings
+
+    def _is_layout_found(self) -> bool:
+        """Whether a load finds the separator and the header. It looks for the names of the key's columns."""
+        sample = take_sample(enumerate(io.StringIO(self._sample, newline=""), start=1), 0)
+        for name in (ROW_NUMBER, *self._header[:_KEY_COLUMNS_TRIED]):
+            try:
+                header = find_csv_header(sample, RecordOptions(key=(name,), unescape=bool(self._escaped_cells)))
+            except BadInput:
+                return False
+            if header.separator != "," or header.cells != self._header:
+                return False
+        return True
+
+
+def _may_mislead(cells: Sequence[str]) -> bool:
+    """Whether these cells need quotes where a load guesses the format: in the header, and in a single column."""
+    return any(map(_MISLEADING_CELL.search, cells))
 
 
 class _CsvColumn:
@@ -176,6 +231,7 @@ class _CsvColumn:
         self.type = "json" if len(types) > 1 else next(iter(types), "str")
         self.profile = ColumnProfile(name, _NO_OPTIONS)
         self.become_null = 0
+        self._has_padding = False  # a load strips every cell that is not text
 
     def cells_of(self, records: Sequence[dict[str, Any]]) -> list[str]:
         cells = []
@@ -191,6 +247,10 @@ class _CsvColumn:
                 self.become_null += 1
             cells.append(cell)
         self.profile.add(cells, range(len(cells)))
+        if self.type == "str":
+            self._has_padding |= cells != list(map(str.strip, cells))
+        elif self.type == "number" and not all(map(_fits_float_column, cells)):
+            self.type = "json"  # which has the same cells for numbers
         return cells
 
     def type_to_declare(self) -> str:
@@ -207,7 +267,17 @@ class _CsvColumn:
         if self.type == "bool" or inferred == "str":
             return ""
         has_null_words = bool(self.profile.missing.keys() & (MISSING - {""}))
-        return "" if inferred in TIME_TYPES and not has_null_words else "str"
+        return "" if inferred in TIME_TYPES and not has_null_words and not self._has_padding else "str"
+
+
+def _fits_float_column(cell: str) -> bool:
+    if not cell or PLAIN_FLOAT.fullmatch(cell):
+        return True
+    try:
+        json_encoder(ColumnType("float"))(cell)
+    except ValueError:  # such as 1e400
+        return False
+    return True
 
 
 def _json_text(value: Any) -> str:

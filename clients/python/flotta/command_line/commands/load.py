@@ -57,6 +57,7 @@ def load(
     skip_last: record_flags.SkipLast = 0,
     zone: record_flags.Zone = "",
     keep_empty: record_flags.KeepEmpty = False,
+    keep_headers: record_flags.KeepHeaders = False,
     unescape: record_flags.Unescape = False,
     first_row: record_flags.FirstRow = 1,
     encoding: Annotated[
@@ -121,6 +122,7 @@ def load(
         skip_last=skip_last,
         zone=record_flags.parse_zone(zone),
         keep_empty=keep_empty,
+        keep_headers=keep_headers,
         unescape=unescape,
         first_row=first_row,
     )
