@@ -1,19 +1,27 @@
 """Resets the test server between tests.
 
-Invariant: a kept schema gives a test the same tables, indexes and values as creating it from scratch would.
+Invariant: a kept schema gives a test the same tables, indexes, values and order of rows as creating it from scratch
+would.
 """
 
 from __future__ import annotations
 
+import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import groupby
+from typing import NamedTuple
 
+import pytest
 from flotta import Client, Entry, IndexInfo, InvalidArgumentError, TableInfo
+from flotta._core import isolation
 from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.tables.table_options import OPTIONS
 
 CreateSchema = Callable[[Client], object]
+_TICK_S = 0.001  # the resolution of a row's times
 
 
 @dataclass(frozen=True)
@@ -21,6 +29,12 @@ class _KeptTable:
     info: TableInfo
     indexes: list[IndexInfo]
     rows: list[Entry]
+
+
+class _Write(NamedTuple):
+    time_ms: int
+    table: str
+    row: Entry
 
 
 class Cleaner:
@@ -39,7 +53,7 @@ class Cleaner:
         self._created_by = None
         delete_all_data(client)
         if create_schema is not None:
-            create_schema(client)
+            _create(client, create_schema)
             self._tables = {info.name: _record(client, info) for info in client.tables()}
             self._created_by = create_schema
 
@@ -48,11 +62,32 @@ class Cleaner:
             if info.name not in self._tables:
                 client.drop_table(info.name)
                 continue
-            table = client.table(info.name)
-            table.delete_range(everything=True, count=False)
-            for row in self._tables[info.name].rows:
-                ttl_ms = row.expire_time_ms - row.update_time_ms if row.expire_time_ms else 0
-                table.put(row.key, row.value, ttl_ms=ttl_ms)
+            client.table(info.name).delete_range(everything=True, count=False)
+        _replay(client, self._tables)
+
+
+def _create(client: Client, create_schema: CreateSchema) -> None:
+    """Under another salt than the test's, so that the first test can use the same request ids as later ones."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(isolation, "salt", os.urandom(8).hex())
+        patch.setenv(isolation.SALT_VARIABLE, isolation.salt)
+        create_schema(client)
+
+
+def _replay(client: Client, tables: dict[str, _KeptTable]) -> None:
+    """Keeps the order of the rows by `$created`, and by `$updated`. An index orders rows with equal times by key."""
+    writes = [
+        _Write(time_ms, name, row)
+        for name, kept in tables.items()
+        for row in kept.rows
+        for time_ms in {row.create_time_ms, row.update_time_ms}
+    ]
+    writes.sort(key=lambda write: (write.time_ms, write.row.key))
+    for _, simultaneous in groupby(writes, key=lambda write: write.time_ms):
+        for _, name, row in simultaneous:
+            ttl_ms = row.expire_time_ms - row.update_time_ms if row.expire_time_ms else 0
+            client.table(name).put(row.key, row.value, ttl_ms=ttl_ms)
+        time.sleep(_TICK_S)
 
 
 def delete_all_data(client: Client) -> None:

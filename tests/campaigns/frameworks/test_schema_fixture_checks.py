@@ -1,5 +1,7 @@
 """A user's tests with `flotta_schema`, in this order. tests/e2e/frameworks/test_pytest_fixtures.py runs them."""
 
+import time
+
 import pytest
 from flotta import DuplicateError, IndexField
 
@@ -10,11 +12,21 @@ def migrate(client):
     CREATED.append(client.create_table("users"))
     client.create_table("queues", tags=True)
     client.table("users").create_index("name", [IndexField("name", str)], unique=True)
-    client.table("users", dict).put("root", {"name": "root"})
+    client.table("users", dict).put("root", {"name": "root"}, request_id="sign-up")
+    client.create_table("posts")
+    posts = client.table("posts", dict)
+    posts.create_index("created", ["$created"])
+    posts.create_index("updated", ["$updated"])
+    for slug in ("welcome", "about", "news", "about"):
+        posts.put(slug, {})
+        time.sleep(0.001)  # rows with equal times are in key order
 
 
 def use_everything(client):
-    assert [table.name for table in client.tables()] == ["default", "queues", "users"]
+    assert [table.name for table in client.tables()] == ["default", "posts", "queues", "users"]
+    posts = client.table("posts")
+    assert [entry.key for entry in posts.index("created").scan()] == [b"welcome", b"about", b"news"]
+    assert [entry.key for entry in posts.index("updated").scan()] == [b"welcome", b"news", b"about"]
     users = client.table("users", dict)
     assert [entry.key for entry in users.index("name").scan()] == [b"root"]
     users.put("ann", {"name": "ann"}, request_id="sign-up")
