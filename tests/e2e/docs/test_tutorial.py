@@ -13,6 +13,7 @@ from pathlib import Path
 import httpx
 
 from tests.harness.cluster.process_cluster import ROOT
+from tests.harness.processes.warning_filters import WARNINGS_AS_ERRORS
 
 EXAMPLES = ROOT / "examples"
 
@@ -52,14 +53,14 @@ def output_of(command: str, folder: Path, environ: dict[str, str]) -> str:
 
 @contextmanager
 def dev_server(command: str, folder: Path) -> Iterator[dict[str, str]]:
-    """Gives the environment for the server's clients."""
+    """Gives the environment for the server's clients, in which Flotta's warnings are errors."""
     environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
     environ |= {"PATH": f"{Path(sys.executable).parent}:{environ['PATH']}", "no_proxy": "127.0.0.1"}
     environ |= {"XDG_CONFIG_HOME": str(folder), "PYTEST_ADDOPTS": f"--basetemp={folder / 'base'}"}
     with serving(f"{command} --gateway-port 0 --admin-port 0 --regatta-port 0", "Stop it", folder, environ):
         gateway = json.loads((folder / "flotta-data" / "endpoints.json").read_text())["gateway"]
         environ["FLOTTA_URL"] = f"flotta://{gateway}"
-        yield environ
+        yield environ | WARNINGS_AS_ERRORS
 
 
 def run_earlier_pages(folder: Path, environ: dict[str, str]) -> None:
@@ -85,6 +86,13 @@ def test_tutorial_runs_as_printed_after_the_earlier_pages(tmp_path: Path) -> Non
             assert "8 passed" in output_of("python -m doctest -v requests", tmp_path, environ)
         assert output_of(f"{worker} --burst", tmp_path, environ) == "To ann: Order 7 is paid.\n"
         assert "7 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
+
+
+def test_environment_of_the_examples_makes_a_warning_an_error() -> None:
+    program = "import flotta, warnings; warnings.warn('planted', flotta.FlottaWarning)"
+    done = subprocess.run([sys.executable, "-c", program], env=WARNINGS_AS_ERRORS, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert done.stderr.endswith("FlottaWarning: planted\n")
 
 
 def test_fixtures_import_flotta_lazily() -> None:

@@ -190,7 +190,7 @@ def test_clearing_one_adapter_spares_the_others(gateway: str, monkeypatch: pytes
 
 
 def test_rate_limits_warn_of_a_key_prefix(gateway: str) -> None:
-    with pytest.warns(UserWarning, match="key_prefix.* its own table"):
+    with pytest.warns(flotta.FlottaWarning, match="key_prefix.* its own table"):
         Storage(f"flotta://{gateway}/limits", key_prefix="site")
 
 

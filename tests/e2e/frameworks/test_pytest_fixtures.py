@@ -60,3 +60,12 @@ def test_schema_is_kept_until_a_test_changes_it(gateway, tmp_path):
         client.delete_range(everything=True)
     output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}")
     assert "\n6 passed in" in output, output
+
+
+def test_filter_of_the_guide_makes_a_warning_an_error(tmp_path):
+    (settings,) = re.findall(r"```ini\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    (tmp_path / "pytest.ini").write_text(settings)
+    (tmp_path / "test_user.py").write_text(
+        "import flotta, warnings\ndef test_it():\n warnings.warn('planted', flotta.FlottaWarning)"
+    )
+    assert "\n1 failed in" in run_pytest(tmp_path, PYTHONWARNINGS="")

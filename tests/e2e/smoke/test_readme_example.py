@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tests.harness.cluster.process_cluster import ROOT
 from tests.harness.docs.manual_examples import EXPECTED, code_of
+from tests.harness.processes.warning_filters import WARNINGS_AS_ERRORS
 
 
 def test_first_readme_command_serves_the_python_example(tmp_path: Path) -> None:
@@ -28,7 +29,7 @@ def test_first_readme_command_serves_the_python_example(tmp_path: Path) -> None:
             assert server.stdout is not None
             assert any(line.startswith("Stop it") for line in server.stdout), "it did not start"
             python = [sys.executable, str(tmp_path / "program")]
-            done = subprocess.run(python, env=environ, capture_output=True, text=True, timeout=60, check=False)
+            done = subprocess.run(python, env=environ | WARNINGS_AS_ERRORS, capture_output=True, text=True, timeout=60)
             assert done.returncode == 0, done.stdout + done.stderr
             assert done.stdout.splitlines() == EXPECTED.findall(program) == ["[30]"]
         finally:

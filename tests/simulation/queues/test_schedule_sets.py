@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
-from flotta import Schedule, UpgradeRequiredError
+from flotta import FlottaWarning, Schedule, UpgradeRequiredError
 from flotta._async.queues.schedules import replace_schedules
 from flotta._core.queues.schedule_spec import new_declaration
 from flotta_storage.queues.older_nodes import promotion_obstacle
@@ -100,7 +100,7 @@ def test_step_beyond_its_field_warns_and_keeps_its_ticks(site):
     async def deploy():
         await site.mail.schedule("poll", "*/90 * * * *", "")
 
-    with pytest.warns(UserWarning, match="the minute has only 60 values, so the step 90") as caught:
+    with pytest.warns(FlottaWarning, match="the minute has only 60 values, so the step 90") as caught:
         site.run(deploy())
     assert caught[0].filename == __file__
     site.set_time(hour(1))

@@ -8,6 +8,7 @@ import pytest
 
 from tests.harness.cluster.dev_process import dev
 from tests.harness.processes.django_6 import ROOT, install_django_6
+from tests.harness.processes.warning_filters import WARNINGS_AS_ERRORS
 
 
 @pytest.mark.system
@@ -21,5 +22,5 @@ def test_the_task_backend_passes_its_checks(tmp_path_factory: pytest.TempPathFac
             ROOT / "tests/campaigns/frameworks/test_django_tasks_checks.py",
             f"flotta://{server.endpoints()['gateway']}",
         ]
-        environ = os.environ | {"PYTHONPATH": str(ROOT)}
+        environ = os.environ | WARNINGS_AS_ERRORS | {"PYTHONPATH": str(ROOT)}
         assert subprocess.run(command, env=environ, timeout=240).returncode == 0

@@ -16,7 +16,7 @@ from typing import TypeVar
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 import flotta
-from flotta import AlreadyExistsError, InvalidArgumentError, NoTableError, split_url
+from flotta import AlreadyExistsError, FlottaWarning, InvalidArgumentError, NoTableError, split_url
 from flotta.urls import parse_url
 
 R = TypeVar("R")
@@ -93,7 +93,7 @@ def warn_of_unknown_options(setting: str, names: Iterable[str], *known: str) -> 
         message = f"Flotta ignores {', '.join(unknown)} in {setting}; it supports {', '.join(known)}"
         if _TENANT_OPTIONS.intersection(unknown):
             message += ". To keep applications apart, give each its own table in the URL"
-        warnings.warn(message, stacklevel=3)
+        warnings.warn(message, FlottaWarning, stacklevel=3)
 
 
 def refuse_tenant_options(setting: str, options: Mapping[str, object], *names: str) -> None:

@@ -17,7 +17,7 @@ from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 
 from flotta._core import arguments
 from flotta._core.queues.queue_spec import QueueSpec
-from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
+from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Entry, Schedule, ScheduleInfo
 
 SET_SCHEDULES_MAX: Final = 1_000
@@ -97,7 +97,7 @@ def warn_of_long_steps(declarations: Iterable[ScheduleDeclaration], *, stackleve
     """`stacklevel` counts from the caller."""
     for declared in declarations:
         if warning := long_step_warning(declared.row.cron):
-            warnings.warn(warning, stacklevel=stacklevel + 1)
+            warnings.warn(warning, FlottaWarning, stacklevel=stacklevel + 1)
 
 
 def plan_changes(declarations: Sequence[ScheduleDeclaration], replaced: Iterable[Entry]) -> ScheduleChanges:

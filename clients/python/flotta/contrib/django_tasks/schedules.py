@@ -15,7 +15,7 @@ from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 from google.protobuf.message import DecodeError
 
-from flotta import Entry, Queue, Schedule
+from flotta import Entry, FlottaWarning, Queue, Schedule
 from flotta._core.queues.schedule_spec import checked_set, new_declaration, new_declarations, warn_of_long_steps
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, replace_schedules
@@ -67,6 +67,7 @@ class BackendSchedules:
                 warnings.warn(
                     f"the queue {others[row.key]!r} has another schedule named {name!r}, and both tick; "
                     "if it is outdated, unschedule it or use set_schedules",
+                    FlottaWarning,
                     stacklevel=3,
                 )
         if not moved:
