@@ -16,6 +16,8 @@ from tests.harness.cluster.process_cluster import ROOT
 from tests.harness.processes.warning_filters import WARNINGS_AS_ERRORS
 
 EXAMPLES = ROOT / "examples"
+FOR_PYTEST = {"PYTHONWARNINGS": ""}
+"""The warnings of pytest's plugins are UserWarnings too, and its own filters can name Flotta's class."""
 
 
 def blocks(language: str, path: str = "docs/tutorial/tutorial.md") -> list[str]:
@@ -85,7 +87,8 @@ def test_tutorial_runs_as_printed_after_the_earlier_pages(tmp_path: Path) -> Non
             (tmp_path / "requests").write_text(requests.replace("localhost:8000", address))
             assert "8 passed" in output_of("python -m doctest -v requests", tmp_path, environ)
         assert output_of(f"{worker} --burst", tmp_path, environ) == "To ann: Order 7 is paid.\n"
-        assert "7 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
+        environ |= FOR_PYTEST | {"FLOTTA_TOKEN": "of-another-cluster"}
+        assert "7 passed" in output_of(f"{tests} -W error::flotta.FlottaWarning", tmp_path, environ)
 
 
 def test_environment_of_the_examples_makes_a_warning_an_error() -> None:
@@ -120,4 +123,4 @@ def test_conduit_runs_as_its_readme_says(tmp_path: Path) -> None:
                 web.post("/articles", json={"article": draft}, headers={"Authorization": f"Token {token}"})
                 output_of(f"{worker} --burst", tmp_path, environ)
                 assert web.get("/tags").json() == {"tags": ["cats"]}
-    assert "8 passed" in output_of(tests, tmp_path, environ)
+    assert "8 passed" in output_of(tests, tmp_path, environ | FOR_PYTEST)  # its pytest.ini has the filter

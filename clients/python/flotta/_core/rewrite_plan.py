@@ -89,13 +89,19 @@ def _refuse_rounding(old: bytes, new: bytes) -> None:
     """A long number that is gone has been changed or removed, by a function that saw only its rounded value."""
     if not may_round(old):
         return
-    floats: list[Decimal] = []
-    json.loads(old.decode(), parse_float=lambda text: floats.append(Decimal(text)))
-    if not all(map(_fits_float, (_count_numbers(old) - _count_numbers(new)).keys() & floats)):
+    lost = _count_values(old) - _count_values(new)  # a number may only have another spelling
+    numbers = map(Decimal, _non_integers(old) - _non_integers(new))
+    if any(number in lost and not _fits_float(number) for number in numbers):
         raise InvalidArgumentError("the row has a number that a float would round; rewrite it as bytes (--raw)")
 
 
-def _count_numbers(data: bytes) -> Counter[Decimal]:
+def _non_integers(data: bytes) -> Counter[str]:
+    numbers: list[str] = []
+    json.loads(data.decode(), parse_float=numbers.append)
+    return Counter(numbers)
+
+
+def _count_values(data: bytes) -> Counter[Decimal]:
     numbers: list[str] = []
     json.loads(data.decode(), parse_float=numbers.append, parse_int=numbers.append)
     return Counter(map(Decimal, numbers))
