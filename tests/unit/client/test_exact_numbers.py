@@ -65,7 +65,7 @@ def bill(total, exact, unknown, prices):
 @given(st.builds(bill, NUMBERS, NUMBERS, NUMBERS, st.lists(NUMBERS, max_size=3)))
 @example(bill(LONG, LONG, TWIN, [TWIN, LONG]))
 @example(bill(0, 0, 0, ["9007199254740993e0", 2**53, 2**53 + 1]))
-@example(bill(0, 2**53 + 1, "9007199254740993e0", []))
+@example(bill(0, 2**53 + 1, 0, ["9007199254740993e0", 2**53 + 1]))
 def test_untouched_numbers_keep_their_value(write, kind, function, row):
     after = exactly(write(kind, row, function))
     after["exact"] = Decimal(after["exact"])  # a class stores a Decimal as a string

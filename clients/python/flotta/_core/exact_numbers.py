@@ -70,19 +70,21 @@ class ExactNumbers:
                 texts[path] = sources[0]
             elif sources and self._has_stayed(path, number, tree, same_lists):
                 texts[path] = self._stored[path]
+            elif len(set(map(_exact, sources))) == 1:  # spellings of one number
+                texts[path] = sources[0]
             elif sources:
                 is_complete = False
         return Restored(format_tree(_with_texts(tree, texts)).encode(), is_complete)
 
     def _candidates(self, number: _Number, field: _Field, counts: Counter[tuple[_Number, _Field]]) -> list[_Number]:
-        """The distinct stored numbers that a number in this field may be."""
+        """The distinct stored texts that a number in this field may be."""
         by_field = self._sources[number]
         sources = list(by_field.get(field, ()))
         if counts[number, field] > self._counts[number, field]:
             for origin, moved in by_field.items():
                 if counts[number, origin] < self._counts[number, origin]:
                     sources += moved
-        return list({_exact(source): source for source in sources}.values())
+        return list(dict.fromkeys(sources))
 
     def _has_stayed(self, path: _Path, number: _Number, tree: Any, same_lists: dict[_Path, bool]) -> bool:
         """Whether the number is where it was stored. An index proves that only in a list whose items are unchanged."""

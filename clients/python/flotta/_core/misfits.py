@@ -109,7 +109,7 @@ def _follow(value: Any, location: Iterable[str | int]) -> tuple[Path, Any]:
 
 
 def _members_of(value: Any) -> Iterator[tuple[Step, Any]]:
-    if (names := field_names(type(value))) is not None:
+    if (names := field_names(class_of(value))) is not None:
         yield from ((name, getattr(value, name, None)) for name in names)
     elif isinstance(value, Mapping):
         yield from ((EntryStep(number, key), value[key]) for number, key in enumerate(value, start=1))

@@ -87,11 +87,7 @@ def _is_same_json(old: bytes, new: bytes) -> bool:
 
 def _refuse_rounding(old: bytes, new: bytes) -> None:
     """A long number that is gone has been changed or removed, by a function that saw only its rounded value."""
-    if not may_round(old):
-        return
-    lost = _count_values(old) - _count_values(new)  # a number may only have another spelling
-    numbers = map(Decimal, _non_integers(old) - _non_integers(new))
-    if any(number in lost and not _fits_float(number) for number in numbers):
+    if may_round(old) and not all(map(_fits_float, _non_integers(old) - _non_integers(new))):
         raise InvalidArgumentError("the row has a number that a float would round; rewrite it as bytes (--raw)")
 
 
@@ -101,15 +97,10 @@ def _non_integers(data: bytes) -> Counter[str]:
     return Counter(numbers)
 
 
-def _count_values(data: bytes) -> Counter[Decimal]:
-    numbers: list[str] = []
-    json.loads(data.decode(), parse_float=numbers.append, parse_int=numbers.append)
-    return Counter(map(Decimal, numbers))
-
-
-def _fits_float(exact: Decimal) -> bool:
+def _fits_float(number: str) -> bool:
     """Also true of 0.10000000000000001, which is how C prints the float 0.1."""
-    nearest = float(exact)
+    exact = Decimal(number)
+    nearest = float(number)
     printed = Context(prec=len(exact.as_tuple().digits)).create_decimal_from_float(nearest)
     return exact in (Decimal(repr(nearest)), printed)
 
