@@ -143,6 +143,18 @@ def test_inner_transaction_warns_although_it_is_meant(table):
         table.transact(outer)
 
 
+def test_error_mentions_a_write_that_has_no_counterpart(client):
+    queue = client.queue(next(NAMES))
+    job_id = queue.put(b"job")
+
+    def fail(t):
+        assert queue.cancel(job_id)
+        raise UnavailableError("nothing was done")
+
+    with pytest.raises(UnavailableError, match=r"^the transaction wrote nothing; any writes"):
+        client.transact(fail)
+
+
 @pytest.mark.parametrize("has_written", [False, True])
 def test_error_does_not_deny_the_writes(table, has_written):
     def fail(t):

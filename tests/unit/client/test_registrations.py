@@ -26,6 +26,8 @@ def registry():
         ("aQaR aQaR", "a1 a1"),
         ("b aQ aQ", "b0 a2"),
         ("aQ b aQ", "b1 a2"),
+        ("aQ abQ aQ", "b1 a2"),
+        ("Qa Qba Qa", "b1 a2"),
         ("aa Q Q", "a0 a0"),
         ("aQ Q", "a0"),
         ("aQ aR", "a0 a1"),

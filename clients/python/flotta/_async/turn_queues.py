@@ -3,7 +3,7 @@
 
 Turns serve progress only: every commit still validates its reads. So threads need no lock, and a wait may end early.
 
-Invariant: a wait leaves its caller the time to run its function again.
+Invariant: a wait leaves its caller the time to run its function again, unless that run is known to be futile.
 """
 
 from __future__ import annotations

@@ -23,9 +23,11 @@ def jitter() -> float:
 
 
 def time_for_rerun_s(run_s: float) -> float:
-    """The time that a wait must leave to a transaction whose function takes `run_s`. A quick one gets none, because so
-    late a commit would only put the outcome in doubt."""
-    return 2 * run_s if 2 * run_s > LAST_ATTEMPT_MS / 1000 else 0.0
+    """The time that a wait must leave to a transaction whose function takes `run_s`: for two runs, because the first
+    may lose to the caller that it waited for, and for a commit. A quick function gets none, because so late a commit
+    would only put the outcome in doubt."""
+    commit_s = LAST_ATTEMPT_MS / 1000
+    return 2 * run_s + commit_s if 2 * run_s > commit_s else 0.0
 
 
 class Attempts:

@@ -7,7 +7,9 @@ repeat those around the first one replace them. The function's name alone would 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import TypeVar
 
 from flotta._core.queues.handlers import REGISTERED, JobHandler
@@ -35,25 +37,24 @@ def _find_repeated(identities: dict[int, object], handlers: Sequence[Registratio
     """Yields the numbers of the registrations that a later setup has repeated."""
     numbers = sorted(identities)
     sequence = [identities[number] for number in numbers]
-    last_positions: dict[object, int] = {}
+    positions: dict[object, list[int]] = {}
     for handler in handlers:
-        position = numbers.index(handler.number)
-        if (earlier := last_positions.get(sequence[position])) is not None:
-            yield numbers[earlier]
-            yield from (numbers[index] for index in _match_neighbours(sequence, earlier, position))
-        last_positions[sequence[position]] = position
+        positions.setdefault(identities[handler.number], []).append(numbers.index(handler.number))
+    for marks in positions.values():
+        gaps = [range(start + 1, end) for start, end in pairwise([-1, *marks, len(sequence)])]
+        for index, earlier in enumerate(marks[:-1]):
+            before, between, after = gaps[index : index + 3]
+            repeated = [earlier, *_match(sequence, reversed(before), between), *_match(sequence, between, after)]
+            yield from (numbers[position] for position in repeated)
 
 
-def _match_neighbours(sequence: list[object], earlier: int, later: int) -> Iterator[int]:
-    """Yields the positions on both sides of `earlier`, as far as they equal those around `later`."""
-    period = later - earlier
-    before = range(earlier - 1, max(earlier - period, -1), -1)
-    after = range(earlier + 1, min(later, len(sequence) - period))
-    for side in (before, after):
-        for index in side:
-            if sequence[index] != sequence[index + period]:
-                break
-            yield index
+def _match(sequence: list[object], earlier: Iterable[int], later: Iterable[int]) -> Iterator[int]:
+    """Yields the first `earlier` positions that have a counterpart of their own among the `later` ones."""
+    unmatched = Counter(sequence[position] for position in later)
+    for position in earlier:
+        if unmatched[sequence[position]]:
+            unmatched[sequence[position]] -= 1
+            yield position
 
 
 def _identify_handler(handler: JobHandler) -> object:

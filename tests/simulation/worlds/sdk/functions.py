@@ -7,6 +7,7 @@ never returns, and that one only at its deadline. Each call that was not cancell
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -66,6 +67,7 @@ class FunctionWorld:
             self._table = client.table("shop", dict)
             await self._table.create_index("kind", [IndexField("kind", str)], timeout_ms=30_000)
             crowds = (self._order, self._claim_key, self._claim_range, self._count, self._count_nested)
+            crowds += (self._count_slowly, self._number_orders)
             programs = [rng.choice(crowds) for _ in range(3)]
             if rng.random() < 0.5:
                 programs.append(self._browse_beside_reports)
@@ -148,6 +150,33 @@ class FunctionWorld:
 
     async def _count(self, name: str) -> None:
         await self._add_to(name, partial(_add_one, name))
+
+    async def _count_slowly(self, name: str) -> None:
+        """All callers conflict, and their functions together take most of the timeout."""
+        callers = self._rng.choice((3, 4, 9))
+        wait_s = 0.88 * TIMEOUT_S / callers
+
+        async def add_slowly(t):
+            await _add_one(name, t)
+            await asyncio.sleep(wait_s)
+
+        await asyncio.gather(*(self._call(name, self._table.transact(add_slowly)) for _ in range(callers)))
+        _check_applied(name, (await self._table.get(name)).value["count"], callers, 0)
+
+    async def _number_orders(self, name: str) -> None:
+        """The callers make the same query, whose result stays, and race for a key."""
+        runs = Counter()
+
+        async def order(t, key):
+            runs[key] += 1
+            await t.index("kind").count(name)
+            await _add_one(name, t)
+            t.put(key, {"kind": "order"})
+
+        results, cancelled = await self._crowd(name, order, 0)
+        _check_applied(name, await self._table.count(f"{name}/"), len(results), cancelled)
+        if not cancelled and runs.total() > 2.5 * len(runs):
+            raise LivenessViolation(f"the {len(runs)} callers of {name} took no turns, and ran {runs.total()} times")
 
     async def _count_nested(self, name: str) -> None:
         """Each run also commits a transaction of its own, at another hot key."""

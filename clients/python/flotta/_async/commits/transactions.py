@@ -23,6 +23,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.retries import raise_in_doubt, renewed_id
 from flotta._core.tracing import add_trace
+from flotta._core.transactions.running_functions import note_commit
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
 from flotta.models import Call, Data, Delete, Duration
 from flotta.transport.methods import Method, service
@@ -70,6 +71,8 @@ async def until_known(
     """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
     recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those."""
     ids = calls.ids
+    if writes:
+        note_commit()
     if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None

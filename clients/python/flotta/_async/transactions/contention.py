@@ -61,7 +61,10 @@ class AsyncContention:
         return None if self.reservation.ticket else entry
 
     async def _wait_at_key(self, place: Place, queue: TurnQueue) -> None:
-        if self._turn is None:
+        """A call waits at one key only. Its turn at queries ends, because the race is for the key."""
+        if self.hot_key is None:
+            if self._turn is not None:
+                self._turn.leave(queue.run_s)
             self._turn = AsyncTurn(self._cluster.turn_queues, place, queue)
             self._turn.queue.writers.add(self._code)
             self.hot_key = place
@@ -105,9 +108,12 @@ class AsyncContention:
         """`hot_entry`: the hot key as the last run has committed it, if that is known."""
         if (turn := self._turn) is not None:
             queue = turn.queue
+            run_s = run.took_s
             if self.hot_key is not None:
                 queue.entry = hot_entry
-                if self.hot_key[1] not in run.written_in(self.hot_key):
+                if self.hot_key[1] in run.written_in(self.hot_key):
+                    run_s = 0.0  # a run beside such a turn would lose, so the others keep no time for one
+                else:
                     queue.writers.discard(self._code)
             elif run.queries() and run.only_reads():  # the race is probably over, as when a quota is full
                 queue.newest_reads = run.queries()
@@ -116,5 +122,5 @@ class AsyncContention:
                 if run.queries() == queue.committed_reads:  # these writes are outside of the queried ranges
                     queue.width = WIDTH_MAX
                 queue.committed_reads = run.queries()
-            turn.leave(run.took_s)
+            turn.leave(run_s)
         await self.release()

@@ -111,6 +111,12 @@ def check_inner_writes(outer: RunningFunction, written: Iterable[tuple[str, Iter
         _warn_of_bypass("transact")
 
 
+def note_commit() -> None:
+    """For every commit. It also covers the writes for which `t` has no method, and which therefore give no warning."""
+    if (function := _innermost()) is not None and (run := function.run) is not None and not run.closed_by:
+        run.was_bypassed = True
+
+
 def _note_write(function: RunningFunction) -> bool:
     """Returns whether the write may be a mistake."""
     if (run := function.run) is None:
