@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from flotta.command_line.overview import ADVICE, gather
+from flotta.command_line.process_health import ask_gateway
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.health.process_findings import collect_answers, findings_of
 from flotta_cluster.health.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
@@ -106,6 +107,10 @@ async def test_recovery_is_not_advised_while_dead_nodes_still_run(cluster, files
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
 
 
+def health_check(timeout_s=30):
+    return lambda address: ask_gateway(address, timeout_s, None)
+
+
 async def test_stalled_node_is_not_blamed_on_the_network(monkeypatch):
     async def hang(*_):
         await asyncio.Event().wait()
@@ -113,7 +118,7 @@ async def test_stalled_node_is_not_blamed_on_the_network(monkeypatch):
     monkeypatch.setattr("flotta_runtime.rpc.server._Health.Check", hang)
     async with port(None) as address:
         state = pb.ClusterState(nodes={"n": pb.NodeRecord(node_id="n", address=address, status=pb.DEAD)})
-        (finding,) = await of_silent_processes(state, (), None)
+        (finding,) = await of_silent_processes(state, (), None, health_check(1))
     assert "check its disk" in finding.text and "network" not in finding.text
 
 
@@ -121,9 +126,9 @@ async def test_new_node_is_not_mistaken_for_its_dead_predecessor():
     """As on Kubernetes, where a pod that has lost its volume returns as another node."""
     async with port(None) as address:
         state = pb.ClusterState(nodes={"old": pb.NodeRecord(node_id="old", address=address, status=pb.DEAD)})
-        assert [finding.subject for finding in await of_silent_processes(state, (), None)] == ["old"]
+        assert [finding.subject for finding in await of_silent_processes(state, (), None, health_check())] == ["old"]
         state.nodes["new"].CopyFrom(pb.NodeRecord(node_id="new", address=address, status=pb.ALIVE))
-        assert await of_silent_processes(state, (), None) == []
+        assert await of_silent_processes(state, (), None, health_check()) == []
 
 
 @pytest.mark.parametrize(
@@ -168,7 +173,7 @@ async def test_live_node_incompatible_with_the_rollout_is_reported(
                 continue
             for kind, text in plaintext_notices(Tls(files["ours"], its_mode)).items():
                 state.nodes[name].detail.notices.add(kind=kind, text=text)
-        findings = await of_silent_processes(state, (), Tls(files["ours"]))
+        findings = await of_silent_processes(state, (), Tls(files["ours"]), health_check())
     assert [(finding.subject, problem in finding.text) for finding in findings] == [("node-2", True)] * bool(problem)
 
 

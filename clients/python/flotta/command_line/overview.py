@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from flotta_cluster.health.fault_tolerance import fault_tolerance, weakest_placements
 from flotta_cluster.health.findings import ClusterFinding
@@ -66,7 +67,8 @@ async def gather(
     silent = sorted(replies.silent - {peer.address for peer in peers})
     state = newest_map(replies.answers)
     shards = None if state is None else survey(state)
-    probed = (*await of_silent_processes(state, silent, loaded), *own_certificate_findings(loaded))
+    check_health = partial(ask_gateway, timeout_s=timeout_ms / 1000, tls=loaded)
+    probed = (*await of_silent_processes(state, silent, loaded, check_health), *own_certificate_findings(loaded))
     old = [answer.peer for answer in named if answer.health.remark is None]  # gateways of earlier releases
     is_served = any(peer.up for peer in peers)
     findings = (

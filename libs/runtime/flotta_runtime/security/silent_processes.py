@@ -4,9 +4,8 @@ shows it. While TLS is being turned on, also finds nodes that others cannot reac
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
-import grpc.aio
 from flotta_cluster import older_peers
 from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
@@ -15,9 +14,9 @@ from flotta_cluster.health.findings import (
     PLAINTEXT_ACCEPTED,
     ClusterFinding,
 )
+from flotta_cluster.health.processes import NO_ANSWER, GatewayAnswer
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
-from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.security.port_probe import probe_port
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_problems import outdated_certificate_at
@@ -25,11 +24,12 @@ from flotta_runtime.tls.process_tls import Tls
 
 ASKED_MAX = 32
 """Limit for the number of silent processes that are probed, and for that of nodes in a TLS rollout."""
-HEALTH_CHECK_S = 2.0
+CheckHealth = Callable[[str], Awaitable[GatewayAnswer]]
+"""Sends a health check to an address. The caller supplies the transport, so that the command line needs no grpcio."""
 
 
 async def of_silent_processes(
-    state: pb.ClusterState | None, others: Iterable[str], tls: Tls | None
+    state: pb.ClusterState | None, others: Iterable[str], tls: Tls | None, check_health: CheckHealth
 ) -> list[ClusterFinding]:
     """Silent nodes, and silent processes at the addresses `others`, whose certificate has expired or is not valid yet;
     DEAD nodes whose port answers; and nodes whose TLS settings do not fit a rollout. The subject of each
@@ -46,7 +46,8 @@ async def of_silent_processes(
             return ClusterFinding(CERTIFICATE_ENDS, name, f"{name} is silent: {reason}; replace its tls_cert_file")
         if name not in dead or not (probe := await to_thread(probe_port, tls, address)).answers:
             return None
-        if not probe.mismatch and await _is_stalled(tls, address):
+        # Another thread accepts connections, but health checks need the event loop.
+        if not probe.mismatch and (await check_health(address)).peer.state == NO_ANSWER:
             cause = (
                 "accepts connections and serves no request: check its disk, which may hang or be frozen, and its log"
             )
@@ -66,18 +67,6 @@ async def of_silent_processes(
         *(to_thread(_tls_mismatch, *check) for check in checks[:ASKED_MAX]),
     )
     return list(filter(None, findings))
-
-
-async def _is_stalled(tls: Tls | None, address: str) -> bool:
-    """Whether the event loop of a process is blocked. Another thread accepts connections, but health checks need it."""
-    async with open_channel(tls, address, [("grpc.enable_http_proxy", 0)]) as channel:
-        check = channel.unary_unary("/grpc.health.v1.Health/Check", bytes, bytes)
-        try:
-            await check(b"", timeout=HEALTH_CHECK_S)
-        except grpc.aio.AioRpcError as error:
-            is_connected = channel.get_state() is grpc.ChannelConnectivity.READY
-            return is_connected and error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-    return False
 
 
 def _rollout_checks(nodes: Sequence[pb.NodeRecord], tls: Tls | None) -> Iterator[tuple[pb.NodeRecord, Tls | None, str]]:

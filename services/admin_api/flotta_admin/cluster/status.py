@@ -150,7 +150,7 @@ class StatusReader:
             self._mirrors(are_expected=has_leader and bool(view.mirrors)),
         )
         silent = sorted(coordinators.silent - {answer.peer.address for answer in gateways})
-        probed = await of_silent_processes(view.state if has_leader else None, silent, self._tls)
+        probed = await of_silent_processes(view.state if has_leader else None, silent, self._tls, self._gateway)
         return ProcessAnswers(coordinators, gateways, self._gateways[GATEWAYS_MAX:], nodes, probed, mirrors)
 
     async def _coordinator(self, address: str) -> CoordinatorAnswer:
