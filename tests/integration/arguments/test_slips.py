@@ -78,6 +78,7 @@ def test_tag_query_takes_the_values_that_keys_take(find):
 
 def test_tag_in_another_form_finds_nothing_and_warns(find):
     advice = {"north": "tag='north'", AnyOf(["east", "north"]): "tag='north'", "7": "tag=7", 8: "the string '8'"}
+    advice |= {key(tag="7"): "tag=7", key(tag=8): "the string '8'"}
     for tag, text in advice.items():
         with pytest.warns(IndexWarning, match=text):
             assert find(tag, "pear") == []
@@ -87,7 +88,7 @@ def test_tag_in_another_form_finds_nothing_and_warns(find):
 def test_only_a_few_empty_queries_look_for_other_tags(products):
     index = products.index("name")
     with mock.patch.object(index_audits, "send_query", wraps=index_audits.send_query) as lookup:
-        assert [index.count(tag) for tag in ("8", 7, key(tag="east"), None)] == [1, 1, 0, 0]
+        assert [index.count(tag) for tag in ("8", 7, None)] == [1, 1, 0]
         assert lookup.call_count == 0
         for _ in range(index_audits.TAG_LOOKUPS_BURST + 1):
             with pytest.warns(IndexWarning):

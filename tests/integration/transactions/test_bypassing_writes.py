@@ -87,6 +87,25 @@ async def test_spawned_task_warns_only_for_keys_that_were_read(address, table, n
             await rows.transact(spawn)
 
 
+READS = [lambda table: table.get("k"), lambda table: table.get_many([b"k"]), lambda table: table.session().get("k")]
+
+
+@pytest.mark.parametrize("read", READS)
+def test_write_of_a_key_that_was_read_outside_warns_before_the_commit(table, read):
+    with pytest.raises(FlottaWarning, match="update can be lost"):
+        table.transact(lambda t: (read(table), t.put("k", 2)))
+    assert table.get("k").value == 1
+    table.transact(lambda t: (read(table), t.put("other", 2)))
+    table.transact(lambda t: (read(table), t.increment("k")))
+
+    def overwrite(t):
+        with outside_transaction():
+            read(table)
+        t.put("k", 3)
+
+    table.transact(overwrite)
+
+
 def test_jobs_warn(client):
     queue = client.queue(next(NAMES))
     queue.put(b"job")

@@ -53,6 +53,10 @@ class Array:
 @pytest.mark.parametrize(
     ("call", "message"),
     [
+        (
+            lambda c: c.delete_range(start="a", end=None),
+            'end is None; it must be str or bytes. Check the variable: "" would mean',
+        ),
         (lambda c: c.put("k", None), 'value is None; it must be str or bytes; write "" for an empty one'),
         (lambda c: c.put("k", 5), "value is 5; it must be str or bytes"),
         (lambda c: c.put("k", {"a": 1}), "value is of type dict; it must be str or bytes"),

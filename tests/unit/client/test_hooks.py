@@ -164,6 +164,20 @@ def test_handler_that_has_run_may_return_a_generator(call, events):
     assert events == ["c", "b", "a"] * 2
 
 
+def test_generator_that_was_not_given_the_job_only_warns(call, events):
+    with pytest.warns(FlottaWarning, match="returned a generator"):
+        call(lambda job: generate())
+    assert events == ["c", "b", "a"]
+
+
+async def test_returned_task_warns():
+    async def start(job):
+        return asyncio.gather(asyncio.sleep(0))
+
+    with pytest.warns(FlottaWarning, match="running task"):
+        await await_with_hooks(start, "job")
+
+
 @pytest.mark.parametrize("hidden", [generate, generate_async])
 def test_hook_that_hides_a_generator_warns(run, hidden):
     hooks.on_start(lambda: hidden())

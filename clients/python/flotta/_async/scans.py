@@ -84,7 +84,7 @@ class LazyResult:
     """A result that is read only when the caller iterates over it, so its truth value cannot depend on its items."""
 
     def __bool__(self) -> bool:
-        warn(FlottaWarning("a scan is always true, even if nothing matches. Call its first(), which returns None then"))
+        warn(FlottaWarning("a scan is always true, even if nothing matches. Test `await scan.first()` instead"))
         return True
 
 

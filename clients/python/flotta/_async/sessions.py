@@ -12,7 +12,7 @@ from flotta._core import arguments
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.retries import nothing_written
-from flotta._core.transactions.running_functions import check_write
+from flotta._core.transactions.running_functions import check_write, note_read
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
 
@@ -75,7 +75,9 @@ class AsyncKeyCalls(Generic[V]):
         replica and may be stale; `max_staleness_ms` bounds the staleness (0 means no bound). With `head_only`, the
         entry's value is empty.
         """
-        return await self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)
+        request = get_request(key, consistency, max_staleness_ms, head_only)
+        note_read(self._calls.table, (key,))
+        return await self._calls.get(request, timeout_ms)
 
     @overload
     async def put(
@@ -149,7 +151,9 @@ class AsyncKeyCalls(Generic[V]):
     ) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given. The keys are not read atomically. They are sent
         in batches of 1,000, and `timeout_ms` applies to each batch."""
-        return await self._calls.each([Get(key, consistency) for key in arguments.keys(keys)], lambda: timeout_ms)
+        names = arguments.keys(keys)
+        note_read(self._calls.table, names)
+        return await self._calls.each([Get(key, consistency) for key in names], lambda: timeout_ms)
 
     async def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
@@ -257,4 +261,6 @@ class AsyncSession(AsyncKeyCalls[V]):
     ) -> Entry[Any] | None:
         """Read a key, as `AsyncClient.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
-        return await self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)
+        request = get_request(key, consistency, max_staleness_ms, head_only)
+        note_read(self._calls.table, (key,))
+        return await self._calls.get(request, timeout_ms)

@@ -31,6 +31,9 @@ TIMEOUT_MS_MAX = 30 * 24 * 3_600_000  # a longer time, such as `math.inf`, count
 _BYTES = (bytes, bytearray, memoryview)
 
 
+_BOUNDS = ("prefix", "start", "end")
+
+
 def data(name: str, given: object) -> bytes:
     """The bytes of a key or value; text is encoded as UTF-8."""
     if type(given) is bytes:  # nearly always, so it comes first
@@ -40,6 +43,8 @@ def data(name: str, given: object) -> bytes:
     if isinstance(given, _BYTES):
         return bytes(given)
     empty = '; write "" for an empty one' if given is None else ""
+    if given is None and name in _BOUNDS:
+        empty = '. Check the variable: "" would mean that the range has no such bound'
     if given is not None and name.startswith(("value", "the value")):
         empty = f"; a typed table stores other values: client.table(name, {type(given).__name__})"
     raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be str or bytes{empty}")

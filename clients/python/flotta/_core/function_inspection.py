@@ -20,8 +20,8 @@ def identity_of(function: object) -> object:
     return getattr(unwrapped, "__code__", type(function))
 
 
-def is_body_of(result: object, transaction: object) -> bool:
-    """Whether the result is the generator that calling the function with the transaction made. A function may also
+def is_body_of(result: object, argument: object) -> bool:
+    """Whether the result is the generator that calling the function with this argument made. A function may also
     return another generator."""
     if inspect.isgenerator(result):
         frame = result.gi_frame
@@ -32,4 +32,4 @@ def is_body_of(result: object, transaction: object) -> bool:
     if frame is None:  # it has ended
         return False
     given = [frame.f_locals.get(name) for name in frame.f_code.co_varnames]  # without variables of outer functions
-    return any(one is transaction for each in given for one in (each if isinstance(each, tuple) else (each,)))
+    return any(one is argument for each in given for one in (each if isinstance(each, tuple) else (each,)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack
@@ -9,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from flotta._core.caller_warnings import warn
+from flotta._core.function_inspection import is_body_of
 from flotta._hooks.async_blocks import RunOnLoop, call_inside
 from flotta._hooks.registry import HOOKS, Hook
 from flotta._interruptions import is_signal_exit
@@ -78,7 +80,7 @@ def _call_handler(handler: Callable[[Any], object], job: object) -> None:
     try:
         if (result := handler(job)) is not None:
             _refuse_awaitable(result)
-            _refuse_generator(result)
+            _refuse_generator(result, job)
     except SystemExit as error:
         if not _is_success(error):
             raise
@@ -88,7 +90,7 @@ async def _await_handler(handler: Callable[[Any], Awaitable[object]], job: objec
     try:
         if (result := await handler(job)) is not None:
             _refuse_coroutine(result)
-            _refuse_generator(result)
+            _refuse_generator(result, job)
     except SystemExit as error:
         if not _is_success(error):
             raise
@@ -122,15 +124,22 @@ def _refuse_awaitable(result: object) -> None:
 
 
 def _refuse_coroutine(result: object) -> None:
-    """An asynchronous decorator has omitted its `await`. A returned task is accepted, because it runs."""
+    """An asynchronous decorator has omitted its `await`. A returned task runs, so it may be meant."""
     if inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
         result.close()
         raise InvalidArgumentError("the handler returned a coroutine, whose code has not run; `await` it")
+    if asyncio.isfuture(result) and not result.done():
+        warn(FlottaWarning("a handler returned a running task, and its job is acknowledged without it; `await` it"))
 
 
-def _refuse_generator(result: object) -> None:
-    if _is_unfinished_generator(result):
-        raise InvalidArgumentError("the handler returned a generator, whose code has not run; remove its `yield`")
+def _refuse_generator(result: object, job: object) -> None:
+    """A generator that was not given the job may be only the result of a handler that has done its work."""
+    if not _is_unfinished_generator(result):
+        return
+    problem = "the handler returned a generator, whose code has not run; remove its `yield`, or iterate over it"
+    if is_body_of(result, job):
+        raise InvalidArgumentError(problem)
+    warn(FlottaWarning(problem))
 
 
 def _is_unfinished_generator(result: object) -> bool:

@@ -11,7 +11,7 @@ from flotta._core import arguments
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.retries import nothing_written
-from flotta._core.transactions.running_functions import check_write
+from flotta._core.transactions.running_functions import check_write, note_read
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
@@ -76,7 +76,9 @@ class KeyCalls(Generic[V]):
         replica and may be stale; `max_staleness_ms` bounds the staleness (0 means no bound). With `head_only`, the
         entry's value is empty.
         """
-        return self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)
+        request = get_request(key, consistency, max_staleness_ms, head_only)
+        note_read(self._calls.table, (key,))
+        return self._calls.get(request, timeout_ms)
 
     @overload
     def put(
@@ -150,7 +152,9 @@ class KeyCalls(Generic[V]):
     ) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given. The keys are not read atomically. They are sent
         in batches of 1,000, and `timeout_ms` applies to each batch."""
-        return self._calls.each([Get(key, consistency) for key in arguments.keys(keys)], lambda: timeout_ms)
+        names = arguments.keys(keys)
+        note_read(self._calls.table, names)
+        return self._calls.each([Get(key, consistency) for key in names], lambda: timeout_ms)
 
     def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
@@ -258,4 +262,6 @@ class Session(KeyCalls[V]):
     ) -> Entry[Any] | None:
         """Read a key, as `Client.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
-        return self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)
+        request = get_request(key, consistency, max_staleness_ms, head_only)
+        note_read(self._calls.table, (key,))
+        return self._calls.get(request, timeout_ms)

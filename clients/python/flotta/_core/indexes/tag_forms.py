@@ -60,14 +60,13 @@ def other_form_message(index: str, table: str, key: bytes) -> str:
 
 
 def _forms_of(part: bytes) -> set[bytes]:
-    """Empty for null, and for a key or an encoded tag, which leave no doubt about the form."""
-    value = decode_part(TAG, part) if tag_in(part) else None
-    if value is None:
+    """Empty for null."""
+    tag = tag_in(part)
+    if not tag:
         return set()
+    value = decode_part(TAG, tag) if _is_part(tag) else tag
     plain = value if isinstance(value, bytes) else str(value).encode()
-    if tag_of(plain) != plain or _is_part(plain):
-        return set()
-    forms = {plain, part}
+    forms = {plain} if tag_of(plain) == plain else set()
     text = plain.decode(errors="replace")
     for type_name in _TEXT_TYPES:
         with suppress(InvalidArgument):

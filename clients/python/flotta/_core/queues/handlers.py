@@ -66,5 +66,8 @@ def _check_function(function: Callable[..., object]) -> None:
         raise InvalidArgumentError("a handler must not be a generator, because calling it would not run its code")
     try:
         inspect.signature(function, follow_wrapped=False).bind("job")
+    except ValueError as error:
+        problem = "a handler must be a function, and not an object such as `sync_to_async` makes"
+        raise InvalidArgumentError(f"{problem}; a worker runs a plain `def` in a thread") from error
     except TypeError as error:
         raise InvalidArgumentError(f"a handler must be a function of one argument, the job: {error}") from None

@@ -6,10 +6,12 @@ Such a write commits at once, and again in each run. If it changes what the func
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final, Protocol
+
+from flotta_cluster.hashing import DEFAULT_TABLE
 
 from flotta._core.caller_warnings import is_called_by_program, warn
 from flotta.errors import FlottaError, FlottaWarning
@@ -18,6 +20,7 @@ from flotta.models import Data
 _INNERMOST: Final[ContextVar[RunningFunction | None]] = ContextVar("flotta_transaction", default=None)
 _EXEMPT: Final[ContextVar[RunningFunction | None]] = ContextVar("flotta_outside_transaction", default=None)
 _NO_EFFECT: Final = re.compile("nothing was (done|written)")
+_IF_MEANT: Final = "If this is meant, put the call in `with flotta.outside_transaction():`"
 _RIGHT_CALLS: Final = {
     "put": "t.put",
     "put_many": "t.put for each entry",
@@ -44,15 +47,18 @@ class WatchedRun(Protocol):
 
     def read_keys(self, table: str) -> Collection[bytes]: ...
 
+    def written_in(self, place: tuple[str, bytes]) -> Collection[bytes]: ...
+
 
 class RunningFunction:
     """Created when a function begins. `run` is None after its end: tasks that it starts keep copies of its context."""
 
-    __slots__ = ("_caller", "_current_caller", "outer", "run")
+    __slots__ = ("_caller", "_current_caller", "outer", "outside_reads", "run")
 
     def __init__(self, run: WatchedRun, current_caller: Callable[[], object]) -> None:
         self.run: WatchedRun | None = run
         self.outer = _innermost()
+        self.outside_reads: list[tuple[str, bytes]] = []  # tables and keys
         self._current_caller = current_caller
         self._caller = current_caller()
         _INNERMOST.set(self)
@@ -60,6 +66,7 @@ class RunningFunction:
     def end(self) -> None:
         self.run = None
         self._caller = None
+        self.outside_reads = []
 
     def is_caller(self) -> bool:
         """False in a task or thread that the function has started."""
@@ -82,16 +89,36 @@ def running_function() -> RunningFunction | None:
     return None if function is _EXEMPT.get() else function
 
 
-@contextmanager
-def outside_transaction() -> Iterator[None]:
+class _Exemption:
+    """Not a decorator, which would silently do nothing for an `async def`."""
+
+    def __enter__(self) -> None:
+        self._token = _EXEMPT.set(_innermost())
+
+    def __exit__(self, *_: object) -> None:
+        _EXEMPT.reset(self._token)
+
+
+def outside_transaction() -> AbstractContextManager[None]:
     """Use `with outside_transaction():` in a transaction's function, around calls that are meant to bypass the
     transaction, such as counting attempts. They then give no warning. They still take effect at once, in every run of
     the function, and also if the transaction fails."""
-    token = _EXEMPT.set(_innermost())
-    try:
-        yield
-    finally:
-        _EXEMPT.reset(token)
+    return _Exemption()
+
+
+def note_read(table: str, keys: Iterable[Data]) -> None:
+    """For a public method that reads these valid keys. The method must call this directly."""
+    if _INNERMOST.get() is not None and (function := running_function()) is not None and is_called_by_program(2):
+        function.outside_reads.extend((table or DEFAULT_TABLE, _as_bytes(key)) for key in keys)
+
+
+def check_outside_reads(function: RunningFunction, run: WatchedRun) -> None:
+    """Before the commit. Such a write would overwrite what others have written since the read."""
+    for table, key in function.outside_reads:
+        if key in run.written_in((table, key)) and key not in run.read_keys(table):
+            problem = f"the transaction writes a key of table {table} that its function has read without it"
+            warn(FlottaWarning(f"{problem}, so a concurrent update can be lost. Read it with t.get. {_IF_MEANT}"))
+            return
 
 
 def check_write(
@@ -132,8 +159,11 @@ def _has_read(
     if bounds is not None:
         low, high = bounds
         return any(low <= key and (not high or key < high) for key in read)
-    valid_keys = (key for key in keys if isinstance(key, Data))
-    return any((key.encode(errors="replace") if isinstance(key, str) else bytes(key)) in read for key in valid_keys)
+    return any(_as_bytes(key) in read for key in keys if isinstance(key, Data))
+
+
+def _as_bytes(key: Data) -> bytes:
+    return key.encode(errors="replace") if isinstance(key, str) else bytes(key)
 
 
 def _warn_of_bypass(call: str) -> None:
@@ -141,8 +171,7 @@ def _warn_of_bypass(call: str) -> None:
     message = (
         f"{call}() bypasses the transaction in whose function it is called. It takes effect at once, again each time "
         f"the function is retried, and also if the transaction fails. Use {_RIGHT_CALLS[call]}, where t is the "
-        "argument of `transact`'s function, or t.table(...) of it. If this is meant, put the call in "
-        "`with flotta.outside_transaction():`"
+        f"argument of `transact`'s function, or t.table(...) of it; `update` has none, so use `transact`. {_IF_MEANT}"
     )
     warn(FlottaWarning(message))
 

@@ -22,7 +22,7 @@ from flotta._core import arguments
 from flotta._core.messages import get_request, scan_request
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
-from flotta._core.transactions.running_functions import RunningFunction, check_inner_writes
+from flotta._core.transactions.running_functions import RunningFunction, check_inner_writes, check_outside_reads
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
@@ -431,6 +431,8 @@ def call_function(function: Callable[[Transaction[V]], R], run: FunctionRun) -> 
     try:
         result = arguments.finished(returned_by(function, transaction), transaction)
         run.check_writes_finished()
+        if running.outside_reads and not run.closed_by:
+            check_outside_reads(running, run)
         if running.outer is not None:
             check_inner_writes(running.outer, ((name, list(table.written)) for name, table in run.tables.items()))
         transaction._prepare()
