@@ -11,5 +11,5 @@ pytestmark = pytest.mark.slow
 
 
 def test_transactions_across_shards_are_serializable_and_done_once() -> None:
-    campaign = run_campaign(SIMULATOR, sorted({*(seed for seed, _ in read_corpus(SIMULATOR.corpus)), *range(10)}))
+    campaign = run_campaign(SIMULATOR, sorted({*(seed for seed, _ in read_corpus(SIMULATOR.corpus)), *range(10), 17}))
     assert not campaign.failures() and not campaign.missing(), campaign.summary()

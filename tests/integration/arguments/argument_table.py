@@ -268,6 +268,7 @@ COMMANDS = f"""
     0 | table show name=rows
     0 | table set name=rows value_bytes_max=1000
     1 | table drop name=missing --yes
+    1 | table undo table=rows before=missing after=absent --dry-run
     0 | index create name=name fields=name:str table=rows
     0 | index list table=rows
     1 | index drop name=missing table=rows

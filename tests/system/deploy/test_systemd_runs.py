@@ -63,7 +63,7 @@ ExecStopPost=sh -c "journalctl --unit 'flotta-*' >/result/journal"
 
 def on_this_machine(settings: str) -> str:
     """For a cluster of one machine."""
-    settings = re.sub(r'"db[23]:\d+"(, )?|^coordinator-[23] = .*$', "", settings, flags=re.MULTILINE)
+    settings = re.sub(r'"db[23]:\d+"(, )?|^peers\.coordinator-[23] = .*$', "", settings, flags=re.MULTILINE)
     return settings.replace("db1:", "127.0.0.1:").replace("4GiB", "256MiB")
 
 

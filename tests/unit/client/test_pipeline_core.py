@@ -126,16 +126,16 @@ def test_queue_keeps_each_call_until_it_is_removed_and_serves_lanes_in_rounds(st
     queue, calls, removed = CallQueue(), [], set()
     for step in steps:
         if isinstance(step, str):
-            calls.append(Rpc(Kind.SHORT, step, b"", 0))
+            calls.append(Rpc(Kind.SHORT, step, b"", 1))
             queue.add(calls[-1])
         elif calls:
             removed.add(call := calls[step % len(calls)])
-            queue.remove(call)
+            queue.remove(call, 0)
     waiting, served = [call for call in calls if call not in removed], []
     assert sorted(queue, key=calls.index) == waiting
     while call := queue.first:
         served.append(call)
-        queue.remove(call)
+        queue.remove(call, 0)
     assert sorted(served, key=calls.index) == waiting
     rounds = [[other for other in waiting if other.lane == call.lane].index(call) for call in served]
     assert rounds == sorted(rounds)

@@ -103,10 +103,10 @@ def test_arguments_follow_the_sdk_rules() -> None:
     taken = checked(namespace=b"a", key="k", value=bytearray(b"1"), ttl_ms=minute, timeout_ms=0.5, limit=Number())
     assert taken == {"namespace": "a", "key": "k", "value": b"1", "ttl_ms": 60_000, "timeout_ms": 1, "limit": 7}
     assert checked(put={"value": memoryview(b"2"), "ttl_ms": 5.0}) == {"put": {"value": b"2", "ttl_ms": 5}}
-    assert checked(timeout_ms=timedelta(0), ttl_ms=None, prefix=None) == {
+    assert checked(timeout_ms=timedelta(0), ttl_ms=None, limit=None) == {
         "timeout_ms": 0,
         "ttl_ms": None,
-        "prefix": None,
+        "limit": None,
     }
 
 

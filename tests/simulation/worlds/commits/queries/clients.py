@@ -15,6 +15,7 @@ from flotta import (
     OutcomeUnknownError,
     PreconditionFailedError,
     UnavailableError,
+    outside_transaction,
 )
 from flotta_sim.clock import US_PER_MS, stream
 
@@ -186,10 +187,11 @@ class QueryClients:
                     self._write_each(t, run, written, deleted, into)
             if not (reads and written):
                 return
-            if len(runs) == 2 and self._rng.random() < self._mix.overtaken:
-                await self._overtake(client, reads[0], written[0])
-            elif self._rng.random() < self._mix.followed:
-                followers.append(asyncio.create_task(self._follow(client, reads[0], written[0])))
+            with outside_transaction():
+                if len(runs) == 2 and self._rng.random() < self._mix.overtaken:
+                    await self._overtake(client, reads[0], written[0])
+                elif self._rng.random() < self._mix.followed:
+                    followers.append(asyncio.create_task(self._follow(client, reads[0], written[0])))
 
         first_table = self._rng.choice(list(NAMES)) if reads else written[0][0]
         call = client.table(first_table).transact(function, timeout_ms=self._rng.choice(TIMEOUTS_MS))
