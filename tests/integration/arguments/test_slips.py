@@ -82,7 +82,7 @@ def test_tag_in_another_form_finds_nothing_and_warns(find):
     for tag, text in advice.items():
         with pytest.warns(IndexWarning, match=text):
             assert find(tag, "pear") == []
-    assert find("north", "plum") == find("east") == []
+    assert find("north", "plum") == find("east") == find("007") == []
 
 
 def test_only_a_few_empty_queries_look_for_other_tags(products):

@@ -94,7 +94,13 @@ READS = [lambda table: table.get("k"), lambda table: table.get_many([b"k"]), lam
 def test_write_of_a_key_that_was_read_outside_warns_before_the_commit(table, read):
     with pytest.raises(FlottaWarning, match="update can be lost"):
         table.transact(lambda t: (read(table), t.put("k", 2)))
+    with pytest.raises(FlottaWarning, match="update can be lost"):
+        table.transact(lambda t: (read(table), t.put("k", 2), t.commit()))
     assert table.get("k").value == 1
+    table.transact(lambda t: (read(table), t.delete("k")))
+    table.transact(lambda t: (read(table), t.put("k", 2, if_absent=True)))
+    table.delete("k")
+    table.transact(lambda t: (read(table), t.scan("k"), t.put("k", 2)))
     table.transact(lambda t: (read(table), t.put("other", 2)))
     table.transact(lambda t: (read(table), t.increment("k")))
 

@@ -80,7 +80,7 @@ def _call_handler(handler: Callable[[Any], object], job: object) -> None:
     try:
         if (result := handler(job)) is not None:
             _refuse_awaitable(result)
-            _refuse_generator(result, job)
+            _refuse_generator(result, handler, job)
     except SystemExit as error:
         if not _is_success(error):
             raise
@@ -89,8 +89,8 @@ def _call_handler(handler: Callable[[Any], object], job: object) -> None:
 async def _await_handler(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     try:
         if (result := await handler(job)) is not None:
-            _refuse_coroutine(result)
-            _refuse_generator(result, job)
+            _refuse_coroutine(result, handler)
+            _refuse_generator(result, handler, job)
     except SystemExit as error:
         if not _is_success(error):
             raise
@@ -108,7 +108,11 @@ def _call(hook: Hook, run: RunOnLoop, *arguments: object) -> None:
     if inspect.isawaitable(result):
         run(_wait_for(result))
     elif _is_unfinished_generator(result):
-        warn(FlottaWarning(f"hook {_name_of(hook)} returned a generator, whose code has not run; remove its `yield`"))
+        warn(
+            FlottaWarning(
+                f"hook {_name_of(hook.function)} returned a generator, whose code has not run; remove its `yield`"
+            )
+        )
 
 
 async def _wait_for(result: Awaitable[object]) -> None:
@@ -123,23 +127,24 @@ def _refuse_awaitable(result: object) -> None:
         raise InvalidArgumentError("the handler returned an awaitable; make its outermost function an `async def`")
 
 
-def _refuse_coroutine(result: object) -> None:
+def _refuse_coroutine(result: object, handler: object) -> None:
     """An asynchronous decorator has omitted its `await`. A returned task runs, so it may be meant."""
     if inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
         result.close()
         raise InvalidArgumentError("the handler returned a coroutine, whose code has not run; `await` it")
     if asyncio.isfuture(result) and not result.done():
-        warn(FlottaWarning("a handler returned a running task, and its job is acknowledged without it; `await` it"))
+        problem = f"handler {_name_of(handler)} returned a running task, and its job is acknowledged without it"
+        warn(FlottaWarning(f"{problem}; `await` it"))
 
 
-def _refuse_generator(result: object, job: object) -> None:
+def _refuse_generator(result: object, handler: object, job: object) -> None:
     """A generator that was not given the job may be only the result of a handler that has done its work."""
     if not _is_unfinished_generator(result):
         return
     problem = "the handler returned a generator, whose code has not run; remove its `yield`, or iterate over it"
     if is_body_of(result, job):
         raise InvalidArgumentError(problem)
-    warn(FlottaWarning(problem))
+    warn(FlottaWarning(f"{_name_of(handler)}: {problem}"))
 
 
 def _is_unfinished_generator(result: object) -> bool:
@@ -150,10 +155,10 @@ def _is_unfinished_generator(result: object) -> bool:
 
 
 def _no_manager_error(hook: Hook, result: object) -> InvalidArgumentError:
-    name = _name_of(hook)
+    name = _name_of(hook.function)
     kind = type(result).__name__
     return InvalidArgumentError(f"around_job hook {name} returned {kind}; it must yield, or return a context manager")
 
 
-def _name_of(hook: Hook) -> str:
-    return getattr(hook.function, "__qualname__", type(hook.function).__qualname__)
+def _name_of(function: object) -> str:
+    return getattr(function, "__qualname__", type(function).__qualname__)

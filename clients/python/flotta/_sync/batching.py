@@ -9,6 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
+import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable
@@ -58,7 +59,7 @@ class CallBatcher:
 
     def join(self, key: Hashable, member: M, new_batch: Callable[[M], B]) -> B | None:
         """The member's batch, which it shares with others of the same key. None: it needs a request of its own."""
-        if not self.is_enabled or trace_headers() or self.is_paused(key):
+        if not self.is_enabled or trace_headers() or (self._paused_until_s and self.is_paused(key)):
             return None
         unsent = self.unsent.get(key)
         if unsent is not None and unsent.add(member):
@@ -69,7 +70,7 @@ class CallBatcher:
         return batch
 
     def is_paused(self, key: Hashable) -> bool:
-        return key in self._paused_until_s and time.monotonic() < self._paused_until_s[key]
+        return time.monotonic() < self._paused_until_s.get(key, -math.inf)
 
     def _run(self, key: Hashable, batch: CallBatch[Any]) -> None:
         try:

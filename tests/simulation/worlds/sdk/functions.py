@@ -67,7 +67,7 @@ class FunctionWorld:
             self._table = client.table("shop", dict)
             await self._table.create_index("kind", [IndexField("kind", str)], timeout_ms=30_000)
             crowds = (self._order, self._claim_key, self._claim_range, self._count, self._count_nested)
-            crowds += (self._count_slowly, self._number_orders)
+            crowds += (self._count_slowly, self._number_orders, self._book_for_users)
             programs = [rng.choice(crowds) for _ in range(3)]
             if rng.random() < 0.5:
                 programs.append(self._browse_beside_reports)
@@ -176,6 +176,21 @@ class FunctionWorld:
         results, cancelled = await self._crowd(name, order, 0)
         _check_applied(name, await self._table.count(f"{name}/"), len(results), cancelled)
         if not cancelled and runs.total() > 2.5 * len(runs):
+            raise LivenessViolation(f"the {len(runs)} callers of {name} took no turns, and ran {runs.total()} times")
+
+    async def _book_for_users(self, name: str) -> None:
+        """The callers race for one range, and each also for one of a few keys."""
+        runs = Counter()
+
+        async def book(t, key):
+            runs[key] += 1
+            await t.index("kind").count(name)
+            await _add_one(f"{name}:{int(key.rpartition('/')[2]) % 6}", t)
+            t.put(key, {"kind": name})
+
+        results, cancelled = await self._crowd(name, book, 0)
+        _check_applied(name, await self._table.count(f"{name}/"), len(results), cancelled)
+        if not cancelled and runs.total() > 2 * len(runs) + 12:
             raise LivenessViolation(f"the {len(runs)} callers of {name} took no turns, and ran {runs.total()} times")
 
     async def _count_nested(self, name: str) -> None:

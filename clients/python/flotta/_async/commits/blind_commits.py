@@ -18,6 +18,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import cross_shard
 from flotta._async.commits.shared_commits import CommitMember, SharedCommit
+from flotta._async.connections import Cluster
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.request_ids import WriteIds
@@ -30,16 +31,19 @@ _COMMIT_SHARED = service(pb, "CrossShard", "shared commits")["CommitShared"]
 
 
 async def commit_blind(
-    calls: AsyncCalls, txns: Mapping[str, pb.Txn], tables: Mapping[str, TableAccesses], attempts: Attempts
+    calls: AsyncCalls,
+    cluster: Cluster,
+    txns: Mapping[str, pb.Txn],
+    tables: Mapping[str, TableAccesses],
+    attempts: Attempts,
 ) -> bool:
     """Commit `txns`, which are the writes of `tables`. False: an older release has reported a lock as a conflict."""
-    cluster = calls.cluster
     batcher = cluster.batcher
     if batcher.is_enabled and batcher.open_commits > 1 and calls.ids is not None:
         places = [(name, key) for name in txns for key in tables[name].written]
         member = CommitMember(calls, txns, attempts, len(places), sum(map(pb.Txn.ByteSize, txns.values())), places)
         shards = shards_of(places, cluster.layouts)
-        if shards is not None and await _BlindCommit.share(shards, member) is not None:
+        if shards is not None and await _BlindCommit.share(batcher, shards, member) is not None:
             return True
     response = await cross_shard.answer_to(calls, txns, attempts)
     raise_unless_ok(response.status)

@@ -18,7 +18,7 @@ from typing import ClassVar, Generic, TypeVar
 from flotta_cluster.requests.request_limits import SIMPLE_TXN_BYTES_MAX, SIMPLE_TXN_ITEMS_MAX
 from flotta_proto.flotta.txn_pb2 import CommitResponse, CrossShardResponse, Txn
 
-from flotta._async.batching import CallBatch
+from flotta._async.batching import CallBatch, CallBatcher
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import commit
 from flotta._core.attempts import Attempts
@@ -52,13 +52,15 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         self._items = first.items
         self._size = first.size
         self._places = set(first.places)
+        self._deadline_s = first.attempts.deadline_s
+        self._apart_s = min(DEADLINES_APART_S, first.attempts.timeout_s * DEADLINES_APART_SHARE)
 
     @classmethod
-    async def share(cls, key: Hashable, member: CommitMember) -> R | None:
+    async def share(cls, batcher: CallBatcher, key: Hashable, member: CommitMember) -> R | None:
         """The response, if the member was committed with others of the same key. None: it has to commit alone."""
         if 2 * member.items > cls.ITEMS_MAX or 2 * member.size > cls.BYTES_MAX:
             return None
-        shared = member.calls.cluster.batcher.join((key, member.attempts.timeout_s), member, cls)
+        shared = batcher.join((key, member.attempts.timeout_s), member, cls)
         if shared is None:
             return None
         await shared.ended.wait(math.inf)  # its requests have deadlines
@@ -71,16 +73,17 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         return shared._response
 
     def add(self, member: CommitMember) -> bool:
-        first = self.members[0].attempts
-        apart_s = min(DEADLINES_APART_S, first.timeout_s * DEADLINES_APART_SHARE)
         if self._items + member.items > self.ITEMS_MAX or self._size + member.size > self.BYTES_MAX:
             return False
-        if abs(member.attempts.deadline_s - first.deadline_s) > apart_s or not self._places.isdisjoint(member.places):
+        if abs(member.attempts.deadline_s - self._deadline_s) > self._apart_s:
             return False
+        if member.places:
+            if not self._places.isdisjoint(member.places):
+                return False
+            self._places.update(member.places)
         self.members.append(member)
         self._items += member.items
         self._size += member.size
-        self._places.update(member.places)
         return True
 
     async def send(self) -> bool:
@@ -88,8 +91,8 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         if not others:
             return True
         txns = {name: Txn() for name in first.txns}
-        for member in self.members:
-            for name, txn in txns.items():
+        for name, txn in txns.items():
+            for member in self.members:
                 txn.MergeFrom(member.txns[name])
         attempts = copy.copy(first.attempts)
         attempts.deadline_s = max(member.attempts.deadline_s for member in self.members)
@@ -123,7 +126,7 @@ async def commit_with_others(purpose: Hashable, calls: AsyncCalls, txn: Txn, att
         if batcher.is_enabled and batcher.open_commits > 1:
             items = len(txn.compares) + len(txn.success)
             member = CommitMember(calls, {calls.table: txn}, attempts, items, txn.ByteSize())
-            response = await _OneShardCommit.share((calls.table, calls.ids is None, purpose), member)
+            response = await _OneShardCommit.share(batcher, (calls.table, calls.ids is None, purpose), member)
             if response is not None:
                 return response
         return await commit(calls, txn, attempts)

@@ -72,7 +72,6 @@ class AsyncFunctionRun(RunAccesses):
 
     jobs: AsyncTxnJobs | None = None
     earlier_conflicts = 0
-    was_bypassed = False  # this run or an earlier one has written without the transaction
     used_contention: AsyncContention | None = None  # None: no run of the call has needed it yet
 
     def __init__(self, calls: AsyncCalls, attempts: Attempts, request_id: str, function: object) -> None:
@@ -87,7 +86,6 @@ class AsyncFunctionRun(RunAccesses):
         self.open_calls: OpenCalls = {}
         self.lock = threading.RLock()  # for `tables` and all below; never held during a request
         self.writers: set[AsyncCalls] = set()  # the typed handles that have put rows
-        self.closed_by = ""  # once this is set, the reads and writes no longer change
         self.commit_state = CommitState.NOT_BEGUN
         self._commit_error: FlottaError | None = None  # what the commit raised, which the function may have caught
 
@@ -216,7 +214,7 @@ class AsyncFunctionRun(RunAccesses):
                 txns = self.jobs.begin_commit(txns)
             self.commit_state = CommitState.IN_DOUBT  # stays if the commit is interrupted
             if txns and self._is_blind():
-                succeeded = await commit_blind(self.calls, txns, self.tables, self.new_attempts())
+                succeeded = await commit_blind(self.calls, self.cluster, txns, self.tables, self.new_attempts())
             else:
                 succeeded = await self._send(txns, self.kept_result)
             self.commit_state = CommitState.COMMITTED if succeeded else CommitState.CONFLICT

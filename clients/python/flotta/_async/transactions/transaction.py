@@ -376,6 +376,8 @@ class AsyncTransaction(Generic[V]):
 
     async def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
+        if self._run.outside_reads and not self._run.closed_by:
+            check_outside_reads(self._run)
         for writer in list(self._run.writers):
             if not self._run.closed_by and is_check_due(writer):
                 await check_class(writer, self._left_ms())
@@ -436,8 +438,6 @@ async def call_function(function: Callable[[AsyncTransaction[V]], Awaitable[R]],
     try:
         result = arguments.finished(await returned_by(function, transaction), transaction)
         run.check_writes_finished()
-        if running.outside_reads and not run.closed_by:
-            check_outside_reads(running, run)
         if running.outer is not None:
             check_inner_writes(running.outer, ((name, list(table.written)) for name, table in run.tables.items()))
         await transaction._prepare()

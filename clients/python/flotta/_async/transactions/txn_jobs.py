@@ -64,7 +64,8 @@ class AsyncTxnJobs:
 
     def __init__(self, calls: AsyncCalls) -> None:
         self._calls = calls
-        self._shared = calls.cluster.job_queues
+        self._cluster = calls.cluster
+        self._shared = self._cluster.job_queues
         self._contended = self._shared.contended
         self._tables: dict[str, bool] = {}  # of new jobs: whether this run has checked that the table exists
         self._deduplicated: dict[str, dict[bytes, Txn]] = {}  # by table and deduplication row
@@ -137,7 +138,7 @@ class AsyncTxnJobs:
     async def prepare(self, attempts: Attempts, *, may_delegate: bool) -> list[Place]:
         """Create missing tables, and read positions. Returns the deduplication rows that the caller has to `drop`."""
         for name in self._tables_to_check():
-            await self._calls.cluster.table_checks.share(name, partial(self._check_table, name, attempts), attempts)
+            await self._cluster.table_checks.share(name, partial(self._check_table, name, attempts), attempts)
         await self._read_positions(attempts)
         while may_delegate and self._delegable:
             name, row = self._delegable.pop()

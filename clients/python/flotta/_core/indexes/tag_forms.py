@@ -70,7 +70,8 @@ def _forms_of(part: bytes) -> set[bytes]:
     text = plain.decode(errors="replace")
     for type_name in _TEXT_TYPES:
         with suppress(InvalidArgument):
-            forms.add(encode_part(TAG, parse_value(type_name, text)))
+            if str(parsed := parse_value(type_name, text)) == text:  # "007" may be another tenant than 7
+                forms.add(encode_part(TAG, parsed))
     return forms
 
 

@@ -6,16 +6,19 @@ Such a write commits at once, and again in each run. If it changes what the func
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
 from flotta._core.caller_warnings import is_called_by_program, warn
 from flotta.errors import FlottaError, FlottaWarning
 from flotta.models import Data
+
+if TYPE_CHECKING:
+    from flotta._core.transactions.txn_accesses import RunAccesses
 
 _INNERMOST: Final[ContextVar[RunningFunction | None]] = ContextVar("flotta_transaction", default=None)
 _EXEMPT: Final[ContextVar[RunningFunction | None]] = ContextVar("flotta_outside_transaction", default=None)
@@ -41,24 +44,14 @@ _RIGHT_CALLS: Final = {
 }
 
 
-class WatchedRun(Protocol):
-    closed_by: str  # set once the run has committed or ended
-    was_bypassed: bool
-
-    def read_keys(self, table: str) -> Collection[bytes]: ...
-
-    def written_in(self, place: tuple[str, bytes]) -> Collection[bytes]: ...
-
-
 class RunningFunction:
     """Created when a function begins. `run` is None after its end: tasks that it starts keep copies of its context."""
 
-    __slots__ = ("_caller", "_current_caller", "outer", "outside_reads", "run")
+    __slots__ = ("_caller", "_current_caller", "outer", "run")
 
-    def __init__(self, run: WatchedRun, current_caller: Callable[[], object]) -> None:
-        self.run: WatchedRun | None = run
+    def __init__(self, run: RunAccesses, current_caller: Callable[[], object]) -> None:
+        self.run: RunAccesses | None = run
         self.outer = _innermost()
-        self.outside_reads: list[tuple[str, bytes]] = []  # tables and keys
         self._current_caller = current_caller
         self._caller = current_caller()
         _INNERMOST.set(self)
@@ -66,7 +59,6 @@ class RunningFunction:
     def end(self) -> None:
         self.run = None
         self._caller = None
-        self.outside_reads = []
 
     def is_caller(self) -> bool:
         """False in a task or thread that the function has started."""
@@ -108,15 +100,17 @@ def outside_transaction() -> AbstractContextManager[None]:
 
 def note_read(table: str, keys: Iterable[Data]) -> None:
     """For a public method that reads these valid keys. The method must call this directly."""
-    if _INNERMOST.get() is not None and (function := running_function()) is not None and is_called_by_program(2):
-        function.outside_reads.extend((table or DEFAULT_TABLE, _as_bytes(key)) for key in keys)
+    if _INNERMOST.get() is None or (function := running_function()) is None:
+        return
+    if (run := function.run) is not None and is_called_by_program(2):
+        run.outside_reads.update((table or DEFAULT_TABLE, _as_bytes(key)) for key in keys)
 
 
-def check_outside_reads(function: RunningFunction, run: WatchedRun) -> None:
-    """Before the commit. Such a write would overwrite what others have written since the read."""
-    for table, key in function.outside_reads:
-        if key in run.written_in((table, key)) and key not in run.read_keys(table):
-            problem = f"the transaction writes a key of table {table} that its function has read without it"
+def check_outside_reads(run: RunAccesses) -> None:
+    """Before the commit. Such a put would overwrite what others have written since the read."""
+    for name, key in run.outside_reads.copy():
+        if name in run.tables and run.tables[name].is_unconditional_put(key):
+            problem = f"the transaction writes a key of table {name} that its function has read without it"
             warn(FlottaWarning(f"{problem}, so a concurrent update can be lost. Read it with t.get. {_IF_MEANT}"))
             return
 
@@ -140,7 +134,9 @@ def check_inner_writes(outer: RunningFunction, written: Iterable[tuple[str, Iter
 
 def note_commit() -> None:
     """For every commit. It also covers the writes for which `t` has no method, and which therefore give no warning."""
-    if (function := _innermost()) is not None and (run := function.run) is not None and not run.closed_by:
+    if _INNERMOST.get() is None or (function := _innermost()) is None:
+        return
+    if (run := function.run) is not None and not run.closed_by:
         run.was_bypassed = True
 
 
@@ -171,7 +167,7 @@ def _warn_of_bypass(call: str) -> None:
     message = (
         f"{call}() bypasses the transaction in whose function it is called. It takes effect at once, again each time "
         f"the function is retried, and also if the transaction fails. Use {_RIGHT_CALLS[call]}, where t is the "
-        f"argument of `transact`'s function, or t.table(...) of it; `update` has none, so use `transact`. {_IF_MEANT}"
+        f"argument that `transact` passes to its function, or t.table(...) of it. {_IF_MEANT}"
     )
     warn(FlottaWarning(message))
 

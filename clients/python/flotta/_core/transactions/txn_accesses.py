@@ -62,6 +62,13 @@ class TableAccesses:
     def has_reads(self) -> bool:
         return bool(self.read or self.ranges or self.queries)
 
+    def is_unconditional_put(self, key: bytes) -> bool:
+        """Whether the key is put, and no compare covers it."""
+        step = self.written.get(key)
+        if step is None or not step.HasField("put") or key in self.read or key in self.range_rows or key in self.absent:
+            return False
+        return not any(scan.key <= key and (not scan.range_end or key < scan.range_end) for scan in self.ranges)
+
     def keep_range_rows(self, entries: Iterable[Entry]) -> None:
         """Later reads of these keys need no request, and no compare of their own."""
         for entry in entries:
@@ -106,7 +113,7 @@ class TableAccesses:
     def compare_updated_row(self, txn: pb.Txn) -> None:
         """Give the first scanned row that was also written a compare of its own. Its shard then decides, and so takes
         no lock on the row that others most likely want too."""
-        for key in self.written if self.range_rows else ():
+        for key in self.written:
             if (entry := self.read.get(key)) is not None and entry is self.range_rows.get(key):
                 txn.compares.insert(0, pb.Compare(key=key, target=_VERSION, version=entry.version))
                 return
@@ -115,9 +122,13 @@ class TableAccesses:
 class RunAccesses:
     """The same for all tables."""
 
+    closed_by = ""  # once this is set, the reads and writes no longer change
+    was_bypassed = False  # this run or an earlier one has written without the transaction
+
     def __init__(self) -> None:
         self.tables: dict[str, TableAccesses] = {}
         self.scanned: list[pb.CrossShardRequest.Rows] = []
+        self.outside_reads: set[Place] = set()  # through a table's own handle
         self.took_s = 0.0  # without the commit, and without waits for a turn
 
     def table(self, name: str) -> TableAccesses:
@@ -143,16 +154,19 @@ class RunAccesses:
     def txns(self, *, write: bool) -> dict[str, pb.Txn]:
         """The compares and steps of each table that has any, or a query."""
         txns = {}
+        count = 0
         for name, table in self.tables.items():
             txn = table.txn(write=write)
-            if txn.compares or txn.success or table.queries:
+            steps = len(txn.compares) + len(txn.success)
+            count += steps
+            if steps or table.queries:
                 txns[name] = txn
-        if (count := step_count(txns)) > STEPS_MAX:
+        if count > STEPS_MAX:
             raise InvalidArgumentError(
                 f"the function reads and writes {count} keys and ranges; the limit is {STEPS_MAX}"
             )
-        if write and count + len(txns) <= STEPS_MAX:
-            for name, txn in txns.items():
+        for name, txn in txns.items():
+            if self.tables[name].range_rows and write and count + len(txns) <= STEPS_MAX:
                 self.tables[name].compare_updated_row(txn)
         return txns
 

@@ -24,6 +24,7 @@ from flotta._core.transactions.txn_routing import shards_of
 from flotta._sync.calls import Calls
 from flotta._sync.commits import cross_shard
 from flotta._sync.commits.shared_commits import CommitMember, SharedCommit
+from flotta._sync.connections import Cluster
 from flotta.errors import FlottaError
 from flotta.transport.methods import service
 
@@ -31,16 +32,19 @@ _COMMIT_SHARED = service(pb, "CrossShard", "shared commits")["CommitShared"]
 
 
 def commit_blind(
-    calls: Calls, txns: Mapping[str, pb.Txn], tables: Mapping[str, TableAccesses], attempts: Attempts
+    calls: Calls,
+    cluster: Cluster,
+    txns: Mapping[str, pb.Txn],
+    tables: Mapping[str, TableAccesses],
+    attempts: Attempts,
 ) -> bool:
     """Commit `txns`, which are the writes of `tables`. False: an older release has reported a lock as a conflict."""
-    cluster = calls.cluster
     batcher = cluster.batcher
     if batcher.is_enabled and batcher.open_commits > 1 and calls.ids is not None:
         places = [(name, key) for name in txns for key in tables[name].written]
         member = CommitMember(calls, txns, attempts, len(places), sum(map(pb.Txn.ByteSize, txns.values())), places)
         shards = shards_of(places, cluster.layouts)
-        if shards is not None and _BlindCommit.share(shards, member) is not None:
+        if shards is not None and _BlindCommit.share(batcher, shards, member) is not None:
             return True
     response = cross_shard.answer_to(calls, txns, attempts)
     raise_unless_ok(response.status)

@@ -31,8 +31,9 @@ WIDTH_MAX = 256
 class Contention:
     """Shared by all runs of a call. `end` must be called."""
 
-    hot_key: Place | None = None  # set if the turn is at a key, and not at queries
-    _turn: Turn | None = None
+    hot_key: Place | None = None  # of `_key_turn`
+    _key_turn: Turn | None = None
+    _query_turn: Turn | None = None
 
     def __init__(self, calls: Calls, cluster: Cluster, attempts: Attempts, function: object) -> None:
         self._cluster = cluster
@@ -51,9 +52,9 @@ class Contention:
             if queue is not None and self._code in queue.writers:
                 self._wait_at_key((table, key), queue)
         self.reservation.take_if_hot(table, keys)
-        if self._turn is None or self.hot_key not in [(table, key) for key in keys]:
+        if self._key_turn is None or self.hot_key not in [(table, key) for key in keys]:
             return None
-        return self._take_entry(self._turn.queue)
+        return self._take_entry(self._key_turn.queue)
 
     def _take_entry(self, queue: TurnQueue) -> Entry | None:
         """With a reservation, another client has probably written the key since."""
@@ -62,32 +63,29 @@ class Contention:
         return None if self.reservation.ticket else entry
 
     def _wait_at_key(self, place: Place, queue: TurnQueue) -> None:
-        """A call waits at one key only. Its turn at queries ends, because the race is for the key."""
-        if self.hot_key is None:
-            if self._turn is not None:
-                self._turn.leave(queue.run_s)
-            self._turn = Turn(self._cluster.turn_queues, place, queue)
-            self._turn.queue.writers.add(self._code)
+        if self._key_turn is None:  # a wait at a second key could deadlock
+            self._key_turn = Turn(self._cluster.turn_queues, place, queue)
+            self._key_turn.queue.writers.add(self._code)
             self.hot_key = place
-            self._turn.wait(self._attempts.deadline_s)
+            self._key_turn.wait(self._attempts.deadline_s)
 
     def may_commit(self, run: RunAccesses) -> bool:
         """False: the run's queries are probably outdated, so it runs again without a commit. A lost race for a range
         costs several requests in every shard, so callers with the same queries queue before their first commit."""
-        if self.hot_key is not None or self.reservation.ticket:  # others wait for this one
-            return True
-        if self._turn is not None:
-            queue = self._turn.queue
+        if self._query_turn is not None:
+            queue = self._query_turn.queue
             if (reads := run.queries()) != queue.newest_reads:
                 queue.newest_reads = reads
                 queue.width = 1
             return True
+        if self._key_turn is not None or self.reservation.ticket:  # others wait for this one
+            return True
         if not any(table.queries and table.written for table in run.tables.values()):
             return True
         place = frozenset((name, frozenset(table.query_places)) for name, table in run.tables.items())
-        self._turn = Turn(self._cluster.turn_queues, place, TurnQueue(FIRST_WIDTH, run.took_s))
-        has_waited = self._turn.wait(self._attempts.deadline_s)
-        return not has_waited or self._turn.queue.newest_reads in (None, run.queries())
+        self._query_turn = Turn(self._cluster.turn_queues, place, TurnQueue(FIRST_WIDTH, run.took_s))
+        has_waited = self._query_turn.wait(self._attempts.deadline_s)
+        return not has_waited or self._query_turn.queue.newest_reads in (None, run.queries())
 
     def release(self) -> None:
         self.reservation.release()
@@ -107,21 +105,29 @@ class Contention:
 
     def end(self, run: RunAccesses, hot_entry: Entry | None, *, is_committed: bool) -> None:
         """`hot_entry`: the hot key as the last run has committed it, if that is known."""
-        if (turn := self._turn) is not None:
-            queue = turn.queue
-            run_s = run.took_s
-            if self.hot_key is not None:
-                queue.entry = hot_entry
-                if self.hot_key[1] in run.written_in(self.hot_key):
-                    run_s = 0.0  # a run beside such a turn would lose, so the others keep no time for one
-                else:
-                    queue.writers.discard(self._code)
-            elif run.queries() and run.only_reads():  # the race is probably over, as when a quota is full
-                queue.newest_reads = run.queries()
-                queue.width = WIDTH_MAX
-            elif is_committed:
-                if run.queries() == queue.committed_reads:  # these writes are outside of the queried ranges
-                    queue.width = WIDTH_MAX
-                queue.committed_reads = run.queries()
-            turn.leave(run_s)
+        if self._key_turn is not None:
+            self._leave_key(self._key_turn, run, hot_entry)
+        if self._query_turn is not None:
+            _leave_queries(self._query_turn, run, is_committed=is_committed)
         self.release()
+
+    def _leave_key(self, turn: Turn, run: RunAccesses, hot_entry: Entry | None) -> None:
+        turn.queue.entry = hot_entry
+        if self.hot_key is not None and self.hot_key[1] in run.written_in(self.hot_key):
+            turn.leave(0)  # a run beside such a turn would lose, so the others keep no time for one
+        else:
+            turn.queue.writers.discard(self._code)
+            turn.leave(run.took_s)
+
+
+def _leave_queries(turn: Turn, run: RunAccesses, *, is_committed: bool) -> None:
+    queue = turn.queue
+    reads = run.queries()
+    if reads and run.only_reads():  # the race is probably over, as when a quota is full
+        queue.newest_reads = reads
+        queue.width = WIDTH_MAX
+    elif is_committed:
+        if reads == queue.committed_reads:  # these writes are outside of the queried ranges
+            queue.width = WIDTH_MAX
+        queue.committed_reads = reads
+    turn.leave(run.took_s)

@@ -73,7 +73,6 @@ class FunctionRun(RunAccesses):
 
     jobs: TxnJobs | None = None
     earlier_conflicts = 0
-    was_bypassed = False  # this run or an earlier one has written without the transaction
     used_contention: Contention | None = None  # None: no run of the call has needed it yet
 
     def __init__(self, calls: Calls, attempts: Attempts, request_id: str, function: object) -> None:
@@ -88,7 +87,6 @@ class FunctionRun(RunAccesses):
         self.open_calls: OpenCalls = {}
         self.lock = threading.RLock()  # for `tables` and all below; never held during a request
         self.writers: set[Calls] = set()  # the typed handles that have put rows
-        self.closed_by = ""  # once this is set, the reads and writes no longer change
         self.commit_state = CommitState.NOT_BEGUN
         self._commit_error: FlottaError | None = None  # what the commit raised, which the function may have caught
 
@@ -217,7 +215,7 @@ class FunctionRun(RunAccesses):
                 txns = self.jobs.begin_commit(txns)
             self.commit_state = CommitState.IN_DOUBT  # stays if the commit is interrupted
             if txns and self._is_blind():
-                succeeded = commit_blind(self.calls, txns, self.tables, self.new_attempts())
+                succeeded = commit_blind(self.calls, self.cluster, txns, self.tables, self.new_attempts())
             else:
                 succeeded = self._send(txns, self.kept_result)
             self.commit_state = CommitState.COMMITTED if succeeded else CommitState.CONFLICT

@@ -373,6 +373,8 @@ class Transaction(Generic[V]):
 
     def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
+        if self._run.outside_reads and not self._run.closed_by:
+            check_outside_reads(self._run)
         for writer in list(self._run.writers):
             if not self._run.closed_by and is_check_due(writer):
                 check_class(writer, self._left_ms())
@@ -431,8 +433,6 @@ def call_function(function: Callable[[Transaction[V]], R], run: FunctionRun) -> 
     try:
         result = arguments.finished(returned_by(function, transaction), transaction)
         run.check_writes_finished()
-        if running.outside_reads and not run.closed_by:
-            check_outside_reads(running, run)
         if running.outer is not None:
             check_inner_writes(running.outer, ((name, list(table.written)) for name, table in run.tables.items()))
         transaction._prepare()

@@ -65,7 +65,8 @@ class TxnJobs:
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
-        self._shared = calls.cluster.job_queues
+        self._cluster = calls.cluster
+        self._shared = self._cluster.job_queues
         self._contended = self._shared.contended
         self._tables: dict[str, bool] = {}  # of new jobs: whether this run has checked that the table exists
         self._deduplicated: dict[str, dict[bytes, Txn]] = {}  # by table and deduplication row
@@ -138,7 +139,7 @@ class TxnJobs:
     def prepare(self, attempts: Attempts, *, may_delegate: bool) -> list[Place]:
         """Create missing tables, and read positions. Returns the deduplication rows that the caller has to `drop`."""
         for name in self._tables_to_check():
-            self._calls.cluster.table_checks.share(name, partial(self._check_table, name, attempts), attempts)
+            self._cluster.table_checks.share(name, partial(self._check_table, name, attempts), attempts)
         self._read_positions(attempts)
         while may_delegate and self._delegable:
             name, row = self._delegable.pop()
