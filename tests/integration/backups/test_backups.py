@@ -172,12 +172,17 @@ async def test_invalid_requests_are_refused(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     backups.mkdir()
     (backups / "taken").mkdir()
+    (backups / "file").touch()
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
         empty = await cluster.web.post("/admin/backups", json={"directory": "b"})
         assert (empty.status_code, "nothing to back up" in empty.text) == (412, True)
         await cluster.create(1, 1)
         for path, body, status, words in (
             ("backups", {"directory": "taken"}, 409, "already exists"),
+            ("backups", {"directory": "file"}, 409, "already exists"),
+            ("backups", {"directory": "file/b"}, 400, "Not a directory"),
+            ("restores", {"directory": "file"}, 404, "file is not a directory"),
+            ("restores", {"directory": "file/b"}, 404, "file/b is not a directory"),
             ("backups", {"directory": "../out"}, 400, "must be inside"),
             ("backups", {"directory": "/etc/x"}, 400, "must be inside"),
             ("backups", {"directory": "."}, 400, "must be inside"),
@@ -194,8 +199,10 @@ async def test_invalid_requests_are_refused(tmp_path: Path) -> None:
         ):
             answer = await cluster.web.post(f"/admin/{path}", json=body)
             assert (answer.status_code, words in answer.text) == (status, True), (body, answer.text)
+        tables = await cluster.web.get("/admin/archive/tables", params={"directory": "file"})
+        assert (tables.status_code, "file is not a directory" in tables.text) == (404, True), tables.text
         assert (await cluster.web.get("/admin/ops")).json()["operations"] == []
-        assert [path.name for path in backups.iterdir()] == ["taken"]
+        assert sorted(path.name for path in backups.iterdir()) == ["file", "taken"]
 
 
 async def test_backups_require_a_backup_directory(tmp_path: Path) -> None:

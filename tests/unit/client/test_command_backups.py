@@ -199,6 +199,19 @@ def test_directory_without_a_backup_is_reported(run: Run, tmp_path: Path) -> Non
     assert ended.exit_code == 1 and "there is no complete backup" in ended.stderr
 
 
+@pytest.mark.parametrize("name", ["backup.tar", "backup.tar/monday"])
+@pytest.mark.parametrize("options", [(), ("--restore",)])
+def test_file_instead_of_a_directory_is_reported(run: Run, tmp_path: Path, name: str, options: tuple[str, ...]) -> None:
+    (tmp_path / "backup.tar").touch()
+    ended = run("check", str(tmp_path / name), *options)
+    assert (ended.exit_code, f"{name} is not a directory" in ended.stderr) == (1, True), ended.output
+
+
+def test_unreadable_path_is_reported(run: Run, tmp_path: Path) -> None:
+    ended = run("check", str(tmp_path / ("n" * 300)))
+    assert ended.exit_code != 0 and "File name too long" in ended.stderr
+
+
 def test_an_archive_is_checked(run: Run, tmp_path: Path) -> None:
     table = MadeTable("orders", "t10009")
     archive = MadeArchive(tmp_path / "archive", [table])

@@ -128,6 +128,8 @@ def read_manifest(directory: Path) -> Manifest:
     its manifest cannot be read."""
     try:
         document = read_document(directory)
+    except NotADirectoryError as error:
+        raise NotFound(f"directory: {directory} is not a directory") from error
     except OSError as error:
         text = f"directory: there is no complete backup in {directory}: {MANIFEST_FILE}: {error.strerror}"
         raise NotFound(text) from error

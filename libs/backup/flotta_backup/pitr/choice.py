@@ -87,7 +87,7 @@ def choose_backup(
 
 
 def is_archive(path: Path) -> bool:
-    return not (path / MANIFEST_FILE).exists() and reading.is_archive(FolderStore(path))
+    return path.is_dir() and not (path / MANIFEST_FILE).exists() and reading.is_archive(FolderStore(path))
 
 
 def archive_of(path: Path) -> Path | None:

@@ -160,12 +160,12 @@ class Copier:
             text = f"directory: {directory!r:.100} has a name of {size} bytes; the limit is {FILE_NAME_BYTES_MAX}"
             raise InvalidArgument(text)
         try:
-            is_there = await asyncio.to_thread(path.exists)
-        except OSError as error:  # the path is too long, or permission is denied
+            await asyncio.to_thread(path.stat)
+        except FileNotFoundError:
+            return path
+        except OSError as error:  # the path is too long or leads through a file, or permission is denied
             raise InvalidArgument(f"directory: {directory!r:.100} cannot be used: {error.strerror}") from error
-        if is_there:
-            raise AlreadyExists(f"directory: {path} already exists; choose a new name")
-        return path
+        raise AlreadyExists(f"directory: {path} already exists; choose a new name")
 
     async def begin_restore(
         self, directory: str, spec: RestoreSpec, until: RestorePoint | None = None
@@ -223,6 +223,8 @@ class Copier:
         store = open_s3(parse_s3(directory), self._s3) if in_s3(directory) else FolderStore(path)
         try:
             return await _once_listed(partial(backup_json.archived_tables, ArchiveReader(store), at))
+        except NotADirectoryError as error:
+            raise NotFound(f"directory: {store.place} is not a directory") from error
         except OSError as error:
             raise Unavailable(f"directory: {store.place} cannot be read: {error.strerror}") from error
 

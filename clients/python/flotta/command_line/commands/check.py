@@ -105,6 +105,8 @@ def _backup(directory: str, json_: bool) -> tuple[list[str], str, bool]:
         )
     except StoreFailed as error:
         fail(str(error.strerror), Exit.UNAVAILABLE, "run the check again once the store is available")
+    except OSError as error:
+        fail(f"{directory} cannot be read: {error.strerror}", Exit.UNAVAILABLE, "this says nothing about the backup")
     problems: list[str] = []
     files: list[dict[str, Any]] = []
     shown = table("file", "rows", "bytes", "state")
