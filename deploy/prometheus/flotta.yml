@@ -263,6 +263,35 @@ groups:
         Run `flotta status` first. The dashboard shows whether disks are slow, processes are CPU-bound, or one node has
         most of the load. Then run `flotta rebalance`, or add a node.
 
+  # Jobs are enqueued and acknowledged with commits. Takes and reservations are long polls, so they are left out.
+  - alert: FlottaTransactionsSlow
+    expr: |-
+      histogram_quantile(0.99, sum by (namespace, flotta_cluster, method, le) (rate(flotta_rpc_call_seconds_bucket{
+        method=~"/(flotta.txn.v1.(Transactions/Commit|CrossShard/Commit.*|Functions/Call)|regatta.v1.KV/Txn)"
+      }[5m]))) > 0.5
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: 'The 99th percentile latency of {{ $labels.method }} is {{ $value | humanizeDuration }}.'
+      runbook: docs/how-to/troubleshoot/slow-requests.md
+      description: >-
+        Transactions, server-side functions or writes to queues are slow. Run `flotta status` first. If puts are fast,
+        look for large transactions, or for many that write the same keys.
+
+  - alert: FlottaQueriesSlow
+    expr: |-
+      histogram_quantile(0.99, sum by (namespace, flotta_cluster, method, le) (rate(flotta_rpc_call_seconds_bucket{
+        method=~"/flotta.indexes.v1.IndexQueries/Query.*"
+      }[5m]))) > 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: 'The 99th percentile latency of {{ $labels.method }} is {{ $value | humanizeDuration }}.'
+      runbook: docs/how-to/troubleshoot/slow-requests.md
+      description: >-
+        Pages of index queries are slow. Run `flotta status` first. If gets are fast, check the tombstones read per row
+        on the dashboard, and look for queries that read many rows.
+
   - alert: FlottaRequestsLimited
     expr: |-
       sum by (namespace, flotta_cluster) (rate(flotta_gateway_requests_total{code="RATE_LIMITED"}[3m]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -24,9 +25,18 @@ REFUSED: Final = frozenset(
     (Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE, Status.NO_TABLE, Status.PERMISSION_DENIED)
 )
 """Requests that their callers must correct. Other codes are ordinary answers, such as NOT_FOUND."""
-GETS: Final = frozenset(("Get", "GetKey", "Range"))
-PUTS: Final = frozenset(("Put", "PutKey"))
-"""Names of the methods of all faces."""
+TIMED_PATHS: Final = {
+    "get": re.compile(".+/(Get|GetKey|Range)"),
+    "put": re.compile(".+/(Put|PutKey)"),
+    "commit": re.compile("/(flotta.txn.v1.(Transactions/Commit|Functions/Call)|regatta.v1.KV/Txn)"),
+    "cross_shard": re.compile("/flotta.txn.v1.CrossShard/Commit.*"),
+    "query": re.compile("/flotta.indexes.v1.IndexQueries/Query.*"),
+    "scan": re.compile("/flotta.(kv.v[12].Kv/Scan.*|txn.v1.Snapshots/(Scan.*|Read))"),
+}
+"""The gRPC methods behind each latency line. Clients enqueue, acknowledge and retry jobs with commits.
+
+Long polls (takes, reservations, lock waits and watches) must match none: their duration is the caller's choice.
+"""
 
 _KIND_NAMES: dict[int, str] = {GET: "gets", PUT: "puts"}
 
@@ -36,8 +46,8 @@ class GatewayStats:
         self._telemetry = telemetry
         self._calls = calls
         self._rates = {name: Rate() for name in ("gets", "puts", "others", "failed", "refused")}
-        self._gets = Durations(LATENCY_BUCKETS_S)
-        self._puts = Durations(LATENCY_BUCKETS_S)
+        self._durations = {name: Durations(LATENCY_BUCKETS_S) for name in TIMED_PATHS}
+        self._call_rates = {name: Rate() for name in ("commit", "cross_shard", "query", "scan")}
 
     def measure(self, now_ms: int) -> Mapping[str, float]:
         """Rates per second, and times in milliseconds."""
@@ -49,8 +59,11 @@ class GatewayStats:
             elif code in REFUSED:
                 totals["refused"] += count
         samples = {name: rate.at(now_ms, totals[name]) for name, rate in self._rates.items()}
-        for name, durations, methods in (("get", self._gets, GETS), ("put", self._puts, PUTS)):
-            median_s, p99_s = durations.of(self._calls.buckets_of(methods))
+        buckets = {name: self._calls.buckets_of(paths) for name, paths in TIMED_PATHS.items()}
+        for name, rate in self._call_rates.items():
+            samples[f"{name}_calls"] = rate.at(now_ms, sum(buckets[name]))
+        for name, durations in self._durations.items():
+            median_s, p99_s = durations.of(buckets[name])
             samples[f"{name}_median_ms"] = median_s * 1000
             samples[f"{name}_p99_ms"] = p99_s * 1000
         return samples

@@ -20,8 +20,8 @@ def test_plots_render_titles_and_lines_without_errors(console: Console) -> None:
     loaded: list[Response] = []
     page.on("response", loaded.append)
     console.sign_in("plots?of=cluster")
-    for title in ("Requests", "Latency", "Errors"):
-        plot = page.get_by_role("figure", name=title)
+    for title in ("Requests", "Latency", "Errors", "Transactions and", "Transaction and job latency", "Query latency"):
+        plot = page.get_by_role("figure", name=re.compile(f"^{title}"))
         plot.locator("canvas").wait_for()
         assert plot.get_by_role("columnheader").all_inner_texts() == ["Series", "Current", "Min", "Max"]
     assert page.get_by_role("rowheader", name="Put p99").count() == 2  # with the plot, and as text

@@ -31,6 +31,12 @@ class Fires(NamedTuple):
     labels: Mapping[str, str] = {}
 
 
+def latency(method: str, low_s: float, high_s: float) -> dict[str, str]:
+    """Calls whose 99th percentile is halfway between two bucket bounds."""
+    buckets = {low_s: "0+98", high_s: "0+100", "+Inf": "0+100"}
+    return {SLOW_CALLS % (method, bound): calls for bound, calls in buckets.items()}
+
+
 SHOP: Final = {"namespace": "shop", "flotta_cluster": "flotta"}
 UP: Final = 'up{job="flotta",instance="n1"}'
 SLOW_CALLS: Final = 'flotta_rpc_call_seconds_bucket{method="%s",instance="g1",le="%s"}'
@@ -134,11 +140,30 @@ FIRES: Final = (
     *(
         Fires(
             "FlottaRequestsSlow",
-            {SLOW_CALLS % (method, le): calls for le, calls in (("0.1", "0+98"), ("0.25", "0+100"), ("+Inf", "0+100"))},
+            latency(method, 0.1, 0.25),
             f"The 99th percentile latency of {method} is 175ms.",
             {"method": method},
         )
         for method in ("/kvdb.gateway.KvGateway/Get", "/flotta.kv.v2.Kv/Put", "/primatomic.v1.KeyValueService/GetKey")
+    ),
+    *(
+        Fires(
+            alert,
+            {
+                **latency(method, *bucket_s),
+                **latency("/flotta.queues.v1.Queues/Take", 1, 5),
+                **latency("/flotta.txn.v1.CrossShard/Reserve", 1, 5),
+                **latency("/flotta.txn.v1.CrossShard/CommitShared", 0.25, 0.5),
+                **latency("/flotta.indexes.v1.IndexQueries/QueryExtended", 0.5, 1),
+            },
+            f"The 99th percentile latency of {method} is {p99}.",
+            {"method": method},
+        )
+        for alert, method, bucket_s, p99 in (
+            ("FlottaTransactionsSlow", "/flotta.txn.v1.Transactions/Commit", (0.5, 1), "750ms"),
+            ("FlottaTransactionsSlow", "/flotta.txn.v1.CrossShard/CommitKeyed", (0.5, 1), "750ms"),
+            ("FlottaQueriesSlow", "/flotta.indexes.v1.IndexQueries/Query", (1, 5), "3s"),
+        )
     ),
     Fires(
         "FlottaShardsWithoutLeader",
@@ -566,6 +591,8 @@ def test_a_rolling_upgrade_fires_no_alert(tmp_path: Path) -> None:
         "FlottaDiskHangs",
         "FlottaDiskNearlyFull",
         "FlottaRequestsSlow",
+        "FlottaTransactionsSlow",
+        "FlottaQueriesSlow",
     }
     tests = [
         {

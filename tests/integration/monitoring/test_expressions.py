@@ -5,22 +5,20 @@ A real Prometheus scrapes a small cluster with the alerts loaded, and evaluates 
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-import httpx
 import pytest
 import yaml
+from flotta import IndexField
 
-from scripts.free_ports import free_address
 from tests.harness.cluster.whole_cluster import WholeCluster, running
 from tests.harness.waiting import until
+from tests.integration.monitoring.prometheus_server import ports_of, scraping
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 RULES: Final = ROOT / "deploy" / "prometheus" / "flotta.yml"
@@ -49,68 +47,10 @@ def listed_labels() -> dict[str, set[str]]:
     return {name: set(re.findall(r"`(\w+)`", labels)) for name, labels in rows}
 
 
-class Prometheus:
-    def __init__(self, web: httpx.AsyncClient) -> None:
-        self._web = web
-
-    async def get(self, path: str, **query: str) -> Any:
-        response = await self._web.get(path, params=query)
-        assert response.status_code == 200, f"{query}: {response.text}"
-        return response.json()["data"]
-
-    async def value(self, expression: str) -> list[Any]:
-        return list((await self.get("/api/v1/query", query=expression))["result"])
-
-    async def series(self, selector: str) -> list[dict[str, str]]:
-        return list(await self.get("/api/v1/series", **{"match[]": selector}))
-
-
-@asynccontextmanager
-async def scraping(folder: Path, ports: list[int]) -> AsyncIterator[Prometheus]:
-    targets = [f"127.0.0.1:{port}" for port in ports]
-    config = {
-        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-        "rule_files": [str(RULES)],
-        "scrape_configs": [{"job_name": "flotta", "static_configs": [{"targets": targets, "labels": TARGET_LABELS}]}],
-    }
-    (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
-    address = free_address()
-    with (folder / "prometheus.log").open("wb") as log:
-        process = await asyncio.create_subprocess_exec(
-            "prometheus",
-            f"--config.file={folder / 'prometheus.yml'}",
-            f"--storage.tsdb.path={folder / 'prometheus'}",
-            f"--web.listen-address={address}",
-            stdout=log,
-            stderr=log,
-        )
-    try:
-        async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False, timeout=30) as web:
-
-            async def scrapes() -> bool:
-                assert process.returncode is None, (folder / "prometheus.log").read_text()
-                try:
-                    found = (await web.get("/api/v1/query", params={"query": "count(up == 1)"})).json()["data"]
-                except (httpx.TransportError, ValueError, KeyError):
-                    return False
-                return bool(found["result"]) and found["result"][0]["value"][1] == str(len(ports))
-
-            await until(scrapes)
-            yield Prometheus(web)
-    finally:
-        if process.returncode is None:
-            process.terminate()
-        await process.wait()
-
-
-def ports_of(cluster: WholeCluster) -> list[int]:
-    assert cluster.leader is not None and cluster.gateway is not None
-    return [
-        cluster.leader.http_port,
-        *(node.http_port for node in cluster.nodes.values()),
-        cluster.gateway.http_port,
-        cluster.admin.port,
-    ]
+def config_for(cluster: WholeCluster) -> dict[str, Any]:
+    targets = [f"127.0.0.1:{port}" for port in ports_of(cluster)]
+    job = {"job_name": "flotta", "static_configs": [{"targets": targets, "labels": TARGET_LABELS}]}
+    return {"rule_files": [str(RULES)], "scrape_configs": [job]}
 
 
 def selectors(expression: str) -> Iterator[tuple[str, str, set[str]]]:
@@ -123,6 +63,7 @@ def test_every_panel_shows_only_the_selected_cluster_and_explains_an_empty_resul
     for expression in of_dashboard():
         assert all(labels >= set(TARGET_LABELS) for _, _, labels in selectors(expression)), expression
     panels = [panel for panel in json.loads(DASHBOARD.read_text("utf-8"))["panels"] if panel["type"] != "row"]
+    assert len({panel["id"] for panel in panels}) == len(panels)
     assert [panel["title"] for panel in panels if not panel["fieldConfig"]["defaults"].get("noValue")] == []
 
 
@@ -131,7 +72,7 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
     listed = listed_labels()
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(2, 1)
-        async with scraping(tmp_path, ports_of(cluster)) as prometheus:
+        async with scraping(tmp_path, config_for(cluster)) as prometheus:
             await cluster.client.put("key", "value")
             assert await cluster.client.get("key") is not None
 
@@ -168,3 +109,30 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
                     await until(partial(prometheus.value, expression))  # a scrape that times out leaves a gap
             groups = (await prometheus.get("/api/v1/rules"))["groups"]
             assert [rule["lastError"] for group in groups for rule in group["rules"] if "lastError" in rule] == []
+
+
+@pytest.mark.system
+async def test_latency_panels_show_the_calls_of_the_sdk_without_long_polls(tmp_path: Path) -> None:
+    panels = {panel["title"]: panel for panel in json.loads(DASHBOARD.read_text("utf-8"))["panels"]}
+    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
+        await cluster.create(1, 1)
+        client = cluster.client
+        await client.create_table("queues", shards=1, replicas=1, tags=True)
+        await client.put("sale", '{"cents": 1}')
+        await client.create_index("by_cents", [IndexField("cents", "int")])
+        assert len([entry async for entry in client.index("by_cents").scan()]) == 1
+        assert len([entry async for entry in client.scan()]) == 1
+        queue = client.queue("mail")
+        await queue.put("hello")
+        async with queue.consume() as consumer:
+            assert len(await consumer.take(1)) == 1
+        async with scraping(tmp_path, config_for(cluster)) as prometheus:
+
+            async def methods_in(title: str) -> set[str]:
+                ((_, selector, _),) = selectors(panels[title]["targets"][0]["expr"])
+                series = await prometheus.value(re.sub(r"\$\w+", ".+", selector) + " > 0")
+                return {sample["metric"]["method"].rpartition(".")[2] for sample in series}
+
+            assert await methods_in("Transaction and job latency, p99") == {"Transactions/Commit"}
+            assert await methods_in("Query latency, p99") == {"IndexQueries/Query"}
+            assert "Kv/Scan" in await methods_in("Scan latency, p99")

@@ -6,9 +6,10 @@ lock and no look-up of labels. `end_many` counts together all calls that share t
 
 from __future__ import annotations
 
+import re
 import time
 from bisect import bisect_left
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -77,9 +78,9 @@ class CallMetrics(Collector):
             found = self._methods[path] = MethodCounts(kind, path)
         return found
 
-    def buckets_of(self, names: Container[str]) -> list[int]:
-        """The durations of all methods with these names, whatever their service: the sums of their buckets."""
-        found = [method.buckets for method in self._methods.values() if method.labels[2] in names]
+    def buckets_of(self, paths: re.Pattern[str]) -> list[int]:
+        """The durations of all methods whose whole path matches: the sums of their buckets."""
+        found = [method.buckets for path, method in self._methods.items() if paths.fullmatch(path)]
         return [sum(counts) for counts in zip(*found, strict=True)] or [0] * (len(LATENCY_BUCKETS_S) + 1)
 
     def describe(self) -> Iterator[Metric]:

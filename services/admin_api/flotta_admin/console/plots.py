@@ -65,20 +65,43 @@ class DrawnLine:
         return max((value for value in self.values if value is not None), default=None)
 
 
+def _percentiles(name: str, figure: str, colour: int) -> tuple[Line, Line]:
+    return (
+        Line(f"{name} p50", f"{figure}_median_ms", colour),
+        Line(f"{name} p99", f"{figure}_p99_ms", colour, is_dashed=True),
+    )
+
+
 REQUESTS: Final = PlotKind(
     "Requests", "/s", 1, (Line("Gets", "gets", 1), Line("Puts", "puts", 2), Line("Other", "others", 3))
 )
 LATENCY: Final = PlotKind(
-    "Latency",
-    "ms",
+    "Latency", "ms", 1, (*_percentiles("Get", "get", 1), *_percentiles("Put", "put", 2)), "slowest gateway"
+)
+CALLS: Final = PlotKind(
+    "Transactions and queries",
+    "/s",
     1,
     (
-        Line("Get p50", "get_median_ms", 1),
-        Line("Get p99", "get_p99_ms", 1, is_dashed=True),
-        Line("Put p50", "put_median_ms", 2),
-        Line("Put p99", "put_p99_ms", 2, is_dashed=True),
+        Line("One-shard commits", "commit_calls", 1),
+        Line("Cross-shard commits", "cross_shard_calls", 1, is_dashed=True),
+        Line("Query pages", "query_calls", 2),
+        Line("Scan pages", "scan_calls", 2, is_dashed=True),
     ),
-    "slowest gateway",
+)
+COMMIT_LATENCY: Final = PlotKind(
+    "Transaction and job latency",
+    "ms",
+    1,
+    (*_percentiles("One shard", "commit", 1), *_percentiles("Cross-shard", "cross_shard", 2)),
+    "commits, slowest gateway",
+)
+QUERY_LATENCY: Final = PlotKind(
+    "Query latency",
+    "ms",
+    1,
+    (*_percentiles("Query", "query", 1), *_percentiles("Scan", "scan", 2)),
+    "per page, slowest gateway",
 )
 ERRORS: Final = PlotKind(
     "Errors",
@@ -114,7 +137,7 @@ LED: Final = PlotKind("Leadership", "", 1, (Line("Shards led", "led", 1),))
 
 HTTP_REQUESTS: Final = PlotKind("HTTP requests", "/s", 1, (Line("Served", "answered", 1), Line("Failed", "failed", 2)))
 
-OF_CLUSTER: Final = (REQUESTS, LATENCY, ERRORS)
+OF_CLUSTER: Final = (REQUESTS, LATENCY, ERRORS, CALLS, COMMIT_LATENCY, QUERY_LATENCY)
 OF_GATEWAY: Final = (*OF_CLUSTER, CPU, MEMORY, LOOP_DELAY)
 OF_NODE: Final = (THROUGHPUT, CPU, SYNCS, DISK, MEMORY, LED, LOOP_DELAY, LOG, CLOCK)
 OF_COORDINATOR: Final = (LEADS, CHANGES, SYNCS, DISK, CPU, MEMORY, LOOP_DELAY, LOG)
