@@ -12,7 +12,7 @@ RUNS = [
     ("cluster", 105, ("elections", "crashes")),
     ("locks", 102, ("locks_acquired", "calls_disturbed")),
     ("sdk", 101, ("pipelined_calls", "changes_watched")),
-    ("sdk", 15, ("slow_functions", "functions_rerun")),
+    ("sdk", 23, ("slow_functions", "functions_rerun")),
     ("network", 215, ("calls", "cut_off_reports")),
     ("archive", 101, ("restores_compared", "archivers_killed")),
     ("split", 101, ("children_checked",)),
