@@ -46,7 +46,7 @@ STARTS_PER_TURN = 1_000  # so that the client's own event loop is not what is ov
 
 
 class Load(NamedTuple):
-    """What the overloading client has seen."""
+    """The results of the overloading client."""
 
     outcomes: list[Counter]  # of the calls that ended in each second
     client_cpu: float  # its share of a core

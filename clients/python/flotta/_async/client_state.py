@@ -1,4 +1,4 @@
-"""What all calls of a client share within one process or event loop, besides its connections."""
+"""The state that all calls of a client share within one process or event loop, besides its connections."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ def _first_change_in_sequence(before: Sequence[Any], after: Sequence[Any]) -> Ch
 
 
 def _first_change_by_key(before: Any, after: Any) -> Change | None:
-    """Of two mappings, or two sets."""
+    """Compares two mappings, or two sets."""
     keys = {key: key for key in after}
     if len(before) != len(keys):
         return Change(before, after)
