@@ -1,9 +1,12 @@
 //! A fair queue: its lanes are served round-robin.
 //!
-//! The first item of a lane waits for at most one turn of each other lane, unless the caller holds up the lane. The
-//! items of a lane keep their order.
+//! The first item of a lane waits for at most one turn of each other lane, unless the caller holds up the lane.
+//!
+//! The items of a lane keep their order, except while the oldest is late. Then the newest goes first (adaptive LIFO):
+//! under lasting overload, each would otherwise start just before its deadline, and none would end in time.
 
 use std::collections::{HashMap, VecDeque};
+use std::time::Instant;
 
 const TURN_ITEMS: usize = 8;
 /// The item that passes this limit still goes.
@@ -12,6 +15,7 @@ const TURN_BYTES: usize = 64 << 10;
 struct Waiting<T> {
     item: T,
     bytes: usize,
+    late_at: Option<Instant>,
 }
 
 pub struct FairQueue<T> {
@@ -36,12 +40,12 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
-    pub fn push(&mut self, lane: u64, item: T, bytes: usize) {
+    pub fn push(&mut self, lane: u64, item: T, bytes: usize, late_at: Option<Instant>) {
         let waiting = self.lanes.entry(lane).or_default();
         if waiting.is_empty() {
             self.order.push_back(lane);
         }
-        waiting.push_back(Waiting { item, bytes });
+        waiting.push_back(Waiting { item, bytes, late_at });
         self.len += 1;
     }
 
@@ -54,7 +58,13 @@ impl<T> FairQueue<T> {
     }
 
     /// Take up to `items_max` items. The turn that reaches `bytes_max` bytes is the last one.
-    pub fn take(&mut self, items_max: usize, bytes_max: usize, may: impl Fn(&T, usize) -> bool) -> Vec<T> {
+    pub fn take(
+        &mut self,
+        now: Instant,
+        items_max: usize,
+        bytes_max: usize,
+        may: impl Fn(&T, usize) -> bool,
+    ) -> Vec<T> {
         let mut taken = Vec::with_capacity(items_max.min(self.len));
         let mut taken_bytes = 0;
         let mut held_up = 0;
@@ -68,7 +78,9 @@ impl<T> FairQueue<T> {
                 && turn_bytes < TURN_BYTES
                 && waiting.front().is_some_and(|first| may(&first.item, waiting.len()))
             {
-                let Some(Waiting { item, bytes }) = waiting.pop_front() else { break };
+                let is_late = waiting[0].late_at.is_some_and(|late_at| late_at < now);
+                let next = if is_late { waiting.pop_back() } else { waiting.pop_front() };
+                let Some(Waiting { item, bytes, .. }) = next else { break };
                 turn_bytes += bytes;
                 taken.push(item);
             }
@@ -107,13 +119,13 @@ mod tests {
     fn filled(lanes: &[(u64, usize)]) -> FairQueue<(u64, usize)> {
         let mut fair = FairQueue::default();
         for (lane, count) in lanes {
-            (0..*count).for_each(|n| fair.push(*lane, (*lane, n), 100));
+            (0..*count).for_each(|n| fair.push(*lane, (*lane, n), 100, None));
         }
         fair
     }
 
     fn all(fair: &mut FairQueue<(u64, usize)>, items_max: usize) -> Vec<(u64, usize)> {
-        fair.take(items_max, usize::MAX, |_, _| true)
+        fair.take(Instant::now(), items_max, usize::MAX, |_, _| true)
     }
 
     #[test]
@@ -129,7 +141,7 @@ mod tests {
         }
         assert_eq!(fair.len(), 10_021 - 64);
         // A new item waits for one turn of the other lanes.
-        fair.push(4, (4, 0), 100);
+        fair.push(4, (4, 0), 100, None);
         assert!(all(&mut fair, 16).contains(&(4, 0)));
         assert_eq!(all(&mut fair, usize::MAX).len(), 10_022 - 80);
         assert!(fair.is_empty() && fair.lanes.is_empty() && fair.order.is_empty());
@@ -139,12 +151,12 @@ mod tests {
     fn bytes_end_a_turn_and_a_poll() {
         let mut fair = FairQueue::default();
         for n in 0..4 {
-            fair.push(1, (1, n), 1 << 20);
-            fair.push(2, (2, n), 10);
+            fair.push(1, (1, n), 1 << 20, None);
+            fair.push(2, (2, n), 10, None);
         }
-        let taken = fair.take(100, 2 << 20, |_, _| true);
+        let taken = fair.take(Instant::now(), 100, 2 << 20, |_, _| true);
         assert_eq!(taken, [(1, 0), (2, 0), (2, 1), (2, 2), (2, 3), (1, 1)]);
-        assert_eq!(fair.take(100, 1, |_, _| true), [(1, 2)]);
+        assert_eq!(fair.take(Instant::now(), 100, 1, |_, _| true), [(1, 2)]);
     }
 
     #[test]
@@ -153,11 +165,24 @@ mod tests {
         // No more of lane 2 than leave twenty waiting; nothing of lane 1.
         let may = |item: &(u64, usize), waiting: usize| item.0 == 2 && waiting > 20;
         assert!(fair.is_ready(may));
-        assert_eq!(fair.take(100, usize::MAX, may).len(), 10);
+        assert_eq!(fair.take(Instant::now(), 100, usize::MAX, may).len(), 10);
         assert!(!fair.is_ready(may));
-        assert_eq!(fair.take(100, usize::MAX, may), []);
+        assert_eq!(fair.take(Instant::now(), 100, usize::MAX, may), []);
         assert_eq!(fair.longest(), Some(&(2, 10)));
         assert_eq!(all(&mut fair, 100).len(), 25);
+    }
+
+    #[test]
+    fn newest_goes_first_only_while_the_oldest_is_late() {
+        let began = Instant::now();
+        let second = std::time::Duration::from_secs(1);
+        let mut fair = FairQueue::default();
+        (1..=6).for_each(|n| fair.push(1, n, 100, Some(began + n * second)));
+        assert_eq!(fair.take(began, 1, usize::MAX, |_, _| true), [1]);
+        let now = began + 5 * second / 2;
+        assert_eq!(fair.take(now, 2, usize::MAX, |_, _| true), [6, 5]);
+        fair.retain(|n| *n != 2); // its deadline has passed
+        assert_eq!(fair.take(now, 2, usize::MAX, |_, _| true), [3, 4]);
     }
 
     #[test]

@@ -22,6 +22,8 @@ use std::time::Instant;
 
 const CALLS_PER_TURN: usize = 512;
 const BYTES_PER_TURN: usize = 4 << 20;
+/// A call is late in the last of so many parts of its time.
+const LATE_PARTS: u32 = 8;
 /// A longer backlog is logged.
 const BACKLOG_CALLS: usize = 4 * CALLS_PER_TURN;
 
@@ -84,14 +86,18 @@ impl Held {
     pub fn push(&mut self, unary: Unary) {
         let lane = unary.conn.number;
         let bytes = unary.message.len();
-        self.waiting.push(lane, unary, bytes);
+        let late_at = unary.deadline.map(|deadline| {
+            let left = deadline.saturating_duration_since(Instant::now());
+            deadline - left / LATE_PARTS
+        });
+        self.waiting.push(lane, unary, bytes, late_at);
     }
 
-    /// Add a call that the fast path's router could not answer.
+    /// Add a call that the fast path's router could not answer. It is never late, so that its further attempts follow it.
     pub fn push_again(&mut self, unary: Unary) {
         let lane = unary.conn.number;
         let bytes = unary.message.len();
-        self.again.push(lane, unary, bytes);
+        self.again.push(lane, unary, bytes, None);
     }
 
     fn has_news(&self) -> bool {
@@ -100,9 +106,10 @@ impl Held {
     }
 
     fn take_unary(&mut self) -> Vec<Unary> {
-        let mut taken = self.again.take(CALLS_PER_TURN / 2, BYTES_PER_TURN / 2, |_, _| true);
+        let now = Instant::now();
+        let mut taken = self.again.take(now, CALLS_PER_TURN / 2, BYTES_PER_TURN / 2, |_, _| true);
         let bytes_max = if taken.is_empty() { BYTES_PER_TURN } else { BYTES_PER_TURN / 2 };
-        taken.extend(self.waiting.take(CALLS_PER_TURN - taken.len(), bytes_max, may_go));
+        taken.extend(self.waiting.take(now, CALLS_PER_TURN - taken.len(), bytes_max, may_go));
         taken
     }
 
