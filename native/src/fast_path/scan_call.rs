@@ -7,7 +7,7 @@ use super::query::Query;
 use super::request::{read_named, Kind, Limits, Method, Request};
 use super::routes::Table;
 use crate::proto::Fields;
-use crate::schema::table_scan;
+use crate::schema::{query_request, scan_request, table_scan};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -18,6 +18,22 @@ pub fn table_hash(method: Method, message: &[u8]) -> u64 {
         Fields(message).next().flatten().and_then(|(_, name)| name.bytes()).hash(&mut hasher);
     }
     hasher.finish()
+}
+
+/// Whether the call asks for a later page of a scan or query.
+pub fn has_page_token(method: Method, message: &[u8]) -> bool {
+    let scan = match method.kind {
+        Some(Kind::ScanIndex) => bytes_of(message, query_request::SCAN),
+        _ if method.names_table => bytes_of(message, table_scan::SCAN),
+        _ => message,
+    };
+    !bytes_of(scan, scan_request::PAGE_TOKEN).is_empty()
+}
+
+/// Empty if the message lacks the field, or is malformed.
+fn bytes_of(message: &[u8], field: u64) -> &[u8] {
+    let found = Fields(message).map_while(|one| one).find(|(number, _)| *number == field);
+    found.and_then(|(_, value)| value.bytes()).unwrap_or_default()
 }
 
 /// The table, or `None` for the one of KvDB's clients, the page and its request.

@@ -3,12 +3,15 @@
 //!
 //! Each connection has a lane for each table. Lanes take turns, and one lane cannot fill the router.
 //!
+//! A lane starts its pages in order. But a later page of a scan goes first once it has waited for half of its time.
+//! Otherwise an overloaded lane would begin ever more scans, and finish none.
+//!
 //! Load shedding: a scan that has waited for nearly all of its time is refused, because its work would probably be
 //! wasted. That proves its lane overloaded for such timeouts. Until the lane is empty, it then refuses at once the scans
 //! with a similar or shorter timeout that would wait for over 7/8 of it, and so miss their deadline too. No estimate
 //! ever refuses a burst that fits in its timeout.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 const LANE_RUNNING_MAX: usize = 32;
@@ -25,6 +28,13 @@ const SIMILAR_RATIO: u32 = 2;
 pub struct LaneKey {
     pub connection: u64,
     pub table_hash: u64,
+}
+
+/// Which page of its scan a call asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Page {
+    First,
+    Later,
 }
 
 /// Identifies a scan that waits or runs. Its owner passes it to `leave` exactly once.
@@ -48,8 +58,16 @@ struct Waiting<T> {
     started_before: u64,
 }
 
+impl<T> Waiting<T> {
+    fn is_past_half(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| now + now.saturating_duration_since(self.since) > deadline)
+    }
+}
+
 struct Lane<T> {
     waiting: BTreeMap<u64, Waiting<T>>,
+    /// Those of `waiting` that are later pages.
+    later_pages: BTreeSet<u64>,
     /// Scans that have their verdict, and have not left, with the start of those that were not refused.
     running: HashMap<u64, Option<Instant>>,
     running_max: usize,
@@ -66,6 +84,7 @@ impl<T> Lane<T> {
     fn new() -> Lane<T> {
         Lane {
             waiting: BTreeMap::new(),
+            later_pages: BTreeSet::new(),
             running: HashMap::new(),
             running_max: LANE_RUNNING_MAX,
             fastest: Duration::MAX,
@@ -82,15 +101,25 @@ impl<T> Lane<T> {
         self.running_max = wanted.clamp(LANE_RUNNING_MIN, LANE_RUNNING_MAX);
     }
 
-    fn is_too_long(&self, deadline: Option<Instant>, now: Instant) -> bool {
+    fn is_too_long(&self, page: Page, deadline: Option<Instant>, now: Instant) -> bool {
         let Some((interval, deadline)) = self.interval.zip(deadline) else { return false };
         let timeout = deadline.saturating_duration_since(now);
-        timeout <= self.late_wait * SIMILAR_RATIO
-            && interval.saturating_mul(self.waiting.len() as u32) > timeout / 8 * 7
+        let ahead = match page {
+            Page::First => self.waiting.len(),
+            Page::Later => self.later_pages.len(),
+        };
+        timeout <= self.late_wait * SIMILAR_RATIO && interval.saturating_mul(ahead as u32) > timeout / 8 * 7
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Waiting<T>> {
+        self.later_pages.remove(&number);
+        self.waiting.remove(&number)
     }
 
     fn pop(&mut self, now: Instant) -> Option<Verdict<T>> {
-        let (number, first) = self.waiting.pop_first()?;
+        let urgent = self.later_pages.first().filter(|number| self.waiting[number].is_past_half(now));
+        let number = *urgent.or(self.waiting.keys().next())?;
+        let first = self.remove(number)?;
         let waited = now.saturating_duration_since(first.since);
         let is_late = first.deadline.is_some_and(|deadline| now + waited / LATE_RATIO > deadline);
         if is_late || self.interval.is_some() {
@@ -133,19 +162,29 @@ impl<T> ScanQueue<T> {
     }
 
     /// Add a scan. `pop` returns its verdict.
-    pub fn push(&mut self, key: LaneKey, item: T, deadline: Option<Instant>, now: Instant) -> Place {
+    pub fn push(
+        &mut self,
+        key: LaneKey,
+        page: Page,
+        item: T,
+        deadline: Option<Instant>,
+        now: Instant,
+    ) -> Place {
         self.newest += 1;
         let lane = self.lanes.entry(key).or_insert_with(Lane::new);
         if lane.waiting.is_empty() {
             lane.interval = None;
             lane.late_wait = Duration::ZERO;
         }
-        if lane.is_too_long(deadline, now) {
+        if lane.is_too_long(page, deadline, now) {
             lane.running.insert(self.newest, None);
             self.refused.push(item);
         } else {
             lane.waiting
                 .insert(self.newest, Waiting { item, since: now, deadline, started_before: lane.started });
+            if page == Page::Later {
+                lane.later_pages.insert(self.newest);
+            }
             if !std::mem::replace(&mut lane.is_in_order, true) {
                 self.order.push_back(key);
             }
@@ -185,7 +224,7 @@ impl<T> ScanQueue<T> {
 
     pub fn leave(&mut self, place: Place, now: Instant) {
         let lane = self.lanes.get_mut(&place.lane).expect("the lane of a place exists");
-        lane.waiting.remove(&place.number);
+        lane.remove(place.number);
         if let Some(Some(started)) = lane.running.remove(&place.number) {
             lane.adjust_limit(now.saturating_duration_since(started));
         }
@@ -222,7 +261,10 @@ mod tests {
         for ms in 0..30_000 {
             let now = began + Duration::from_millis(ms);
             for n in 0..arrivals(ms) {
-                places.insert((ms, n), queue.push(BUSY, (ms, n), Some(now + Duration::from_secs(1)), now));
+                places.insert(
+                    (ms, n),
+                    queue.push(BUSY, Page::First, (ms, n), Some(now + Duration::from_secs(1)), now),
+                );
             }
             let before = outcomes.started;
             while let Some(verdict) = queue.pop(now, outcomes.started == before, |_| true) {
@@ -258,22 +300,62 @@ mod tests {
         let began = Instant::now();
         let now = began + short;
         let mut queue = ScanQueue::default();
-        queue.push(BUSY, "late", Some(now), began);
-        queue.push(BUSY, "long", None, began);
+        queue.push(BUSY, Page::First, "late", Some(now), began);
+        queue.push(BUSY, Page::First, "long", None, began);
         assert_eq!(queue.pop(now, true, |_| true), Some(Verdict::Refuse("late")));
         for _ in 0..100 {
-            queue.push(BUSY, "long", Some(now + 10 * short), now);
+            queue.push(BUSY, Page::First, "long", Some(now + 10 * short), now);
         }
         assert_eq!(queue.pop(now, false, |_| true), None);
-        queue.push(BUSY, "short", Some(now + short), now);
+        queue.push(BUSY, Page::First, "short", Some(now + short), now);
         assert_eq!(queue.pop(now, false, |_| true), Some(Verdict::Refuse("short")));
+    }
+
+    #[test]
+    fn overloaded_lane_finishes_the_scans_that_it_begins() {
+        const PAGES: u32 = 3;
+        let began = Instant::now();
+        let mut queue = ScanQueue::default();
+        let mut places = HashMap::new();
+        let mut finished = 0;
+        for ms in 0..30_000 {
+            // One page runs each millisecond, which is a third of what the new scans need.
+            let now = began + Duration::from_millis(ms);
+            let deadline = Some(now + Duration::from_secs(1));
+            places.insert(ms, queue.push(BUSY, Page::First, (ms, 1), deadline, now));
+            while let Some(verdict) = queue.pop(now, true, |_| true) {
+                let (Verdict::Start((scan, pages)) | Verdict::Refuse((scan, pages))) = verdict;
+                queue.leave(places.remove(&scan).unwrap(), now);
+                if matches!(verdict, Verdict::Refuse(_)) {
+                    continue;
+                }
+                if pages == PAGES {
+                    finished += 1;
+                } else {
+                    places.insert(scan, queue.push(BUSY, Page::Later, (scan, pages + 1), deadline, now));
+                }
+                break;
+            }
+        }
+        assert!(finished * PAGES > 27_000, "{finished}");
+    }
+
+    #[test]
+    fn long_scans_do_not_delay_a_new_one_in_a_lane_that_keeps_up() {
+        let now = Instant::now();
+        let deadline = Some(now + Duration::from_secs(1));
+        let mut queue = ScanQueue::default();
+        queue.push(BUSY, Page::First, "new", deadline, now);
+        queue.push(BUSY, Page::Later, "long", deadline, now);
+        let soon = now + Duration::from_millis(400);
+        assert_eq!(queue.pop(soon, true, |_| true), Some(Verdict::Start("new")));
     }
 
     /// How many scans start together after the first ones, of which the nth took `took(n)`.
     fn limit_after(took: impl Fn(u32) -> Duration) -> usize {
         let now = Instant::now();
         let mut queue = ScanQueue::default();
-        let places: Vec<_> = (0..100).map(|_| queue.push(BUSY, (), None, now)).collect();
+        let places: Vec<_> = (0..100).map(|_| queue.push(BUSY, Page::First, (), None, now)).collect();
         let started = std::iter::from_fn(|| queue.pop(now, true, |_| true)).count();
         for (n, place) in (0..).zip(places).take(started) {
             queue.leave(place, now + took(n));
@@ -291,10 +373,10 @@ mod tests {
     fn full_lane_does_not_delay_another_one() {
         let now = Instant::now();
         let mut queue = ScanQueue::default();
-        let places: Vec<_> = (0..100).map(|_| queue.push(BUSY, "busy", None, now)).collect();
+        let places: Vec<_> = (0..100).map(|_| queue.push(BUSY, Page::First, "busy", None, now)).collect();
         assert_eq!(std::iter::from_fn(|| queue.pop(now, true, |_| false)).count(), 1);
         assert_eq!(std::iter::from_fn(|| queue.pop(now, true, |_| true)).count(), LANE_RUNNING_MAX - 1);
-        queue.push(QUIET, "quiet", None, now);
+        queue.push(QUIET, Page::First, "quiet", None, now);
         assert_eq!(queue.pop(now, false, |_| true), None);
         assert_eq!(queue.pop(now, true, |_| true), Some(Verdict::Start("quiet")));
         places.into_iter().for_each(|place| queue.leave(place, now));

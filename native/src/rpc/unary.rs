@@ -6,10 +6,10 @@
 use super::connection::Conn;
 use super::headers::Metadata;
 use super::inbox::Unary;
-use super::scan_queue::{LaneKey, Place};
+use super::scan_queue::{LaneKey, Page, Place};
 use super::server::Server;
 use crate::fast_path::job::CallAttempts;
-use crate::fast_path::scan_call::table_hash;
+use crate::fast_path::scan_call::{has_page_token, table_hash};
 use crate::locks::lock;
 use bytes::Bytes;
 use std::mem::take;
@@ -70,7 +70,8 @@ impl UnaryRequest {
             Some(method) => {
                 let lane =
                     LaneKey { connection: self.conn.number, table_hash: table_hash(method, &unary.message) };
-                self.scan = Some(lock(&server.scans).push(lane, unary, deadline, Instant::now()));
+                let page = if has_page_token(method, &unary.message) { Page::Later } else { Page::First };
+                self.scan = Some(lock(&server.scans).push(lane, page, unary, deadline, Instant::now()));
             }
         }
     }
