@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from flotta.transport.tls_layer import TlsLayer
 
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
-# At most, in one exchange: the flow-control window of a pipeline. With less, a busy event loop would start more calls in
-# each turn than it ends, and spend its time on calls that time out.
+# At most, in one exchange: the flow-control window of a pipeline. With less, a busy event loop would start more calls
+# in each turn than it ends, and spend its time on calls that time out.
 _READS = range(64)
 _TICK_S = 0.01  # so often the core ticks, after a read: the connection may have ended unnoticed
 Job = Callable[[Rpc, float], None]
