@@ -30,6 +30,7 @@ class _Omitted:
 
 
 _OMITTED: Final[Any] = _Omitted()
+_PART_TYPES: Final = Data | int | UUID | date | SupportsIndex  # the protocol comes last, because its check is slow
 _EMPTY_KEY: Final = (
     "key(tag=None) is the empty prefix, which selects the rows of all tags. Check the tag for None first, or write "
     "key() if you mean all rows"
@@ -47,7 +48,8 @@ def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date | None =
     if tag is None and not parts:
         warn(FlottaWarning(_EMPTY_KEY))
     data = b"" if tag is None or tag is _OMITTED else b"{%b}" % _encode("tag", tag)
-    data += b"".join(_encode(f"parts[{index}]", part) for index, part in enumerate(parts))
+    for index, part in enumerate(parts):
+        data += _encode(f"parts[{index}]", part)
     if len(data) > KEY_BYTES_MAX:
         raise InvalidArgumentError(f"key is {len(data)} bytes long; the limit is {KEY_BYTES_MAX}")
     return data
@@ -65,7 +67,7 @@ def split_key(data: Data) -> tuple[Any, ...]:
 
 
 def _encode(name: str, part: object) -> bytes:
-    if isinstance(part, bool) or not isinstance(part, Data | UUID | date | SupportsIndex):
+    if isinstance(part, bool) or not isinstance(part, _PART_TYPES):
         kinds = "str, int, UUID, date, datetime or bytes"
         raise InvalidArgumentError(f"{name} is of type {type(part).__name__}; it must be {kinds}")
     try:

@@ -28,7 +28,11 @@ DIGITS_MAX: Final = 26  # one letter gives the length
 _SIGN_BIT = 1 << 63
 _ALL_BITS = (1 << 64) - 1
 # Each escape character lies within the range that it escapes, which keeps the order.
-_ESCAPES = {code: f"%{code:02X}" for code in range(0x26)} | {code: f"~{code:02X}" for code in range(0x7B, 0x80)}
+_ESCAPES = (
+    *(f"%{code:02X}" for code in range(0x26)),
+    *map(chr, range(0x26, 0x7B)),  # unchanged, but `translate` handles an exception for each character that is missing
+    *(f"~{code:02X}" for code in range(0x7B, 0x80)),
+)
 
 
 def _decode_float(text: str) -> Any:
@@ -66,6 +70,8 @@ _KEY_TYPE_NAMES: Final = ("str", "int", "float", "bool", "date", "datetime", "uu
 
 def encode_part(name: str, value: object) -> bytes:
     """Raises InvalidArgument, which calls the value `name`."""
+    if type(value) is str and value.isalnum():  # like most ids; nothing is escaped, which halves the cost
+        return b"s:%b#" % value.encode()
     try:
         return NULL if value is None else f"{_encode(name, value)}#".encode()
     except UnicodeEncodeError:
