@@ -24,6 +24,7 @@ from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
 from flotta._async.client_state import ClientState
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
+from flotta._core.get_batches import serialised_gets
 from flotta._core.messages import Request, Response, response_of
 from flotta._core.pages import ScanReply
 from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
@@ -58,6 +59,8 @@ _DEFAULT_TABLE = service(pb, "KvGateway") | service(kv_pb2, "Kv")
 _NAMED_TABLE = service(kv_tables_pb2, "Kv", "tables")
 _DEFAULT_SCAN = _DEFAULT_TABLE["Scan"]._replace(parse=ScanReply)
 _NAMED_SCAN = _NAMED_TABLE["Scan"]._replace(parse=ScanReply)
+_DEFAULT_ITEMS = kv_pb2.BatchRequest.ITEMS_FIELD_NUMBER
+_NAMED_ITEMS = kv_tables_pb2.BatchRequest.ITEMS_FIELD_NUMBER
 _FORMS: dict[type[Request], tuple[str, str, Any]] = {
     pb.GetRequest: ("Get", "get", kv_tables_pb2.GetRequest),
     pb.PutRequest: ("Put", "put", kv_tables_pb2.PutRequest),
@@ -118,10 +121,22 @@ class AsyncGateways(ClientState):
         add = batch.items.add
         for request in requests:
             getattr(add(), _FORMS[type(request)][1]).CopyFrom(request)
-        results = (await self.exchange(methods["Batch"], batch, attempts, requests, table=table)).results[:]
-        if len(results) != len(requests):
-            raise InternalError(f"the gateway returned {len(results)} results for {len(requests)} requests")
-        return [response_of(result) for result in results]
+        reply = await self.exchange(methods["Batch"], batch, attempts, requests, table=table)
+        return [response_of(result) for result in _results_of(reply, len(requests))]
+
+    async def get_many(
+        self, table: str, template: pb.GetRequest, keys: Sequence[bytes], attempts: Attempts
+    ) -> list[pb.GetResponse]:
+        """Like `call_many`, for `template` with each of the keys."""
+        if table == DEFAULT_TABLE:
+            method = _DEFAULT_TABLE["Batch"]
+            batch = serialised_gets(_DEFAULT_ITEMS, template, keys)
+        else:
+            method = _NAMED_TABLE["Batch"]
+            batch = kv_tables_pb2.BatchRequest(table=table).SerializeToString()
+            batch += serialised_gets(_NAMED_ITEMS, template, keys)
+        reply = await self.exchange(method, batch, attempts, table=table)
+        return [result.get for result in _results_of(reply, len(keys))]
 
     async def scan(self, table: str, request: kv_pb2.ScanRequest, attempts: Attempts) -> Any:
         """One page of a scan."""
@@ -277,3 +292,10 @@ class AsyncGateways(ClientState):
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
         return unreachable_error(address, error.details, error.certificate, in_doubt, self._channels.tls)
+
+
+def _results_of(reply: kv_pb2.BatchResponse, requests: int) -> list[kv_pb2.BatchResult]:
+    results = reply.results[:]
+    if len(results) != requests:
+        raise InternalError(f"the gateway returned {len(results)} results for {requests} requests")
+    return results

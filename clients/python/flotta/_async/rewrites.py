@@ -35,7 +35,7 @@ from flotta._core.rewrite_plan import Converter, Edit, Placement, application_ro
 from flotta._core.transactions.running_functions import outside_transaction
 from flotta._interruptions import is_interruption
 from flotta.errors import DuplicateError, FlottaError, InvalidArgumentError, OutcomeUnknownError, RewriteError
-from flotta.models import Duration, Entry, Get
+from flotta.models import Duration, Entry
 from flotta.rewrite_progress import RewriteProgress
 
 FAILURES_KEPT = 100
@@ -150,7 +150,7 @@ class AsyncRewrite:
 
     async def _reread(self, batch: list[Edit]) -> list[list[Edit]]:
         """The batches to send after a conflict. Rows that have changed may be hot, so they go separately."""
-        rows = await self._raw_calls.each([Get(edit.stored.key) for edit in batch], lambda: self._timeout_ms)
+        rows = await self._raw_calls.get_many([edit.stored.key for edit in batch], lambda: self._timeout_ms)
         current = []
         overwritten = []
         for edit, row in zip(batch, rows, strict=True):

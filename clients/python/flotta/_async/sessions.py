@@ -14,7 +14,7 @@ from flotta._core.messages import answer_to, get_request, put_request, version_o
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.running_functions import check_write, note_read
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
-from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
+from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
 
 
 class AsyncKeyCalls(Generic[V]):
@@ -153,15 +153,14 @@ class AsyncKeyCalls(Generic[V]):
         in batches of 1,000, and `timeout_ms` applies to each batch."""
         names = arguments.keys(keys)
         note_read(self._calls.table, names)
-        return await self._calls.each([Get(key, consistency) for key in names], lambda: timeout_ms)
+        return await self._calls.get_many(names, lambda: timeout_ms, consistency)
 
     async def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
         error, some keys may have been deleted."""
         names = arguments.keys(keys)
         check_write("delete_many", self._calls.table, names)
-        versions = await self._calls.each([Delete(key) for key in names], lambda: timeout_ms)
-        return sum(version is not None for version in versions)
+        return await self._calls.delete_many(names, timeout_ms)
 
     async def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets

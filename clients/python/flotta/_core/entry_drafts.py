@@ -31,8 +31,8 @@ def entry_in(
     kv: pb.KeyValue, values: Values | None, guarantee: Guarantee = Guarantee.UNKNOWN, shard: str = "", at: int = 0
 ) -> Entry[Any]:
     entry: Any = _EntryDraft()
-    entry.key = kv.key
-    entry.value = kv.value if values is None else values.decode(kv.key, kv.value)
+    entry.key = key = kv.key
+    entry.value = kv.value if values is None else values.decode(key, kv.value)
     entry.version = kv.version
     entry.expire_time_ms = kv.expire_time_ms
     entry.create_time_ms = kv.create_time_ms

@@ -34,6 +34,7 @@ Response = pb.GetResponse | pb.PutResponse | pb.DeleteResponse
 
 GUARANTEES = {guarantee.value: guarantee for guarantee in Guarantee}
 _OK = pb.Status.OK
+_NOT_FOUND = pb.Status.NOT_FOUND
 _STRONG = Consistency.STRONG
 _STRONG_READ = pb.ReadOptions(consistency=pb.STRONG)
 _STRONG_GET = partial(pb.GetRequest.FromString, pb.GetRequest(options=_STRONG_READ).SerializeToString())
@@ -177,8 +178,8 @@ def response_of(result: kv_pb2.BatchResult) -> Response:
 def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[Any] | None:
     """The entry that a get found; None if there is none."""
     status = response.status
-    if status.code != _OK:
-        if status.code == pb.Status.NOT_FOUND:
+    if (code := status.code) != _OK:
+        if code == _NOT_FOUND:
             return None
         raise_unless_read(status)
     guarantee = GUARANTEES.get(response.guarantee) or Guarantee.UNKNOWN
@@ -189,7 +190,7 @@ def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:
     """The version that a write made; None if there was no key to delete."""
     status = response.status
     if status.code != _OK:
-        if isinstance(response, pb.DeleteResponse) and status.code == pb.Status.NOT_FOUND:
+        if isinstance(response, pb.DeleteResponse) and status.code == _NOT_FOUND:
             return None
         raise_unless_ok(status)
     return response.version

@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
@@ -12,15 +13,26 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.get_batches import gets_of
 from flotta._core.isolation import salt_request_id
-from flotta._core.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
+from flotta._core.messages import (
+    Request,
+    Response,
+    answer_to,
+    entry_of,
+    get_request,
+    request_of,
+    requests_of,
+    version_of,
+)
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import raise_in_doubt, renewed_id
 from flotta._core.session_revisions import SessionRevisions
 from flotta._core.values import UNREAD, Values
 from flotta._sync.connections import Cluster, Connections
-from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError
-from flotta.models import AnyRequest, Delete, Duration, Entry, Get, Put
+from flotta._sync.gateways import Gateways
+from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError, RateLimitedError
+from flotta.models import AnyRequest, Consistency, Delete, Duration, Entry, Get, Put
 
 _RATE_LIMITED = pb.Status.RATE_LIMITED
 BATCH_ITEMS = 1_000  # what a gateway takes by default
@@ -140,20 +152,67 @@ class Calls:
             self._forget(requests)
         return results
 
-    def each(self, operations: Sequence[AnyRequest], timeout_ms: Callable[[], Duration | None]) -> list[Any]:
-        """The results of any number of gets or deletes, in several batches. The first error is raised."""
-        results: list[Any] = []
+    def get_many(
+        self,
+        keys: Sequence[bytes],
+        timeout_ms: Callable[[], Duration | None],
+        consistency: Consistency = Consistency.STRONG,
+        *,
+        head_only: bool = False,
+    ) -> list[Entry[Any] | None]:
+        """The entries of any number of keys, in several batches. The first error is raised."""
+        entries: list[Entry[Any] | None] = []
         size = BATCH_ITEMS
-        while len(results) < len(operations):
-            answered = self.batch(operations[len(results) : len(results) + size], timeout_ms())
-            count = next((at for at, result in enumerate(answered) if isinstance(result, FlottaError)), len(answered))
-            results += answered[:count]
-            size = min(BATCH_ITEMS, 2 * size)
-            if count < len(answered):
-                if not isinstance(error := answered[count], PayloadTooLargeError) or len(answered) == 1:
-                    raise cast("FlottaError", error)
-                size = max(1, count)  # the response had no room for more values
-        return results
+        while len(entries) < len(keys):
+            batch = keys[len(entries) : len(entries) + size]
+            template = get_request(b"", consistency, 0, head_only)
+            answered = self._get_batch(batch, template, self.attempts(timeout_ms()))
+            entries += answered
+            size = min(BATCH_ITEMS, 2 * size) if len(answered) == len(batch) else max(1, len(answered))
+        return entries
+
+    def _get_batch(self, keys: Sequence[bytes], template: pb.GetRequest, attempts: Attempts) -> list[Entry[Any] | None]:
+        """The entries of the first keys, as many as fit into one response.
+
+        A repeated key is requested once, because the requests of one key run one after the other. It is decoded each
+        time, because programs change the values that they get.
+        """
+        cluster = self.cluster
+        values = self.decoder(template.head_only)
+        distinct = list(dict.fromkeys(keys))
+        received = None
+        if self._session is None and isinstance(cluster, Gateways):  # the others need a message for each key
+            received = cluster.get_many(self.table, template, distinct, attempts)
+            with suppress(RateLimitedError):  # those gets are retried below
+                return _entries_of(keys, dict(zip(distinct, received, strict=True)), values)
+        outcomes = self._finish_gets(gets_of(template, distinct), attempts, received)
+        return _entries_of(keys, dict(zip(distinct, outcomes, strict=True)), values)
+
+    def _finish_gets(
+        self, requests: Sequence[pb.GetRequest], attempts: Attempts, received: Sequence[Response] | None
+    ) -> list[pb.GetResponse | FlottaError]:
+        """The final response to each request, or the error of its retry. `received` is as in `send_all`."""
+        cluster = self.cluster
+        if self._session is not None:
+            self._session.prepare(requests)
+
+        def send(positions: Sequence[int]) -> list[Response]:
+            return cluster.call_many(self.table, [requests[position] for position in positions], attempts)
+
+        def settle(position: int, response: Response) -> tuple[Response, bool]:
+            return response, self._must_resend("", requests[position], response, attempts)
+
+        return self.send_all(len(requests), send, settle, attempts, received)
+
+    def delete_many(self, keys: Sequence[bytes], timeout_ms: Duration | None) -> int:
+        """Delete any number of keys, in several batches. Returns how many existed. The first error is raised."""
+        existed = 0
+        for start in range(0, len(keys), BATCH_ITEMS):
+            for result in self.batch([Delete(key) for key in keys[start : start + BATCH_ITEMS]], timeout_ms):
+                if isinstance(result, FlottaError):
+                    raise result
+                existed += result is not None
+        return existed
 
     def send_all(
         self,
@@ -161,19 +220,21 @@ class Calls:
         send: Callable[[Sequence[int]], Any],
         settle: Callable[[int, Any], tuple[Any, bool]],
         attempts: Attempts,
+        received: Sequence[Any] | None = None,
     ) -> list[Any]:
         """A result or an error for each of `count` requests that are sent together.
 
         `send` takes the positions of requests, and returns their responses. `settle` returns the result of one request,
         and whether it is to be sent again. Requests are also sent again while the cluster is overloaded. An error of
         `send` is raised while all requests are unfinished. Later it becomes the result of the unfinished ones, unless
-        an earlier response has left their outcome open.
+        an earlier response has left their outcome open. `received`: the responses, if the caller has made the first
+        attempt itself.
         """
         results: list[Any] = [None] * count
         waiting = list(range(count))
         while waiting:
             try:
-                responses = send(waiting)
+                responses = received or send(waiting)
             except FlottaError as error:
                 if len(waiting) == count:
                     raise
@@ -192,6 +253,7 @@ class Calls:
             if not again or not self.cluster.rest(attempts):
                 break
             waiting = again
+            received = None
         return results
 
     def retry_on_overload(self, send: Callable[[], Any], attempts: Attempts) -> Any:
@@ -246,3 +308,20 @@ class Calls:
             elif renewed_id(self.ids, request, response, attempts):
                 return True
         return self._session is not None and self._session.is_ahead(request, response)
+
+
+def _entries_of(
+    keys: Sequence[bytes], outcomes: Mapping[bytes, pb.GetResponse | FlottaError], values: Values | None
+) -> list[Entry[Any] | None]:
+    """The entries up to the first value that the response had no room for. Raises the first other error."""
+    entries = []
+    try:
+        for key in keys:
+            outcome = outcomes[key]
+            if isinstance(outcome, FlottaError):
+                raise outcome
+            entries.append(entry_of(outcome, values))
+    except PayloadTooLargeError:
+        if len(keys) == 1:
+            raise
+    return entries

@@ -36,7 +36,7 @@ from flotta._sync.scans import Pager, Scan
 from flotta._sync.transactions.transact import transact
 from flotta._sync.transactions.transaction import Transaction
 from flotta.errors import DuplicateError, FlottaError, InvalidArgumentError, OutcomeUnknownError, RewriteError
-from flotta.models import Duration, Entry, Get
+from flotta.models import Duration, Entry
 from flotta.rewrite_progress import RewriteProgress
 
 FAILURES_KEPT = 100
@@ -151,7 +151,7 @@ class Rewrite:
 
     def _reread(self, batch: list[Edit]) -> list[list[Edit]]:
         """The batches to send after a conflict. Rows that have changed may be hot, so they go separately."""
-        rows = self._raw_calls.each([Get(edit.stored.key) for edit in batch], lambda: self._timeout_ms)
+        rows = self._raw_calls.get_many([edit.stored.key for edit in batch], lambda: self._timeout_ms)
         current = []
         overwritten = []
         for edit, row in zip(batch, rows, strict=True):

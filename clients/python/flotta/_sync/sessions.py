@@ -15,7 +15,7 @@ from flotta._core.transactions.running_functions import check_write, note_read
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
-from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
+from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
 
 
 class KeyCalls(Generic[V]):
@@ -154,15 +154,14 @@ class KeyCalls(Generic[V]):
         in batches of 1,000, and `timeout_ms` applies to each batch."""
         names = arguments.keys(keys)
         note_read(self._calls.table, names)
-        return self._calls.each([Get(key, consistency) for key in names], lambda: timeout_ms)
+        return self._calls.get_many(names, lambda: timeout_ms, consistency)
 
     def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
         error, some keys may have been deleted."""
         names = arguments.keys(keys)
         check_write("delete_many", self._calls.table, names)
-        versions = self._calls.each([Delete(key) for key in names], lambda: timeout_ms)
-        return sum(version is not None for version in versions)
+        return self._calls.delete_many(names, timeout_ms)
 
     def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets

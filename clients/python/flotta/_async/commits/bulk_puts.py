@@ -35,7 +35,7 @@ from flotta.errors import (
     PreconditionFailedError,
     UnavailableError,
 )
-from flotta.models import Duration, Get
+from flotta.models import Duration
 
 SHARDS_AT_ONCE = 16
 ATOMIC_BYTES_MAX = 4 << 20  # of a transaction across shards
@@ -164,9 +164,11 @@ async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> b
         raise_unless_ok(response.status)
         if response.succeeded:
             return True
-        heads = [Get(compare.key, head_only=True) for compare in txn.compares]
+        keys = [compare.key for compare in txn.compares]
         with nothing_written():  # across shards, an older release also reports a locked key as a conflict
-            if isinstance(response, pb.CommitResponse) or any(await calls.each(heads, lambda: attempts.left_s() * 1e3)):
+            if isinstance(response, pb.CommitResponse) or any(
+                await calls.get_many(keys, lambda: attempts.left_s() * 1e3, head_only=True)
+            ):
                 raise AlreadyExistsError(_EXISTS, shard_id=response.status.shard_id)
         if not await calls.cluster.rest(attempts):
             raise UnavailableError("nothing was written: other transactions kept some of the keys locked")

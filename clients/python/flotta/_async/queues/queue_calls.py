@@ -26,7 +26,7 @@ from flotta.errors import (
     PreconditionFailedError,
     UnavailableError,
 )
-from flotta.models import Consistency, Duration, Entry, Get
+from flotta.models import Consistency, Duration, Entry
 
 JOBS_PER_COMMIT = 500
 LARGE_JOBS_PER_COMMIT = 7  # a transaction may read 64 MiB, including the bodies that it deletes
@@ -136,9 +136,8 @@ def scan_rows(
 async def read_rows(
     calls: AsyncCalls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
 ) -> dict[bytes, Entry]:
-    gets = [Get(key, head_only=head_only) for key in keys]
     with nothing_written():
-        entries = await calls.each(gets, partial(_left_ms, attempts))
+        entries = await calls.get_many(list(keys), partial(_left_ms, attempts), head_only=head_only)
     return {entry.key: entry for entry in entries if entry is not None}
 
 

@@ -34,7 +34,7 @@ from flotta._core.transactions.txn_fields import KeyErrors, describe, incremente
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
 from flotta._core.values import values_of
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
-from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
+from flotta.models import Codec, Consistency, Data, Duration, Entry, V
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -138,7 +138,7 @@ class AsyncTransaction(Generic[V]):
             if entries is None and len(missing) == 1:
                 entries = [await self._calls.get(get_request(missing[0]), self._left_ms())]
             elif entries is None:
-                entries = await self._calls.each([Get(key) for key in missing], self._left_ms)
+                entries = await self._calls.get_many(missing, self._left_ms)
         with self._lock:
             self._run.check_open()
             for key, entry in zip(missing, entries, strict=True):

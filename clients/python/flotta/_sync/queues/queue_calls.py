@@ -27,7 +27,7 @@ from flotta.errors import (
     PreconditionFailedError,
     UnavailableError,
 )
-from flotta.models import Consistency, Duration, Entry, Get
+from flotta.models import Consistency, Duration, Entry
 
 JOBS_PER_COMMIT = 500
 LARGE_JOBS_PER_COMMIT = 7  # a transaction may read 64 MiB, including the bodies that it deletes
@@ -137,9 +137,8 @@ def scan_rows(
 def read_rows(
     calls: Calls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
 ) -> dict[bytes, Entry]:
-    gets = [Get(key, head_only=head_only) for key in keys]
     with nothing_written():
-        entries = calls.each(gets, partial(_left_ms, attempts))
+        entries = calls.get_many(list(keys), partial(_left_ms, attempts), head_only=head_only)
     return {entry.key: entry for entry in entries if entry is not None}
 
 

@@ -35,7 +35,7 @@ from flotta._sync.scans import Pager, Scan
 from flotta._sync.tables import Table, calls_of_table
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
-from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
+from flotta.models import Codec, Consistency, Data, Duration, Entry, V
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -135,7 +135,7 @@ class Transaction(Generic[V]):
             if entries is None and len(missing) == 1:
                 entries = [self._calls.get(get_request(missing[0]), self._left_ms())]
             elif entries is None:
-                entries = self._calls.each([Get(key) for key in missing], self._left_ms)
+                entries = self._calls.get_many(missing, self._left_ms)
         with self._lock:
             self._run.check_open()
             for key, entry in zip(missing, entries, strict=True):

@@ -1,0 +1,36 @@
+"""The requests of a batch of gets that differ only in their keys. Pure.
+
+`template` is their request without a key. Joining bytes costs a fraction of building a message for each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flotta_cluster.wire import field_head, nested_head
+from flotta_proto.flotta.kv_pb2 import BatchItem
+from flotta_proto.kvdb.gateway_pb2 import GetRequest
+
+_GET_FIELD = BatchItem.GET_FIELD_NUMBER
+_KEY_FIELD = GetRequest.KEY_FIELD_NUMBER
+
+
+def serialised_gets(items_field: int, template: GetRequest, keys: Sequence[bytes]) -> bytes:
+    """The items of a batch."""
+    shared = template.SerializeToString()
+    heads = {}
+    for length in set(map(len, keys)):
+        fields = shared + field_head(_KEY_FIELD, length)
+        heads[length] = nested_head(items_field, _GET_FIELD, len(fields) + length) + fields
+    return b"".join([heads[len(key)] + key for key in keys])
+
+
+def gets_of(template: GetRequest, keys: Sequence[bytes]) -> list[GetRequest]:
+    """The same requests as messages."""
+    shared = template.SerializeToString()
+    requests = []
+    for key in keys:
+        request = GetRequest.FromString(shared)
+        request.key = key
+        requests.append(request)
+    return requests
