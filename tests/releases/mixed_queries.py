@@ -46,8 +46,8 @@ PLAIN_OPTIONS = {
     "count of any of": (lambda rows: rows.index("by_room").count(AnyOf([0, 2])), 2),
     "count of an index with a limit": (lambda rows: rows.index("by_room").count(limit=2), 2),
     "count of keys with a limit": (lambda rows: rows.count(limit=2), 2),
-    "query with an offset": (lambda rows: count_entries(rows.index("by_room").scan(offset=2)), 1),
-    "scan with an offset": (lambda rows: count_entries(rows.scan(offset=2)), 1),
+    "query with a large offset": (lambda rows: count_entries(rows.index("by_room").scan(offset=1_000)), 0),
+    "scan with a large offset": (lambda rows: count_entries(rows.scan(offset=1_000)), 0),
 }
 
 

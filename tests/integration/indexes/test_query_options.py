@@ -2,11 +2,14 @@
 
 import time
 from dataclasses import dataclass
+from itertools import product
 from random import Random
+from unittest.mock import patch
 
 import flotta
 import pytest
 from flotta import AnyOf, InvalidArgumentError
+from flotta._core import offsets
 from flotta_gateway.core import scans
 from flotta_storage.indexes.index_cursor import IndexCursor
 
@@ -43,6 +46,12 @@ def client(tmp_path_factory):
             yield client
 
 
+@pytest.fixture
+def skipping(monkeypatch):
+    """The cluster skips the rows before an offset, however small it is."""
+    monkeypatch.setattr(offsets, "SMALL_OFFSET_MAX", 0)
+
+
 @pytest.fixture(scope="module", params=[1, 4])
 def table(client, request):
     table = client.table(client.create_table(f"of{request.param}", shards=request.param, tags=True).name, Article)
@@ -70,6 +79,8 @@ def check(source, expected, *values, **bounds):
         for offset in (1, total // 2, total - 1, total, 1 << 63):
             scan = source.scan(*values, **bounds, reverse=reverse, offset=offset, limit=3, page_size=2)
             assert keys(scan) == ordered[offset:][:3]
+            with patch.object(offsets, "SMALL_OFFSET_MAX", 0):
+                assert keys(scan) == ordered[offset:][:3]
     counts = [source.count(*values, **bounds, limit=limit) for limit in (0, 1, total - 1, total, 1 << 63)]
     assert counts == [total, 1, total - 1, total, total]
 
@@ -118,7 +129,7 @@ def test_snapshot_takes_all_options(table):
     table.delete("!later")
 
 
-def test_counts_and_offsets_skip_expired_rows_without_reading_any(table, monkeypatch):
+def test_counts_and_offsets_skip_expired_rows_without_reading_any(table, monkeypatch, skipping):
     monkeypatch.delattr(IndexCursor, "_read_rows")
     index = table.index("author")
     expected = by_time(lambda _, row: row.author == "ann")
@@ -130,6 +141,17 @@ def test_counts_and_offsets_skip_expired_rows_without_reading_any(table, monkeyp
         table.put("brief", Article("ann", [], 0), ttl_ms=1)
         time.sleep(0.06)
         assert query() == result
+
+
+@pytest.mark.parametrize("bytes_max", [offsets.SHORT_PAGE_BYTES_MAX, 1_000, 1 << 30])
+def test_small_offset_gives_the_pages_of_a_skip(table, monkeypatch, bytes_max):
+    """Also if the dropped rows fill the page, or the gateway refuses the larger request."""
+    monkeypatch.setattr(offsets, "SHORT_PAGE_BYTES_MAX", bytes_max)
+    for source, offset, limit in product((table, table.index("author")), (3, 30, 89, 95), (0, 12)):
+        scan = source.scan(offset=offset, limit=limit)
+        pages = [(page.entries, page.token) for page in scan.pages()]
+        with patch.object(offsets, "SMALL_OFFSET_MAX", 0):
+            assert pages == [(page.entries, page.token) for page in scan.pages()]
 
 
 def test_token_resumes_after_an_offset_and_fits_only_its_query(table):

@@ -172,3 +172,14 @@ async def test_a_scanned_entry_is_like_a_constructed_one(client: AsyncClient, ga
     assert (type(entry), repr(entry), hash(entry)) == (flotta.Entry, repr(expected), hash(expected))
     with pytest.raises(AttributeError, match="cannot assign"):
         entry.version = 2  # type: ignore[misc]
+
+
+async def test_small_offset_takes_one_request_and_decodes_no_skipped_row(
+    client: AsyncClient, gateway: FakeGateway
+) -> None:
+    for number in (20, 21, 22):
+        gateway.rows[b"user:%d" % number].value = b"%d" % number
+    gateway.rows[b"user:21"].expire_time_ms = 7
+    scan = client.table("default", int).scan("user:", offset=20, limit=3)
+    assert [(entry.value, entry.expire_time_ms) async for entry in scan] == [(20, 0), (21, 7), (22, 0)]
+    assert [(request.limit, request.skip) for request in asked(gateway)] == [(23, 0)]

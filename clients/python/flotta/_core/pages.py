@@ -24,6 +24,8 @@ from flotta.models import Entry, Guarantee
 class ScanReply:
     """A serialised `ScanResponse`. `columns` has all of its fields."""
 
+    dropped = 0  # its first rows, which lie before the scan's offset
+
     def __init__(self, data: bytes) -> None:
         self._data = data
         self.columns = ScanColumns.FromString(data)
@@ -35,15 +37,16 @@ class ScanReply:
 
     def rows(self, values: Values | None = None) -> Iterable[Row]:
         columns = self.columns.entries
-        keys = columns.key[:]  # a key is never empty
-        stored = self._filled(columns.value[:], len(keys), "value", b"")
+        keys = columns.key[self.dropped :]  # a key is never empty
+        count = len(columns.key)
+        stored = self._filled(columns.value, count, "value", b"")
         return zip(
             keys,
             stored if values is None else values.decode_all(keys, stored),
-            self._filled(columns.version[:], len(keys), "version", 0),
-            self._filled(columns.create_time_ms[:], len(keys), "create_time_ms", 0),
-            self._filled(columns.update_time_ms[:], len(keys), "update_time_ms", 0),
-            self._filled(columns.expire_time_ms[:], len(keys), "expire_time_ms", 0),
+            self._filled(columns.version, count, "version", 0),
+            self._filled(columns.create_time_ms, count, "create_time_ms", 0),
+            self._filled(columns.update_time_ms, count, "update_time_ms", 0),
+            self._filled(columns.expire_time_ms, count, "expire_time_ms", 0),
             strict=True,
         )
 
@@ -57,12 +60,12 @@ class ScanReply:
         return {shard.shard_id: shard.revision for shard in self.response.shards}
 
     def _filled(self, column: Sequence[Any], count: int, name: str, default: object) -> Iterable[Any]:
-        """A column with the default values, which protobuf omits."""
+        """A column with the default values, which protobuf omits, and without the dropped rows."""
         if len(column) == count:
-            return column
+            return column[self.dropped :]
         if not column:
-            return repeat(default, count)
-        return [getattr(entry, name) for entry in self.response.entries]
+            return repeat(default, count - self.dropped)
+        return [getattr(entry, name) for entry in self.response.entries[self.dropped :]]
 
 
 class ScanPosition:

@@ -18,6 +18,7 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.caller_warnings import warn
 from flotta._core.messages import checked_offset, raise_unless_read
+from flotta._core.offsets import can_replace_skip, including_offset, is_small
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta._sync.calls import Calls
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
@@ -37,9 +38,11 @@ class Pager:
         self._attempts = attempts
         self._timeout_ms = timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms)
 
-    def ask(self, request: ScanRequest) -> ScanReply:
+    def ask(self, request: ScanRequest, dropped: int = 0) -> ScanReply:
+        """`dropped` is as in `ScanReply`."""
         attempts = self._page_attempts()
         reply: ScanReply = self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
+        reply.dropped = dropped
         return reply
 
     def count(self, request: ScanRequest, limit: int = 0) -> int:
@@ -55,7 +58,15 @@ class Pager:
                 return total
             request.page_token = reply.columns.next_page_token
 
-    def skip(self, scan: ScanRequest, rows: int) -> ScanReply:
+    def ask_at(self, scan: ScanRequest, offset: int) -> ScanReply:
+        """The first page of a scan with an offset. It may be empty although others follow."""
+        if is_small(offset):
+            reply = self.ask(including_offset(scan, offset), dropped=offset)
+            if can_replace_skip(reply, scan):
+                return reply
+        return self._skip(scan, offset)
+
+    def _skip(self, scan: ScanRequest, rows: int) -> ScanReply:
         """A page without entries, whose token resumes the scan after so many rows."""
         request = ScanRequest()
         request.CopyFrom(scan)
@@ -145,7 +156,7 @@ class Scan(LazyResult, Generic[V]):
 
     def _next_page(self, request: ScanRequest) -> ScanReply:
         if self._offset and not request.page_token:
-            return self._pager.skip(request, self._offset)
+            return self._pager.ask_at(request, self._offset)
         return self._pager.ask(request)
 
     def _take_entries(self, reply: ScanReply, position: ScanPosition) -> list[Entry[V]]:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from unittest.mock import patch
 
+from flotta._core import offsets
 from flotta_consensus.api import LogEntry
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
@@ -31,6 +32,7 @@ def small_steps(seed: int) -> Iterator[None]:
         patch.object(build_commands, "STEP_ENTRIES", rng.choice((2, build_commands.STEP_ENTRIES))),
         patch.object(index_cursor, "STEP_ROWS", rng.choice((3, index_cursor.STEP_ROWS))),
         patch.multiple(entry_cursor, STEP_ENTRIES=rng.choice((2, 100)), SPECIAL_KEYS_MAX=rng.choice((2, 100, 100))),
+        patch.object(offsets, "SMALL_OFFSET_MAX", 0),  # or the SDK would drop these few rows, and no shard skip any
     ):
         yield
 

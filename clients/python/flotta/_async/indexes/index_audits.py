@@ -162,7 +162,7 @@ class AsyncIndexAudit:
             return
         finding = AuditFinding()
         if review.suspects and reply is not None and not self._query.scan.keys_only:
-            finding = self._find_misplaced_row(review.suspects, values, reply.response.entries)
+            finding = self._find_misplaced_row(review.suspects, values, reply.response.entries[reply.dropped :])
         if not finding.message:
             lookup = partial(self._look_up_sample, review, values)
             finding = await self._cached(values.json, definition, lookup)

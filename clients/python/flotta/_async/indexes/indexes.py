@@ -47,7 +47,7 @@ class AsyncIndexPager(AsyncPager):
         super().__init__(calls, timeout_ms, attempts)
         self._query = query
 
-    async def ask(self, request: ScanRequest) -> ScanReply:
+    async def ask(self, request: ScanRequest, dropped: int = 0) -> ScanReply:
         attempts = self._page_attempts()
         query = pb.QueryRequest()
         query.scan.CopyFrom(request)
@@ -55,6 +55,7 @@ class AsyncIndexPager(AsyncPager):
         reply: ScanReply = await self._calls.retry_on_overload(
             lambda: send_query(self._calls, query, attempts), attempts
         )
+        reply.dropped = dropped
         if reply.status.code != _OK or query.invalid:
             return reply
         if needs_audit(self._calls, query, reply):

@@ -48,12 +48,13 @@ class IndexPager(Pager):
         super().__init__(calls, timeout_ms, attempts)
         self._query = query
 
-    def ask(self, request: ScanRequest) -> ScanReply:
+    def ask(self, request: ScanRequest, dropped: int = 0) -> ScanReply:
         attempts = self._page_attempts()
         query = pb.QueryRequest()
         query.scan.CopyFrom(request)
         query.MergeFrom(self._query)
         reply: ScanReply = self._calls.retry_on_overload(lambda: send_query(self._calls, query, attempts), attempts)
+        reply.dropped = dropped
         if reply.status.code != _OK or query.invalid:
             return reply
         if needs_audit(self._calls, query, reply):

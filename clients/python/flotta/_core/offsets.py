@@ -1,0 +1,48 @@
+"""Small offsets: the first page also fetches the rows before it, and the SDK drops them without decoding. Pure.
+
+That saves the request in which the cluster skips them, which costs more than so few rows do.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_proto.flotta.kv_pb2 import ScanRequest
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._core.messages import PAGE_ROWS
+from flotta._core.pages import ScanReply
+
+SMALL_OFFSET_MAX: Final = 100
+SHORT_PAGE_ROWS_MAX: Final = 100
+SHORT_PAGE_BYTES_MAX: Final = 256 << 10  # with the dropped rows; larger rows are cheaper to skip than to fetch
+
+
+def is_small(offset: int) -> bool:
+    return offset <= SMALL_OFFSET_MAX
+
+
+def including_offset(scan: ScanRequest, offset: int) -> ScanRequest:
+    """The request for the first page of `scan` together with the rows before it."""
+    request = ScanRequest()
+    request.CopyFrom(scan)
+    request.limit = offset + (scan.limit or PAGE_ROWS)
+    if _is_short(scan):
+        request.limit_bytes = SHORT_PAGE_BYTES_MAX
+    return request
+
+
+def can_replace_skip(reply: ScanReply, scan: ScanRequest) -> bool:
+    """Whether the reply to `including_offset` is the first page of `scan`, or its error.
+
+    Programs show a short page as it is, so the dropped rows must not have displaced any of its own.
+    """
+    if reply.status.code != Status.OK:
+        return reply.status.code != Status.INVALID_ARGUMENT  # a gateway's limits may allow only the page itself
+    kept = len(reply.columns.entries.key) - reply.dropped
+    rows_min = scan.limit if _is_short(scan) else 1
+    return kept >= rows_min or not reply.columns.next_page_token
+
+
+def _is_short(scan: ScanRequest) -> bool:
+    return 0 < scan.limit <= SHORT_PAGE_ROWS_MAX
