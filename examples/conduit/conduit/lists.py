@@ -1,5 +1,6 @@
 """The list pages: all articles, those of a tag, an author or a fan, the feed, and the popular tags."""
 
+import asyncio
 from dataclasses import dataclass
 from typing import Annotated, TypeVar
 
@@ -32,9 +33,12 @@ RequestedPage = Annotated[Page, Depends(requested_page)]
 
 
 async def newest(index: AsyncIndex[T], page: Page, *values: object) -> tuple[list[T], int]:
-    entries = index.scan(*values, reverse=True, limit=page.limit, offset=page.offset)
-    rows = [entry.value async for entry in entries]
-    return rows, await index.count(*values, limit=COUNT_MAX)
+    async def read_page() -> list[T]:
+        entries = index.scan(*values, reverse=True, limit=page.limit, offset=page.offset)
+        return [entry.value async for entry in entries]
+
+    rows, count = await asyncio.gather(read_page(), index.count(*values, limit=COUNT_MAX))
+    return rows, count
 
 
 async def written_by(username: str, page: Page) -> tuple[list[db.Article], int]:

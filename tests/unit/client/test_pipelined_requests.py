@@ -97,6 +97,14 @@ def test_many_requests_share_few_frames(client, gateway):
     assert len(gateway.pipeline.frames) < count
 
 
+async def test_calls_that_a_lone_task_gathers_share_a_frame(gateway):
+    async with flotta.AsyncClient(gateway.address) as client:
+        for _ in range(10):
+            await client.get("alone")
+            await asyncio.gather(*(client.get(key) for key in "abc"))
+    assert gateway.pipeline.frames == [1, 3] * 10
+
+
 def test_early_calls_wait_for_the_stream(kind, gateway):
     with kind(gateway.address, timeout_ms=30_000) as client:
         assert len([result for result in run(client, *[put("k")] * 100) if isinstance(result, int)]) == 100

@@ -1,8 +1,10 @@
 """One connection, shared by the tasks of an event loop. `flotta._sync.connection` does the same for threads; both are
 written by hand.
 
-Calls that tasks make in one turn of the loop are sent together. The next call of a lone task is sent at once. The
-socket is watched with `add_reader`: an asyncio transport would stay open, and warn, when a program ends its loop
+Calls that tasks make in one turn of the loop are sent together. A program that makes one call after another has each
+sent at once, which saves it a turn.
+
+The socket is watched with `add_reader`: an asyncio transport would stay open, and warn, when a program ends its loop
 without closing its client. A loop without `add_reader` gets a `SocketWatcher`.
 
 Invariants:
@@ -27,6 +29,7 @@ from flotta.transport.liveness import TICK_S
 from flotta.transport.socket_watcher import SocketWatcher
 from flotta.transport.wire import BaseConnection, Job, Wire
 
+_LONE_REPLIES_MIN = 8  # more than a request handler usually has between two `gather`s, whose calls belong together
 _TIMER_SLACK_S = 2e-6  # for each open call: the timer visits them all, which must leave time to serve them
 
 
@@ -37,7 +40,8 @@ class AsyncConnection(BaseConnection):
         self._loop = asyncio.get_running_loop()
         self._deadlines: dict[Rpc, float] = {}  # of all that are awaited
         self._is_flushing = False
-        self._is_lone = False  # the last call was alone when its reply came, so the next one is likely to be
+        self._lone_replies = 0  # the latest in a row that came while no other call was open
+        self._is_lone = False  # the next call is likely to be alone too
         self._is_writing = False  # the loop watches for room in the socket
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
@@ -95,8 +99,9 @@ class AsyncConnection(BaseConnection):
             self._is_flushing = False
             if not core.ended and not self._loop.is_closed():
                 finished = wire.exchange(read=read)
-                if read:
-                    self._is_lone = len(finished) == 1 and core.is_idle
+                if read and finished:
+                    self._lone_replies = self._lone_replies + 1 if len(finished) == 1 and core.is_idle else 0
+                    self._is_lone = self._lone_replies >= _LONE_REPLIES_MIN
                 for call in finished:
                     _wake(call)
                 if self._is_writing != bool(wire.unsent):
