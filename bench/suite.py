@@ -6,6 +6,7 @@
     python -m bench run --full                              what `make bench-full` runs: all parts
     python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
     python -m bench run --parts failover --kills 5
+    python -m bench run --parts cliffs --against ../old     compared with another checkout
     python -m bench run --smoke --full                      every part with tiny counts, to see that it runs
 
 Records are under bench/results, the newest one of each part. A run with settings other than a part's own is saved as
@@ -28,10 +29,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from bench.clients import everyday, locks, sdk, sharded, watches
+from bench.cliffs import run as cliffs
 from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.conduit import run as conduit
 from bench.embedded import comparison
+from bench.harness.checkouts import built_checkout
 from bench.postgres import run as postgres
 from bench.queues import groups, workers
 from bench.queues import run as queues
@@ -62,6 +65,8 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "batches": batches.run,
     "idle": idle.run,
     "other-requests": request_costs.others,
+    "cliffs": cliffs.reads,
+    "write-cliffs": cliffs.writes,
     "shards": sweeps.shards,
     "values": sweeps.values,
     "nodes": sweeps.nodes,
@@ -81,6 +86,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
 PAGE_PARTS = ("conduit", "postgres", "everyday", "queue", "worker", "failover")  # docs/reference/performance.md
 MORE_PARTS = ("sharded", "gets", "requests", "sizes", "cross-shard", "scale-out")  # bench/README.md
 BENCH = (*PAGE_PARTS, *MORE_PARTS)
+COMPARING_PARTS = ("conduit", "cliffs", "write-cliffs")  # these take `--against`
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -105,6 +111,12 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--backlog", type=int, default=1_000_000, help="parts queue and groups: the waiting jobs")
     parser.add_argument("--coordinators", type=int, default=3)
+    parser.add_argument(
+        "--against",
+        type=built_checkout,
+        metavar="DIR",
+        help=f"parts {', '.join(COMPARING_PARTS)}: also measure this checkout, in the same rounds",
+    )
     narrow = parser.add_argument_group("core only")
     narrow.add_argument("--only", default="put,get", help="operations: put, get or both")
     narrow.add_argument(
@@ -148,6 +160,8 @@ def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     given.parts = ",".join(EARLIER_NAMES.get(part, part) for part in given.parts.split(","))
     if unknown := set(given.parts.split(",")) - set(PARTS):
         parser.error(f"--parts: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(PARTS)}")
+    if given.against and not set(given.parts.split(",")) <= set(COMPARING_PARTS):
+        parser.error(f"--against: choose --parts from {', '.join(COMPARING_PARTS)}")
     return given
 
 

@@ -35,6 +35,7 @@ CREATE TABLE favorites (
     user_id text REFERENCES users, article_id text REFERENCES articles, article_created timestamptz,
     PRIMARY KEY (user_id, article_id)
 );
+CREATE INDEX ON favorites (user_id, article_created);
 """
 
 
@@ -103,7 +104,7 @@ def store_in_flotta(blog: Blog, url: str) -> None:
 
 
 async def store_in_postgres(blog: Blog, url: str) -> None:
-    connection = await asyncpg.connect(url, ssl=False, command_timeout=FILL_MS_MAX / 1000)
+    connection = await asyncpg.connect(url, command_timeout=FILL_MS_MAX / 1000)
     try:
         await connection.execute(SCHEMA)
         await connection.copy_records_to_table("users", records=map(astuple, blog.users))

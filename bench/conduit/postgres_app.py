@@ -1,4 +1,4 @@
-"""Three of Conduit's endpoints on PostgreSQL, with the example's middleware, tokens, paging and JSON.
+"""Four of Conduit's endpoints on PostgreSQL, with the example's middleware, tokens, paging and JSON.
 
 Like the example, it loads the user of each request, stores each article's number of favorites, and caches nothing.
 """
@@ -25,6 +25,13 @@ PREVIEW = """
     EXISTS (SELECT FROM follows WHERE user_id = $1 AND author_id = a.author_id) AS following
 """
 ARTICLE = f"SELECT {PREVIEW}, a.body FROM articles a JOIN users u ON u.id = a.author_id WHERE a.slug = $2"
+FAVORITE = """
+    WITH added AS (
+        INSERT INTO favorites SELECT $1, id, created FROM articles WHERE slug = $2
+        ON CONFLICT DO NOTHING RETURNING article_id
+    )
+    UPDATE articles SET favorites_count = favorites_count + 1 WHERE id = (SELECT article_id FROM added)
+"""
 FOLLOWED_ARTICLES = "articles WHERE author_id IN (SELECT author_id FROM follows WHERE user_id = $1)"
 
 
@@ -47,7 +54,6 @@ async def keep_session(connection: asyncpg.Connection) -> None:
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with asyncpg.create_pool(
         os.environ["BENCH_POSTGRES_URL"],
-        ssl=False,
         min_size=CONNECTIONS,
         max_size=CONNECTIONS,
         reset=keep_session,
@@ -107,3 +113,9 @@ async def get_article(slug: str, me: CurrentUser) -> Json:
     if row is None:
         raise HTTPException(404, "article not found")
     return {"article": preview(row) | {"body": row["body"]}}
+
+
+@app.post("/api/articles/{slug}/favorite")
+async def favorite(slug: str, me: CurrentUser) -> Json:
+    await app.state.pool.execute(FAVORITE, me.id, slug)
+    return await get_article(slug, me)

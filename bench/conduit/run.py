@@ -1,12 +1,14 @@
-"""The part `conduit`: three endpoints of examples/conduit over HTTP, compared with the same ones on PostgreSQL.
+"""The part `conduit`: four endpoints of examples/conduit over HTTP, compared with the same ones on PostgreSQL.
 
-A blog is read far more than it is written. A visit starts at one of the home page's two lists, and leads to articles.
-The rounds begin only if both applications return the same bytes for a sample of requests.
+A blog is read far more than it is written. A visit starts at one of the home page's two lists, and leads to articles,
+some of which become favorites. Both databases require TLS on all connections, and a token or a password.
+The rounds begin only if all applications return the same bytes for a sample of requests.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import secrets
 import signal
@@ -14,30 +16,42 @@ import sys
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from bench import ROOT
 from bench.clients.locks import by_program, program_table
+from bench.harness.certificates import Certificates, make_certificates
+from bench.harness.checkouts import OTHER, OURS, checkouts, python_of
 from bench.harness.machine import wait_for_port
 from bench.harness.programs import Call, Programs
 from bench.harness.rounds import Bench, Plan
-from bench.harness.stats import Measure
+from bench.harness.stats import Measure, ratios
 from bench.harness.systems import Target, flotta, processes
 from bench.postgres.cluster import postgres
 from bench.postgres.run import SMOKE_CALLS, ServiceWithClient
-from bench.reporting.records import Result
-from bench.reporting.tables import failures, process_table
+from bench.reporting.records import Result, Table
+from bench.reporting.tables import by_cell, failures, process_table
 from scripts.free_ports import free_base_port
 
 PROGRAMS = "bench.conduit.visitors"
 APPS = {"flotta": "conduit.app:app", "postgres": "bench.conduit.postgres_app:app"}
+URL_VARIABLES = {"flotta": "FLOTTA_URL", "postgres": "BENCH_POSTGRES_URL"}
 ARTICLES = 5_000
 SMOKE_ARTICLES = 300
-ENDPOINTS = {"newest": "newest articles", "feed": "feed", "article": "one article"}
+PROBE_CALLS_PER_CLIENT = 2  # a request takes as long as dozens of gets
+ENDPOINTS = {"newest": "newest articles", "feed": "feed", "article": "one article", "favorite": "add a favorite"}
 CELLS = {
     f"{label}, {callers}": Call(operation, callers, keys=0)
     for operation, label in ENDPOINTS.items()
     for callers in (1, 32)
 }
+
+
+class Database(NamedTuple):
+    servers: Target
+    kind: str  # a key of `APPS`
+    url: str
+    checkout: Path | None = None  # another one, whose SDK and example run
 
 
 class Website(Target):
@@ -66,36 +80,54 @@ class Website(Target):
 
 
 def run(given: Namespace, folder: Path) -> Result:
-    plan = Plan(given.rounds, given.seconds, SMOKE_CALLS if given.smoke else given.calls)
+    plan = Plan(given.rounds, given.seconds, SMOKE_CALLS if given.smoke else given.calls, PROBE_CALLS_PER_CLIENT)
     articles = SMOKE_ARTICLES if given.smoke else ARTICLES
-    with (
-        flotta(folder / "cluster", shards=1, coordinators=given.coordinators, transport=given.transport) as cluster,
-        postgres(folder / "postgres") as server,
-    ):
-        cluster_url = f"flotta://{cluster.address}"
-        variables = {
-            "PYTHONPATH": f"{ROOT / 'examples' / 'conduit'}{os.pathsep}{ROOT}",
-            "CONDUIT_SECRET": secrets.token_hex(32),
-            "FLOTTA_URL": cluster_url,
-            "BENCH_POSTGRES_URL": server.url,
-        }
-        with _website(cluster, folder, variables) as ours, _website(server, folder, variables) as theirs:
-            require_equal(_prepare(ours, cluster_url, articles), _prepare(theirs, server.url, articles))
-            cells = {site.name: (site, [*CELLS.values()]) for site in (ours, theirs)}
-            measures = Bench(folder, plan, {"program": by_program}).run(cells)
+    certificates = make_certificates(folder / "certificates")
+    with contextlib.ExitStack() as stack:
+        databases = [
+            stack.enter_context(_cluster(folder / name, checkout, certificates, given))
+            for name, checkout in checkouts(given).items()
+        ]
+        server = stack.enter_context(postgres(folder / "postgres", certificates=certificates))
+        databases.append(Database(server, "postgres", server.url))
+        sites = [stack.enter_context(_website(database, folder)) for database in databases]
+        *ours, theirs = [
+            _prepare(site, database.url, articles) for site, database in zip(sites, databases, strict=True)
+        ]
+        for responses in ours:
+            require_equal(responses, theirs)
+        cells = {site.name: (site, [*CELLS.values()]) for site in sites}
+        measures = Bench(folder, plan, {"program": by_program}).run(cells)
     return result_of(measures)
 
 
 @contextlib.contextmanager
-def _website(database: Target, parent: Path, variables: Mapping[str, str]) -> Iterator[Programs]:
+def _cluster(folder: Path, checkout: Path | None, certificates: Certificates, given: Namespace) -> Iterator[Database]:
+    """It has the name of its folder."""
+    options = {"coordinators": given.coordinators, "transport": given.transport, "checkout": checkout}
+    with flotta(folder, shards=1, variables=certificates.flotta_variables(), **options) as cluster:
+        cluster.name = folder.name
+        token = cluster.add_credential("conduit", "admin")
+        cluster.deny_anonymous()
+        yield Database(cluster, "flotta", cluster.url(token), checkout)
+
+
+@contextlib.contextmanager
+def _website(database: Database, parent: Path) -> Iterator[Programs]:
     """One uvicorn process, and the program of its visitors."""
-    folder = parent / f"{database.name}-website"
+    folder = parent / f"{database.servers.name}-website"
     folder.mkdir()
     port = free_base_port()
-    command = ["env", *(f"{name}={value}" for name, value in variables.items()), sys.executable, "-m", "uvicorn"]
-    command += [APPS[database.name], "--host=127.0.0.1", f"--port={port}", "--no-access-log"]
+    variables = {
+        "PYTHONPATH": str((database.checkout or ROOT) / "examples" / "conduit"),
+        "CONDUIT_SECRET": secrets.token_hex(32),
+        URL_VARIABLES[database.kind]: database.url,
+    }
+    command = ["env", *(f"{name}={value}" for name, value in variables.items()), python_of(database.checkout)]
+    command += ["-m", "uvicorn", APPS[database.kind], f"--app-dir={ROOT}"]
+    command += ["--host=127.0.0.1", f"--port={port}", "--no-access-log"]
     with processes(folder, {"web": command}) as pids:
-        site = ServiceWithClient(folder, Website(pids, port, database), PROGRAMS, variables=variables)
+        site = ServiceWithClient(folder, Website(pids, port, database.servers), PROGRAMS, database.kind, variables)
         try:
             site.start()
             wait_for_port(port)
@@ -105,7 +137,7 @@ def _website(database: Target, parent: Path, variables: Mapping[str, str]) -> It
             raise
         finally:
             site.kill()
-            database.resume()  # the web server waits for its connections to close
+            database.servers.resume()  # the web server waits for its connections to close
 
 
 def _prepare(site: Programs, url: str, articles: int) -> dict[str, str]:
@@ -127,6 +159,16 @@ def require_equal(ours: Mapping[str, str], theirs: Mapping[str, str]) -> None:
 def result_of(measures: list[Measure]) -> Result:
     tables = [
         program_table("Conduit over HTTP, with Flotta and with PostgreSQL", measures),
-        process_table("CPU time by process", measures, [*APPS]),
+        process_table("CPU time by process", measures, [OURS, OTHER, "postgres"]),
+        _ratio_table(measures),
     ]
     return Result("conduit", tables, {}, measures, failures(measures))
+
+
+def _ratio_table(measures: list[Measure]) -> Table:
+    rows = []
+    for cell, systems in by_cell(measures).items():
+        for ours, theirs in itertools.combinations(systems, 2):
+            pair = [ratios(systems[ours], systems[theirs], figure) for figure in ("rate", "servers_cpu_us")]
+            rows.append([cell, f"{ours} ÷ {theirs}", *(ratio.text() if ratio else "–" for ratio in pair)])
+    return Table("Ratios within the rounds", ["workload", "systems", "rate", "servers' CPU"], rows)

@@ -1,6 +1,6 @@
 """CPU time, memory, open files and threads of the machine and of single processes, from the kernel.
 
-CPU times come from /proc in ticks of 10 ms, so a result per operation needs a run of some seconds.
+Most CPU times come from /proc in ticks of 10 ms, so a result per operation needs a run of some seconds.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+CPUCLOCK_SCHED = 2
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -30,6 +31,11 @@ def cpu_s(pid: int) -> float:
     """CPU seconds of all threads of a process so far, user and system."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
+
+
+def exact_cpu_s(pid: int) -> float:
+    """Like `cpu_s`, without ticks. Python lacks `clock_getcpuclockid`, so this computes Linux's id of the clock."""
+    return time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
 
 
 def open_files(pid: int, ignored: str = r"\.sst$") -> int:

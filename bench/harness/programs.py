@@ -47,10 +47,16 @@ class Program:
     """A running program of `module`."""
 
     def __init__(
-        self, log: Path, module: str, system: str, arguments: Mapping[str, Any], variables: Mapping[str, str]
+        self,
+        log: Path,
+        module: str,
+        system: str,
+        arguments: Mapping[str, Any],
+        variables: Mapping[str, str],
+        python: str = sys.executable,
     ) -> None:
         self._log = log
-        command = [sys.executable, "-m", module, system, json.dumps(arguments)]
+        command = [python, "-m", module, system, json.dumps(arguments)]
         with log.open("ab") as errors:
             self._process = subprocess.Popen(
                 command,

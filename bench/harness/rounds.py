@@ -62,6 +62,7 @@ class Plan:
     rounds: int
     seconds: float
     calls: int = 0
+    probe_calls_per_client: int = PROBE_CALLS_PER_CLIENT  # to learn the first rate
 
 
 class Bench:
@@ -131,7 +132,8 @@ class Bench:
         if cell.rate:
             return int(cell.rate * self._plan.seconds)
         if (label, cell) not in self._rates:
-            calls = max(2 * cell.concurrency, PROBE_CALLS_PER_CLIENT * max(cell.concurrency, 20) // cell.batch)
+            probe_calls = self._plan.probe_calls_per_client * max(cell.concurrency, 20)
+            calls = max(2 * cell.concurrency, probe_calls // cell.batch)
             probe = self._generate(target, cell, calls - calls % cell.connections, value)
             self._rates[label, cell] = probe.rate
         wanted = int(self._rates[label, cell] * self._plan.seconds)

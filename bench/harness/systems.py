@@ -15,15 +15,17 @@ import os
 import re
 import shlex
 import signal
+import ssl
 import subprocess
 import sys
 import time
+import urllib.parse
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from flotta import AsyncClient
+from flotta import AsyncClient, Client, PermissionDeniedError
 
 from bench import ROOT
 from bench.harness.machine import alive, cpu_s, wait_for_port
@@ -35,6 +37,8 @@ WITH_TOKEN = "flotta-token"
 """The name of a cluster that checks tokens."""
 WITH_ARCHIVE = "flotta-archive"
 """The name of a cluster that archives all changes."""
+CA_VARIABLE = "FLOTTA_TLS_CA_FILE"
+CREDENTIALS_S_MAX = 30
 
 
 class Target:
@@ -90,8 +94,13 @@ class Flotta(Target):
 
     name = speaks = "flotta"
 
-    def __init__(self, folder: Path, base: int, gateways: int, environment: dict[str, str]) -> None:
+    def __init__(
+        self, folder: Path, base: int, gateways: int, environment: dict[str, str], checkout: Path | None = None
+    ) -> None:
         super().__init__({})
+        self._script = [sys.executable, *CLUSTER]
+        if checkout is not None:
+            self._script = [str(checkout / ".venv/bin/python"), str(checkout / "scripts/local_cluster.py")]
         self.folder = folder
         self.gateway_port, self.node_port, self.admin_port = base + 15 - gateways, base + 5, base + 15
         self.environment = environment
@@ -101,7 +110,7 @@ class Flotta(Target):
         return f"127.0.0.1:{self.gateway_port}"
 
     def script(self, *words: str) -> None:
-        command = [sys.executable, *CLUSTER, *words]
+        command = [*self._script, *words]
         done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=180, check=False)
         if done.returncode != 0:
             raise SystemExit(f"error: {' '.join(words)}: {done.stdout}{done.stderr}")
@@ -140,9 +149,33 @@ class Flotta(Target):
 
     def require_tokens(self) -> None:
         """From now on only clients with the load's token may write."""
-        self.name, self.token = WITH_TOKEN, self.order("/admin/credentials", {"name": "bench"})["token"]
-        for name, right in (("bench", "write"), ("anonymous", "none")):
-            self.order(f"/admin/credentials/{name}/grants", {"scope": "tables", "right": right})
+        self.name = WITH_TOKEN
+        self.token = self.add_credential("bench", "write")
+        self.deny_anonymous()
+
+    def add_credential(self, name: str, permission: str, rate: int = 0) -> str:
+        """Returns its token. The permission and the rate limit are for all tables."""
+        token: str = self.order("/admin/credentials", {"name": name})["token"]
+        self.order(f"/admin/credentials/{name}/grants", {"scope": "tables", "right": permission, "rate": rate})
+        return token
+
+    def deny_anonymous(self) -> None:
+        """Returns once the gateway refuses a client without a token. It then knows all earlier credentials too."""
+        self.order("/admin/credentials/anonymous/grants", {"scope": "tables", "right": "none"})
+        deadline = time.monotonic() + CREDENTIALS_S_MAX
+        with Client(self.url(), token="") as client:
+            while time.monotonic() < deadline:
+                try:
+                    client.get("key")
+                except PermissionDeniedError:
+                    return
+                time.sleep(0.05)
+        raise SystemExit(f"error: the gateway still serves clients without a token after {CREDENTIALS_S_MAX} s")
+
+    def url(self, token: str = "") -> str:
+        origin = f"{token}@{self.address}" if token else self.address
+        ca = self.environment.get(CA_VARIABLE)
+        return f"flottas://{origin}?ca={urllib.parse.quote(ca)}" if ca else f"flotta://{origin}"
 
     def admin(self, path: str) -> Any:
         return self._ask_admin(path, None)
@@ -153,8 +186,11 @@ class Flotta(Target):
     def _ask_admin(self, path: str, body: bytes | None) -> Any:
         key = (self.folder / "data" / "admin-api-key").read_text().strip()
         headers = {"X-Admin-Api-Key": key, "Content-Type": "application/json"}
-        request = urllib.request.Request(f"http://127.0.0.1:{self.admin_port}{path}", body, headers)
-        with urllib.request.urlopen(request, timeout=30) as answer:
+        ca = self.environment.get(CA_VARIABLE)
+        scheme = "https" if ca else "http"
+        tls = ssl.create_default_context(cafile=ca) if ca else None
+        request = urllib.request.Request(f"{scheme}://127.0.0.1:{self.admin_port}{path}", body, headers)
+        with urllib.request.urlopen(request, timeout=30, context=tls) as answer:
             return json.load(answer)
 
 
@@ -168,8 +204,9 @@ def flotta(
     gateways: int = 1,
     transport: str = "",
     variables: Mapping[str, str] | None = None,
+    checkout: Path | None = None,
 ) -> Iterator[Flotta]:
-    """A cluster with shards. `transport`: the gateway's setting."""
+    """A cluster with shards. `transport`: the gateway's setting. `checkout`: another one, whose servers run."""
     folder.mkdir(parents=True, exist_ok=True)
     base = free_base_port()
     environment = {
@@ -189,7 +226,7 @@ def flotta(
         **({"FLOTTA_GATEWAY_TRANSPORT": transport} if transport else {}),
         **(variables or {}),
     }
-    target = Flotta(folder, base, gateways, environment)
+    target = Flotta(folder, base, gateways, environment, checkout)
     try:
         target.script("start")
         target.script("bootstrap")

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
+import pwd
+import secrets
 import shutil
 import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote, urlencode
 
+from bench.harness.certificates import Certificates
 from bench.harness.machine import TICKS_PER_S
 from bench.harness.systems import Target
 from scripts.free_ports import free_base_port
@@ -38,17 +42,14 @@ class Postgres(Target):
 
     name = "postgres"
 
-    def __init__(self, pids: dict[str, int], port: int) -> None:
+    def __init__(self, pids: dict[str, int], port: int, url: str) -> None:
         super().__init__(pids)
         self.port = port
+        self.url = url
 
     @property
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
-
-    @property
-    def url(self) -> str:
-        return f"postgresql://{USER}@{self.address}/postgres"
 
     def cpu_s(self) -> dict[str, float]:
         return {name: sum(map(_cpu_s, _family(pid))) for name, pid in self.pids.items()}
@@ -67,27 +68,58 @@ class Postgres(Target):
 
 
 @contextlib.contextmanager
-def postgres(folder: Path, *, standbys: int = 2) -> Iterator[Postgres]:
-    """`folder` gets the logs. The data is in a temporary directory, which the server's user can reach."""
+def postgres(folder: Path, *, standbys: int = 2, certificates: Certificates | None = None) -> Iterator[Postgres]:
+    """`folder` gets the logs. The data is in a temporary directory, which the server's user can reach. With
+    `certificates`, clients and standbys need TLS and a password."""
     folder.mkdir(parents=True, exist_ok=True)
     port = free_base_port()
     with contextlib.ExitStack() as stack:
         data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flotta-postgres-")))
-        if os.geteuid() == 0:
-            shutil.chown(data, USER)
+        _give_to_server(data)
         primary = data / "primary"
-        _run("initdb", f"--pgdata={primary}", f"--username={USER}", "--auth=trust", "--locale=C", "--encoding=UTF8")
-        with (primary / "postgresql.conf").open("a") as settings:
-            settings.writelines(f"{name} = {value}\n" for name, value in SETTINGS.items())
+        if certificates is None:
+            _create(primary, SETTINGS, "--auth=trust")
+            url = f"postgresql://{USER}@127.0.0.1:{port}/postgres"
+        else:
+            url = _create_secured(primary, port, certificates)
         pids = {"primary": stack.enter_context(_server(primary, port, folder))}
-        _wait_for_answer(port, "SELECT 1", "1")
+        _wait_for_answer(url, "SELECT 1", "1")
         for number in range(1, standbys + 1):
             standby = data / f"standby-{number}"
-            _run("pg_basebackup", *_login(port), f"--pgdata={standby}", "--write-recovery-conf", "--checkpoint=fast")
+            _run(
+                "pg_basebackup", f"--dbname={url}", f"--pgdata={standby}", "--write-recovery-conf", "--checkpoint=fast"
+            )
             pids[standby.name] = stack.enter_context(_server(standby, port + number, folder))
         in_quorum = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum' AND state = 'streaming'"
-        _wait_for_answer(port, in_quorum, str(standbys))
-        yield Postgres(pids, port)
+        _wait_for_answer(url, in_quorum, str(standbys))
+        yield Postgres(pids, port, url)
+
+
+def _create(data: Path, settings: Mapping[str, str], *options: str) -> None:
+    _run("initdb", f"--pgdata={data}", f"--username={USER}", "--locale=C", "--encoding=UTF8", *options)
+    with (data / "postgresql.conf").open("a") as file:
+        file.writelines(f"{name} = {value}\n" for name, value in settings.items())
+
+
+def _create_secured(data: Path, port: int, certificates: Certificates) -> str:
+    """Returns the URL, with which a client verifies the server's certificate."""
+    copies = Certificates(*(Path(shutil.copy(path, data.parent)) for path in certificates))
+    password = secrets.token_hex(16)
+    password_file = data.parent / "password"
+    password_file.write_text(password)
+    for path in (*copies, password_file):
+        _give_to_server(path)
+    tls = {"ssl": "on", "ssl_cert_file": f"'{copies.cert}'", "ssl_key_file": f"'{copies.key}'"}
+    _create(data, SETTINGS | tls, "--auth=scram-sha-256", f"--pwfile={password_file}")
+    rules = (f"hostssl {database} all 127.0.0.1/32 scram-sha-256\n" for database in ("all", "replication"))
+    (data / "pg_hba.conf").write_text("".join(rules))
+    options = urlencode({"sslmode": "verify-full", "sslrootcert": copies.ca}, quote_via=quote)
+    return f"postgresql://{USER}:{password}@127.0.0.1:{port}/postgres?{options}"
+
+
+def _give_to_server(path: Path) -> None:
+    if os.geteuid() == 0:
+        shutil.chown(path, USER)
 
 
 @contextlib.contextmanager
@@ -103,8 +135,16 @@ def _server(data: Path, port: int, logs: Path) -> Iterator[int]:
         server.wait(START_S_MAX)
 
 
-def _wait_for_answer(port: int, query: str, wanted: str) -> None:
-    command = [program_path("psql"), *_login(port), "--no-psqlrc", "--tuples-only", "--no-align", "--command", query]
+def _wait_for_answer(url: str, query: str, wanted: str) -> None:
+    command = [
+        program_path("psql"),
+        f"--dbname={url}",
+        "--no-psqlrc",
+        "--tuples-only",
+        "--no-align",
+        "--command",
+        query,
+    ]
     deadline = time.monotonic() + START_S_MAX
     while True:
         done = subprocess.run(command, capture_output=True, text=True, timeout=START_S_MAX, check=False)
@@ -122,15 +162,12 @@ def _run(name: str, *arguments: str) -> None:
         raise SystemExit(f"error: {name}: {done.stdout}{done.stderr}")
 
 
-def _login(port: int) -> list[str]:
-    return ["--host=127.0.0.1", f"--port={port}", f"--username={USER}"]
-
-
 def _as_server() -> dict[str, Any]:
     """Arguments for `subprocess`. PostgreSQL refuses to run as root."""
     if os.geteuid() != 0:
         return {}
-    return {"user": USER, "group": USER, "extra_groups": [], "cwd": "/"}
+    variables = os.environ | {"HOME": pwd.getpwnam(USER).pw_dir}  # libpq looks for certificates there
+    return {"user": USER, "group": USER, "extra_groups": [], "cwd": "/", "env": variables}
 
 
 def program_path(name: str) -> str:

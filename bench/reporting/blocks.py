@@ -99,7 +99,8 @@ def of_conduit(result: Result) -> dict[str, str]:
         f"The main endpoints of the example blog reach {_ratio_range(result, [*conduit.CELLS.values()], 32)} times "
         "their rate on PostgreSQL, with 32 concurrent requests."
     )
-    return {"conduit": table, "readme-conduit": summary}
+    setup = "Both databases require TLS, also between their servers, and a token or a password."
+    return {"conduit": f"{table}\n\n{setup}", "readme-conduit": summary}
 
 
 def _ratio_range(result: Result, cells: Sequence[Cell], callers: int) -> str:

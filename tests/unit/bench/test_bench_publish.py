@@ -159,7 +159,7 @@ def test_summaries_repeat_no_rate_of_the_postgresql_table(results):
 def test_losses_of_conduit_are_published(results):
     blocks = of_page(results)
     assert "| feed, 32 | 160 | 0.08 |" in blocks["conduit"]
-    assert "0.04 to 0.12 times" in blocks["readme-conduit"]
+    assert "0.04 to 0.16 times" in blocks["readme-conduit"]
 
 
 def test_different_responses_fail_the_conduit_part():
