@@ -42,6 +42,7 @@ __all__ = [
     "ROLE_LEADER",
     "ROLE_PRE_CANDIDATE",
     "TIME_BOUNDS_US",
+    "Admission",
     "CallRows",
     "ClientTls",
     "FailpointReached",
@@ -654,6 +655,33 @@ class RpcStats:
     packed_messages_out: int
 
 @final
+class Admission:
+    """Decides which request starts next, and which is refused (`native/src/admission.rs`). A request is known by its
+    ticket. `now_ms` is the time on a clock of the caller that never goes back."""
+
+    def __new__(cls, capacity: int) -> Admission: ...
+    def push(
+        self,
+        lane: tuple[int, int],
+        running_max: int | None,
+        cost: int,
+        timeout_ms: float,
+        is_later_page: bool,
+        now_ms: float,
+    ) -> int:
+        """Add a request, and return its ticket. `running_max` lowers the limit of a new lane."""
+    def pop(self, now_ms: float) -> tuple[int, int | None] | None:
+        """The next verdict: a ticket, and None if it starts. A refusal has the wait in milliseconds that caused it."""
+    def try_extend(self, ticket: int, cost: int) -> bool:
+        """Add to the cost of a running request, if that much is free."""
+    def leave(self, ticket: int, now_ms: float) -> None:
+        """End a request, whether it waits, runs or was refused."""
+    def used(self) -> int:
+        """The cost of all running requests."""
+    def due_ms(self) -> int | None:
+        """When to call `pop` even if nothing else happens."""
+
+@final
 class FastPathRouter:
     """Answers plain gets, puts, deletes and batches of a gateway without Python. It sends them to the leaders of their
     shards by the links of a hub. Calls that it cannot finish come from `RpcServer.poll`, with the attempts so far.
@@ -730,13 +758,12 @@ class FastPathRouter:
         """Count a request that Python handles. (0, 0) if both rates allow it. Otherwise the milliseconds until the
         tenant's rate allows one, and until the principal's does."""
     def limit_pages(self, rows_max: int, page_bytes_max: int, bytes_max: int) -> None:
-        """Serve scans of one shard from now on. The first two limits are for one page. `bytes_max` is the memory of all
-        pages, here and in Python. With `rows_max` 0, Python makes all pages."""
-    def reserve_page(self, bytes: int) -> bool:
-        """Reserve memory for a page that Python makes. False if other pages leave no room."""
-    def release_page(self, bytes: int) -> None: ...
+        """Serve scans of one shard from now on. The first two limits are for one page. `bytes_max` is the memory of the
+        router's pages. With `rows_max` 0, Python makes all pages."""
+    def set_stalled(self, table: str, is_stalled: bool) -> None:
+        """Python makes all pages of a stalled table."""
     def page_bytes(self) -> int:
-        """The memory that is reserved for all pages."""
+        """The memory that is reserved for the router's pages."""
     def calls_open(self) -> int: ...
     def bytes_open(self) -> int:
         """The bytes of all keys and values in open calls."""

@@ -4,7 +4,7 @@
 //!
 //! 1. `hash`, `limits`, `locks`, `memory`, `metrics`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: shared basics.
 //! 2. `appender`, `io`, `messages`, `tls`: appends to files, the I/O thread, typed protobuf messages, TLS configuration.
-//! 3. `chain`: certificate chain checks.
+//! 3. `admission`, `chain`: admission control at a gateway, certificate chain checks.
 //! 4. `raft`: all replicas of a process, and their log. Entries are opaque to it.
 //! 5. `kv`: the formats of entries and rows, and the loops over a batch of them.
 //! 6. `fast_path`: the decisions for requests that bypass Python. It does no I/O.
@@ -12,6 +12,7 @@
 //! 8. `rpc`: the gRPC server.
 //! 9. `py`: the Python binding.
 
+pub mod admission;
 pub mod appender;
 pub mod chain;
 pub mod fast_path;

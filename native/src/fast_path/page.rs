@@ -21,26 +21,25 @@ use std::sync::Arc;
 /// Also bounds counts and small pages, which memory does not.
 const ROUTED_PAGES_MAX: u64 = 128;
 
-/// The limits of pages, and the memory that is reserved for them here and in Python.
+/// The limits of pages, and the memory that is reserved for the router's.
 #[derive(Debug, Default)]
 pub struct Pages {
     /// 0: Python makes all pages.
     pub rows_max: u64,
     pub page_bytes_max: u64,
     pub bytes_max: u64,
-    pub python_bytes: u64,
     routed: Arc<InFlight>,
 }
 
 impl Pages {
     pub fn bytes(&self) -> u64 {
-        self.python_bytes + self.routed.now().1
+        self.routed.now().1
     }
 
-    /// Whether the router should begin another page, which may reserve twice its size. Half of the memory is for Python.
+    /// Whether the router should begin another page, which may reserve twice its size.
     pub fn admits_routed(&self) -> bool {
         let (pages, bytes) = self.routed.now();
-        pages == 0 || (pages < ROUTED_PAGES_MAX && bytes + 2 * self.page_bytes_max <= self.bytes_max / 2)
+        pages == 0 || (pages < ROUTED_PAGES_MAX && bytes + 2 * self.page_bytes_max <= self.bytes_max)
     }
 
     /// The most rows and bytes of this request's page.

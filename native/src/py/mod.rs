@@ -1,5 +1,6 @@
 //! The Python module `flotta_native`. `flotta_native.pyi` documents it, and a test compares the two.
 
+mod admission;
 mod appender;
 mod changes;
 mod disk;
@@ -147,6 +148,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<rpc::RpcServer>()?;
     module.add_class::<link::LinkStats>()?;
     module.add_class::<link::LinkHub>()?;
+    module.add_class::<admission::Admission>()?;
     module.add_class::<router::FastPathRouter>()?;
     module.add_class::<lanes::FastPathLanes>()?;
     module.add_class::<get_run::GetRun>()?;

@@ -202,15 +202,13 @@ impl FastPathRouter {
         pages.bytes_max = bytes_max;
     }
 
-    fn reserve_page(&self, bytes: u64) -> bool {
-        let pages = &mut self.driver.lock().pages;
-        let has_capacity = pages.has_capacity(bytes);
-        pages.python_bytes += if has_capacity { bytes } else { 0 };
-        has_capacity
-    }
-
-    fn release_page(&self, bytes: u64) {
-        self.driver.lock().pages.python_bytes -= bytes;
+    fn set_stalled(&self, table: &str, is_stalled: bool) {
+        let tables = &mut self.driver.lock().stalled_tables;
+        if is_stalled {
+            tables.insert(table.into());
+        } else {
+            tables.remove(table);
+        }
     }
 
     fn page_bytes(&self) -> u64 {

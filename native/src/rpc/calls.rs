@@ -7,11 +7,11 @@ use super::call::{Call, Kind, Next, Phase};
 use super::inbox::Unary;
 use super::piped::{is_piped, NewRequest, Origin, PipedRequests};
 use super::pipeline::{read_frame, PipelineRequest};
-use super::scan_queue::Verdict;
 use super::server::Server;
 use super::status::{Status, DEADLINE_EXCEEDED, INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use super::unary::UnaryRequest;
 use super::writer::Outcome;
+use crate::admission::Verdict;
 use crate::fast_path::job::CallAttempts;
 use crate::locks::lock;
 use bytes::Bytes;
@@ -210,8 +210,8 @@ impl Calls {
         }
     }
 
-    pub fn park(&mut self, id: u64) {
-        self.with_request(id, UnaryRequest::park);
+    pub fn park(&mut self, id: u64, server: &Server) {
+        self.with_request(id, |request| request.park(server));
     }
 
     pub fn fall_back(&mut self, id: u64, server: &Server, unary: Unary) {
@@ -231,18 +231,19 @@ impl Calls {
         }
     }
 
-    /// Start or refuse the scans whose turn has come.
-    pub fn start_scans(&mut self, now: Instant, server: &Server) {
-        let Some(fast_path) = &server.fast_path else { return };
+    /// Start or refuse the scans whose turn has come. Returns when to call this again, by `Server::now_us`.
+    pub fn start_scans(&mut self, server: &Server) -> Option<u64> {
+        let fast_path = server.fast_path.as_ref()?;
         while !lock(&server.scans).is_idle() {
             let has_capacity = fast_path.lock().pages.admits_routed();
-            let verdict = lock(&server.scans).pop(now, has_capacity, |unary| unary.conn.share.has_turn(0));
+            let has_turn = |unary: &Unary| unary.conn.share.has_turn(0);
+            let verdict = lock(&server.scans).pop(server.now_us(), has_capacity, has_turn);
             match verdict {
-                None => return,
+                None => return lock(&server.scans).due_us(),
                 Some(Verdict::Start(unary)) => {
                     self.with_request(unary.call, |request| request.start(server, unary))
                 }
-                Some(Verdict::Refuse(unary)) => {
+                Some(Verdict::Refuse(unary, _)) => {
                     server.notices.note("calls_wait", &unary.conn.peer.address);
                     let text =
                         "the cluster is overloaded: too many scans and queries are waiting at this gateway";
@@ -251,6 +252,7 @@ impl Calls {
                 }
             }
         }
+        None
     }
 
     // ---- pipelines

@@ -5,7 +5,7 @@
 //! - A call: `calls` has all of them, `call` is one, `reader` and `writer` are its two directions.
 //! - Many requests on one stream: `pipeline`, `piped` and `gathering`.
 //! - Dispatch to Python: `unary`, `inbox`, `fair`.
-//! - Limits: `limits`, `share`, `scan_queue`.
+//! - Limits: `limits`, `share`. Scans and queries also wait for `admission`.
 //!
 //! Invariants: Python answers each call that it was given, or is notified that the call has ended. `limits` bounds the
 //! memory that clients can occupy. A call ends after `stall_ms` if its client leaves a message unfinished or a reply
@@ -30,7 +30,6 @@ pub mod pipeline;
 pub mod plaintext;
 pub mod reader;
 pub mod router_driver;
-pub mod scan_queue;
 pub mod server;
 pub mod share;
 pub mod stats;

@@ -15,10 +15,10 @@ use super::pipeline;
 use super::plaintext::PlaintextHosts;
 use super::reader::Reader;
 use super::router_driver::RouterDriver;
-use super::scan_queue::ScanQueue;
 use super::stats::{Counters, Notices};
 use super::status::{Status, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use super::writer::{Outcome, Writer};
+use crate::admission::Admission;
 use crate::fast_path::job::CallAttempts;
 use crate::fast_path::request::Method as RoutedMethod;
 use crate::link::hub::Hub;
@@ -83,7 +83,8 @@ pub struct Server {
     pub links: Option<Arc<Hub>>,
     /// The fast path's router, which answers many unary calls without Python.
     pub fast_path: Option<Arc<RouterDriver>>,
-    pub scans: Mutex<ScanQueue<Unary>>,
+    /// The router accounts for their memory, so they have no cost here.
+    pub scans: Mutex<Admission<Unary>>,
     /// By method: set for the scans and queries that the router may answer.
     pub scan_methods: Vec<Option<RoutedMethod>>,
     routes: HashMap<Box<str>, Route>,
@@ -135,7 +136,7 @@ impl Server {
             plaintext_hosts: PlaintextHosts::default(),
             links,
             fast_path,
-            scans: Mutex::default(),
+            scans: Mutex::new(Admission::new(0)),
             scan_methods: methods.iter().map(|(path, _)| scan_method(path)).collect(),
             timed: methods.iter().map(|(path, _)| (path.as_str().into(), Times::default())).collect(),
             routes: methods.into_iter().enumerate().map(route).collect(),
@@ -155,6 +156,10 @@ impl Server {
 
     pub fn now_ms(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
+    }
+
+    pub fn now_us(&self) -> u64 {
+        self.began.elapsed().as_micros() as u64
     }
 
     // ---- called by any thread
@@ -424,8 +429,9 @@ impl Server {
         let now = Instant::now();
         let due = calls.ring(now, self);
         let of_replies = calls.write_replies(now, self);
-        calls.start_scans(now, self); // last, because each step above may add or end scans
-        due.into_iter().chain(of_replies).min()
+        let of_scans = calls.start_scans(self); // last, because each step above may add or end scans
+        let of_scans = of_scans.and_then(|due_us| self.began.checked_add(Duration::from_micros(due_us)));
+        due.into_iter().chain(of_replies).chain(of_scans).min()
     }
 
     fn carry_out(&self, calls: &mut Calls, command: Command) {
@@ -435,7 +441,7 @@ impl Server {
             Command::Send(id, framed) => calls.with(id, self, |call| call.send(framed)),
             Command::Head(id, headers) => calls.with(id, self, |call| call.send_head(headers)),
             Command::Credit(id, bytes) => calls.with(id, self, |call| call.reader.credit(self, bytes)),
-            Command::Park(id) => calls.park(id),
+            Command::Park(id) => calls.park(id, self),
             Command::Back(id, unary) => calls.fall_back(id, self, *unary),
             Command::More(id, tried) => calls.report_attempts(id, self, *tried),
         }

@@ -6,8 +6,8 @@
 use super::connection::Conn;
 use super::headers::Metadata;
 use super::inbox::Unary;
-use super::scan_queue::{LaneKey, Page, Place};
 use super::server::Server;
+use crate::admission::{Request, LANE_RUNNING_MAX};
 use crate::fast_path::job::CallAttempts;
 use crate::fast_path::scan_call::{has_page_token, table_hash};
 use crate::locks::lock;
@@ -34,8 +34,9 @@ pub struct UnaryRequest {
     handler: Handler,
     /// The request counts as one of its connection's requests in progress.
     is_active: bool,
-    /// Its place in the queue of scans, until it ends or the router leaves it to Python.
-    scan: Option<Place>,
+    /// Its ticket in the queue of scans, until it ends or is parked. A scan keeps it in Python, so that an overload
+    /// there is refused before it costs anything.
+    scan: Option<u64>,
     /// Its id, once the router has left it to Python. The router waits for late replies until Python answers.
     fallback: Option<u64>,
 }
@@ -68,10 +69,15 @@ impl UnaryRequest {
         match server.scan_methods[self.method as usize] {
             None => self.start(server, unary),
             Some(method) => {
-                let lane =
-                    LaneKey { connection: self.conn.number, table_hash: table_hash(method, &unary.message) };
-                let page = if has_page_token(method, &unary.message) { Page::Later } else { Page::First };
-                self.scan = Some(lock(&server.scans).push(lane, page, unary, deadline, Instant::now()));
+                let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+                let request = Request {
+                    lane: (self.conn.number, table_hash(method, &unary.message)),
+                    running_max: LANE_RUNNING_MAX,
+                    cost: 0,
+                    timeout_us: left.and_then(|left| left.as_micros().try_into().ok()).unwrap_or(u64::MAX),
+                    is_later_page: has_page_token(method, &unary.message),
+                };
+                self.scan = Some(lock(&server.scans).push(request, |_| unary, server.now_us()));
             }
         }
     }
@@ -88,26 +94,15 @@ impl UnaryRequest {
         match left {
             None => self.handler = Handler::FastPath,
             Some(unary) => {
-                // A scan that only lacks its turn keeps its place, or its whole lane would follow it to Python.
-                if has_turn {
-                    self.leave_scan_queue(server);
-                }
                 self.handler = Handler::Python;
                 server.inbox.lock().push(unary);
             }
         }
     }
 
-    fn leave_scan_queue(&mut self, server: &Server) {
-        if let Some(place) = self.scan.take() {
-            lock(&server.scans).leave(place, Instant::now());
-        }
-    }
-
     /// Give Python a request that the fast path's router could not answer.
     pub fn fall_back(&mut self, server: &Server, unary: Unary) {
         if self.handler == Handler::FastPath {
-            self.leave_scan_queue(server);
             self.handler = Handler::Python;
             self.fallback = Some(unary.call);
             server.inbox.lock().push_again(unary);
@@ -132,20 +127,19 @@ impl UnaryRequest {
     }
 
     pub fn answered(&mut self, server: &Server, reply_bytes: usize) {
-        self.leave_scan_queue(server);
+        self.park(server);
         if let (Some(call), Some(fast_path)) = (self.fallback.take(), &server.fast_path) {
             fast_path.forget(call);
         }
         if self.handler != Handler::Unassigned {
             self.handler = Handler::Unassigned;
             server.note_time(self.method, self.opened.elapsed());
-            self.park();
             self.conn.share.note_reply(reply_bytes);
         }
     }
 
     pub fn end(&mut self, server: &Server, call: u64) {
-        self.leave_scan_queue(server);
+        self.park(server);
         let handler = take(&mut self.handler);
         if handler == Handler::Unassigned {
             return;
@@ -153,7 +147,6 @@ impl UnaryRequest {
         // The time of an unanswered request is noted, too, whether its client or its deadline has ended it. Otherwise
         // the slowest requests would be missing.
         server.note_time(self.method, self.opened.elapsed());
-        self.park();
         if let Some(fast_path) = &server.fast_path {
             fast_path.forget(call); // Python may wait for further attempts
         }
@@ -163,7 +156,10 @@ impl UnaryRequest {
     }
 
     /// The request is no longer in progress, and no other request of its connection waits for it.
-    pub fn park(&mut self) {
+    pub fn park(&mut self, server: &Server) {
+        if let Some(ticket) = self.scan.take() {
+            lock(&server.scans).leave(ticket, server.now_us());
+        }
         if take(&mut self.is_active) {
             self.conn.share.end_call();
         }

@@ -117,8 +117,9 @@ class GatewayCore:
     def _new_scanner(self, admission: TenantRates | None) -> Scanner:
         settings = self._settings
         router = self.fast_path.router
-        router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
-        return Scanner(self.dispatcher, self.maps, self._clock, router, admission, settings.scan_bytes_max)
+        bytes_max = settings.scan_bytes_max // 2  # for each of the two
+        router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, bytes_max)
+        return Scanner(self.dispatcher, self.maps, self._clock, router, admission, bytes_max)
 
     def _face_context(self, metrics: Callable[[], Awaitable[bytes]]) -> FaceContext:
         return FaceContext(

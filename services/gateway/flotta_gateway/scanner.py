@@ -8,7 +8,8 @@ The native router makes most pages of `Kv/Scan`, with one request for each node 
 must agree with this module.
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds
-meanwhile, and is released with the page; no page takes longer than its deadline; a page that failed returns no rows.
+meanwhile, and is released with the page, or while it waits for a shard (`turns.py`); no page takes longer than its
+deadline; a page that failed returns no rows.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
 
-from flotta_cluster.errors import RateLimited, Unavailable
+from flotta_cluster.errors import Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, is_within_one_tag, key_hash, table_of, tag_of
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
@@ -30,6 +31,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, ScanPart, ScanRange
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
 
+from flotta_gateway.admission import AdmissionQueue, Lane
 from flotta_gateway.core.scans import (
     PagePlan,
     PageRows,
@@ -41,18 +43,20 @@ from flotta_gateway.core.scans import (
     share_of,
     skip_positions,
 )
-from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
+from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
 from flotta_gateway.dispatch.call import Caller, Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.dispatch.node_call import Submit, answers_to
 from flotta_gateway.dispatch.shard_calls import ShardCall
-from flotta_gateway.page_queue import LANE_RUNNING_MAX, LaneKey, PageQueue, Permit
 from flotta_gateway.settings import SCAN_BYTES_DEFAULT
 from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.turns import StalledShards, Turn
 
 COUNTED_SHARDS_MAX: Final = 16
 """By all row counts of one lane. More would queue at the nodes, be cut short there, and have to count again."""
 ROW_COUNTS_MIN: Final = 2  # may run in one lane, however many shards each has
+PAGE_COST_MIN: Final = 1 << 20  # a count needs no memory, but must not flood the nodes either
+SHARD_COST_MIN: Final = 128 << 10
 _JITTER: Final = 0.5
 _NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"
 SHARDS_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
@@ -76,6 +80,7 @@ class ScanPage:
     rows: Sequence[Row] = ()
     count: int = 0
     rest: bytes = b""
+    has_waited: bool = False  # for a shard
 
 
 class ScanSource(Protocol):
@@ -86,7 +91,7 @@ class ScanSource(Protocol):
         ...
 
     async def ask(
-        self, residues: Sequence[Residue], requests: Sequence[Operation], deadline_ms: float
+        self, residues: Sequence[Residue], requests: Sequence[Operation], deadline_ms: float, submit: Submit
     ) -> list[ScanPart]:
         """The answers of all shards. Raises `RequestFailed` if one is missing."""
         ...
@@ -113,17 +118,17 @@ class _LiveShards:
         return {key_hash(tag_of(plan.start))}
 
     async def ask(
-        self, residues: Sequence[Residue], requests: Sequence[Operation], deadline_ms: float
+        self, residues: Sequence[Residue], requests: Sequence[Operation], deadline_ms: float, submit: Submit
     ) -> list[ScanPart]:
         make = [
             partial(ShardCall, self.table, index, request, deadline_ms)
             for (index, _), request in zip(residues, requests, strict=True)
         ]
-        return [ScanPart.FromString(part) for part in await answers_to(self.scanner.dispatcher, make)]
+        return [ScanPart.FromString(part) for part in await answers_to(self.scanner.dispatcher, make, submit)]
 
 
 class Scanner:
-    """Makes pages, on the event loop. The router accounts for the memory of its own pages and of these."""
+    """Makes pages, on the event loop. `bytes_max` is their memory; the router has its own."""
 
     def __init__(
         self,
@@ -132,9 +137,10 @@ class Scanner:
         clock: Clock,
         router: FastPathRouter,
         admission: TenantRates | None = None,
-        bytes_max: int = SCAN_BYTES_DEFAULT,
+        bytes_max: int = SCAN_BYTES_DEFAULT // 2,
     ) -> None:
-        self.queue = PageQueue(bytes_max // 2, clock)  # the other half is for the router
+        self.queue = AdmissionQueue(clock, bytes_max)
+        self.stalled = StalledShards(router)
         self.dispatcher = dispatcher
         self.maps = maps
         self.clock = clock
@@ -144,7 +150,10 @@ class Scanner:
     @property
     def bytes_open(self) -> int:
         """The memory that is reserved for pages."""
-        return self._router.page_bytes()
+        return self._router.page_bytes() + self.queue.rule.used()
+
+    def turn(self, deadline_ms: float) -> Turn:
+        return Turn(self.queue, self.stalled, self.dispatcher, self.maps, deadline_ms)
 
     @asynccontextmanager
     async def page(
@@ -169,31 +178,25 @@ class Scanner:
             yield ScanPage()
             return
         pauses = 0
-        work = _PageWork(self, source or _LiveShards(self, table), template, deadline_ms, table, client, continues)
+        turn = self.turn(deadline_ms)
+        source = source or _LiveShards(self, table)
+        work = _PageWork(self, turn, source, template, deadline_ms, table, client, continues)
         try:
-            while (found := await work.page(plan)) is None:
-                work.end()
+            while (found := await turn.run(partial(work.page, plan))) is None:
+                turn.release()
                 await self.pause(pauses, deadline_ms, SHARDS_CHANGING)
                 pauses += 1
             if counts_keys:
                 read = next((table_of(part.shard_id) for part in found.parts), ALL_TABLES)
                 self.dispatcher.permissions.count_scanned(read, found.count, self.clock.monotonic_ms())
-            yield found
+            yield replace(found, has_waited=True) if turn.stops else found
         finally:
-            work.end()
+            turn.release()
 
     def admit(self, caller: Caller) -> None:
         """Raise RateLimited if the caller is over its rate."""
         if self._admission is not None:
             self._admission.admit(caller)
-
-    def take(self, size: int) -> None:
-        """Reserve memory. Raises RateLimited if other pages leave no room."""
-        if not self._router.reserve_page(size):
-            raise RateLimited("too many scans are open on this gateway", retry_after_ms=OVERLOAD_RETRY_AFTER_MS)
-
-    def give_back(self, size: int) -> None:
-        self._router.release_page(size)
 
     async def shards(self, name: str, deadline_ms: float) -> int:
         """The number of shards of a table, as soon as that is known."""
@@ -224,24 +227,15 @@ class _PageWork:
     """Makes one page."""
 
     scanner: Scanner
+    turn: Turn
     source: ScanSource
     template: Operation
     deadline_ms: float
     table: str
     client: str
     continues: bool
-    _permit: Permit | None = None
     _row_bytes: int = 0  # reserved for one large row
-    _bytes: int = 0
     _tag_hashes: set[int] | None = None  # set if each key of the range has one of these hashes
-
-    def end(self) -> None:
-        """Release the memory of the page."""
-        size, self._bytes = self._bytes, 0
-        self.scanner.give_back(size)
-        if self._permit is not None:
-            self.scanner.queue.release(self._permit)
-            self._permit = None
 
     async def page(self, plan: PagePlan) -> ScanPage | None:
         """The page; None if shards were split or merged meanwhile."""
@@ -272,7 +266,7 @@ class _PageWork:
         order of the scan, at which a shard has stopped. Shards that got further count again, up to that key."""
         every = await self._residues(plan)
         piece = plan.piece(len(every))
-        running_max = LANE_RUNNING_MAX if piece.index_id else max(ROW_COUNTS_MIN, COUNTED_SHARDS_MAX // len(every))
+        running_max = None if piece.index_id else max(ROW_COUNTS_MIN, COUNTED_SHARDS_MAX // len(every))
         await self._reserve(every, len(every) * plan.heads_bytes, running_max)
         parts = await self._complete(every, piece)
         while (least := frontier(plan, parts)) is not None:
@@ -361,29 +355,18 @@ class _PageWork:
             request = Operation(scan=scan)
             request.MergeFrom(self.template)
             requests.append(request)
-        return await self.source.ask(residues, requests, self.deadline_ms)
+        return await self.source.ask(residues, requests, self.deadline_ms, self.turn.submit)
 
-    async def _reserve(self, residues: Sequence[Residue], size: int, running_max: int = LANE_RUNNING_MAX) -> None:
+    async def _reserve(self, residues: Sequence[Residue], size: int, running_max: int | None = None) -> None:
         """Wait for a turn to ask these shards, with `size` bytes of memory. It replaces what the page had reserved."""
-        self.end()
-        lane = LaneKey(self.client, (self.table, len(residues), *residues[:1]), running_max)
-        self._permit = await self.scanner.queue.acquire(
-            lane, size, len(residues), self.deadline_ms, continues=self.continues
-        )
-        if size:
-            self._take(size)
+        cost_min = min(max(PAGE_COST_MIN, len(residues) * SHARD_COST_MIN), self.scanner.queue.capacity // 4)
+        lane = Lane(self.client, self.table, running_max)
+        await self.turn.acquire(lane, max(size, cost_min), continues=self.continues)
 
     def _reserve_row(self) -> None:
         """Waiting with the memory that the page has could deadlock, so it starts over if there is no more."""
-        if self._row_bytes:
-            return
-        if self._permit is None or not self.scanner.queue.try_extend(self._permit, VALUE_BYTES_MAX):
+        if not self._row_bytes and not self.turn.try_extend(VALUE_BYTES_MAX):
             raise _LargeRow
-        self._take(VALUE_BYTES_MAX)
-
-    def _take(self, size: int) -> None:
-        self.scanner.take(size)
-        self._bytes += size
 
 
 def _check_same(residue: Residue, part: ScanPart) -> None:

@@ -25,10 +25,11 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
+from flotta_gateway.admission import Lane
 from flotta_gateway.core.scans import Residue, is_partition, missing_residues
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
+from flotta_gateway.dispatch.node_call import RequestFailed, Submit, answers_to
 from flotta_gateway.dispatch.shard_calls import NO_ROWS, ShardCall
 from flotta_gateway.scanner import Scanner
 
@@ -48,7 +49,7 @@ class _OpenView(ShardCall):
 
     def accepts_backoff(self, failure: Failure) -> bool:
         """The writers of other shards do not wait for one that is down. Following a leader hint takes one backoff."""
-        return not self._is_strict or self.history.pauses == 1
+        return self.history.pauses == 1 if self._is_strict else super().accepts_backoff(failure)
 
 
 class _ViewCall(ShardCall):
@@ -82,13 +83,13 @@ class TableSnapshots:
         RequestFailed is raised."""
         return (await self.open_at(table, deadline_ms))[0]
 
-    async def open_cut(self, tables: Sequence[str], deadline_ms: float) -> list[Snapshot]:
+    async def open_cut(self, tables: Sequence[str], deadline_ms: float, client: str) -> list[Snapshot]:
         """Like `open` for each table, but the views have each transaction across shards whole or not at all. Those
         pause until all views are open, and each shard then confirms that it has had none since its view."""
         request = pb.Operation(kind=pb.OPEN_VIEW, cut=True, cut_spans_tables=len(tables) > 1)
         for pauses in count():
-            opened = await asyncio.gather(*(self._open_views(table, request, deadline_ms) for table in tables))
-            snapshots = self._whole_snapshots(opened)
+            opened = await self._open_tables(tables, request, deadline_ms, client)
+            snapshots = [table.snapshot for table in opened]
             # An older node does not hold a table with one shard, but it can confirm the view.
             held = {view.view for table in opened for view in table.views if view.is_held or len(tables) > 1}
             parts = [part for snapshot in snapshots for part in snapshot.parts if part.view in held]
@@ -116,12 +117,32 @@ class TableSnapshots:
 
     async def open_at(self, table: str, deadline_ms: float) -> tuple[Snapshot, dict[Residue, int]]:
         """Like `open`, with the revision of each view."""
-        await self._scanner.shards(table, deadline_ms)
-        opened = await self._open_views(table, pb.Operation(kind=pb.OPEN_VIEW), deadline_ms)
+        (opened,) = await self._open_tables([table], pb.Operation(kind=pb.OPEN_VIEW), deadline_ms)
         revisions = {(view.shard_index, view.shard_count): view.revision for view in opened.views}
-        return self._whole_snapshots([opened])[0], revisions
+        return opened.snapshot, revisions
 
-    async def _open_views(self, table: str, request: pb.Operation, deadline_ms: float) -> _TableViews:
+    async def _open_tables(
+        self, tables: Sequence[str], request: pb.Operation, deadline_ms: float, client: str = ""
+    ) -> list[_TableViews]:
+        """Open all views. A request that times out halfway leaves its views to expire, so it waits for a turn."""
+        turn = self._scanner.turn(deadline_ms)
+
+        async def open_all() -> list[_TableViews]:
+            await turn.acquire(Lane(client, tuple(tables)))
+            opened = await asyncio.gather(
+                *(self._open_views(name, request, deadline_ms, turn.submit) for name in tables)
+            )
+            self._check_whole(opened)
+            return opened
+
+        try:
+            return await turn.run(open_all)
+        finally:
+            turn.release()
+
+    async def _open_views(
+        self, table: str, request: pb.Operation, deadline_ms: float, submit: Submit | None = None
+    ) -> _TableViews:
         """While a table splits, the map's number of shards leaves out the children, so they are found by the keys that
         their parents no longer have."""
         try:
@@ -133,7 +154,7 @@ class TableSnapshots:
         while wanted and asked.isdisjoint(wanted):
             make = [partial(_OpenView, table, index, request, deadline_ms) for index in wanted]
             names = {node.address: name for name, node in self._scanner.maps.current.nodes.items()}
-            for answer in await answers_to(self._dispatcher, make, failures=True):
+            for answer in await answers_to(self._dispatcher, make, submit, failures=True):
                 if isinstance(answer, Failure):
                     failures.append(answer)
                     continue
@@ -150,12 +171,12 @@ class TableSnapshots:
             wanted = [] if failures else [index for index, _ in missing_residues(_parts_of(snapshot)) or ()]
         return opened
 
-    def _whole_snapshots(self, opened: Sequence[_TableViews]) -> list[Snapshot]:
+    def _check_whole(self, opened: Sequence[_TableViews]) -> None:
         """If a view is missing, close the others and raise the reason."""
         snapshots = [table.snapshot for table in opened]
         failures = [f for table in opened for f in table.failures]
         if not failures and all(map(_is_whole, snapshots)):
-            return snapshots
+            return
         self._discard(snapshots)
         if failures:
             raise RequestFailed(failures[0])
@@ -255,7 +276,7 @@ class SnapshotShards:
         return list(self.parts)
 
     async def ask(
-        self, residues: Sequence[Residue], requests: Sequence[pb.Operation], deadline_ms: float
+        self, residues: Sequence[Residue], requests: Sequence[pb.Operation], deadline_ms: float, submit: Submit
     ) -> list[pb.ScanPart]:
         make: list[Callable[[Callable[[Any], None]], GatewayCall]] = []
         for residue, request in zip(residues, requests, strict=True):
@@ -268,7 +289,7 @@ class SnapshotShards:
             request.view = part.view
             make.append(partial(_ViewCall, route, request, deadline_ms))
         try:
-            return [pb.ScanPart.FromString(answer) for answer in await answers_to(self.dispatcher, make)]
+            return [pb.ScanPart.FromString(answer) for answer in await answers_to(self.dispatcher, make, submit)]
         except RequestFailed as failed:
             if self.is_own and failed.failure.code is KvCode.PRECONDITION_FAILED:
                 raise Unavailable(failed.failure.message) from failed

@@ -19,7 +19,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
 
 from flotta_gateway.core.scans import Residue, missing_residues
-from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.dispatch.node_call import RequestFailed, Submit
 from flotta_gateway.snapshots import SnapshotShards, TableSnapshots
 
 PAUSE_MS: Final = 500
@@ -94,14 +94,15 @@ class StrictShards:
                 self._keys.setdefault((table_key_hash(self._table_id, key) % count, count), []).append(key)
 
     async def ask(
-        self, residues: Sequence[Residue], requests: Sequence[pb.Operation], deadline_ms: float
+        self, residues: Sequence[Residue], requests: Sequence[pb.Operation], deadline_ms: float, submit: Submit
     ) -> list[pb.ScanPart]:
         needed = dict(pair for pair in zip(residues, requests, strict=True) if self._is_needed(*pair))
         for residue, request in needed.items():
             if not self._views.parts[residue].view:
                 raise PreconditionFailed(f"the snapshot lacks shard {residue[0]}, which did not confirm it in time")
             request.keys.extend(self._keys.get(residue, ()))
-        parts = dict(zip(needed, await self._views.ask(list(needed), list(needed.values()), deadline_ms), strict=True))
+        answers = await self._views.ask(list(needed), list(needed.values()), deadline_ms, submit)
+        parts = dict(zip(needed, answers, strict=True))
         shard_id = next((part.shard_id for part in parts.values()), "")  # its table is charged for the rows
         return [
             parts.get((index, count)) or pb.ScanPart(shard_id=shard_id, shard_index=index, shard_count=count)

@@ -4,7 +4,6 @@ import random
 from types import SimpleNamespace
 
 import pytest
-from flotta_cluster.errors import RateLimited
 from flotta_cluster.hashing import key_hash
 from flotta_cluster.permissions import Right
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
@@ -172,17 +171,21 @@ def test_a_page_that_python_takes_over_counts_once(code):
     assert (world.router.take_counts()[-1], world.scanner.bytes_open) == (([], 0), 0)
 
 
-def test_python_and_the_router_share_the_memory_for_pages():
-    world = RoutedWorld(memory_bytes_max=3 * PAGE_BYTES)
-    world.scanner.take(PAGE_BYTES)
+def test_the_router_keeps_its_pages_within_their_memory():
+    world = RoutedWorld(memory_bytes_max=2 * PAGE_BYTES)
     assert [world.offer(call) for call in range(3)] == [True, True, False]
-    with pytest.raises(RateLimited):
-        world.scanner.take(1)
     world.router.forget(0, 0)
-    assert world.scanner.bytes_open == 2 * PAGE_BYTES
+    assert world.scanner.bytes_open == PAGE_BYTES
     assert len(world.responses()) == 1
-    world.scanner.give_back(PAGE_BYTES)
     assert world.scanner.bytes_open == 0
+
+
+def test_python_makes_the_pages_of_a_stalled_table():
+    world = RoutedWorld()
+    world.scanner.stalled.add("default", "shard-0", None)
+    assert not world.offer()
+    world.scanner.stalled.discard("default", "shard-0", None)
+    assert world.offer()
 
 
 def test_a_silent_node_leaves_python_half_of_the_time():

@@ -328,13 +328,11 @@ async def test_page_keeps_its_progress_through_expired_rows() -> None:
 
 async def test_memory_is_reserved_before_shards_are_queried() -> None:
     world = ScanWorld(MANY, 4, memory_bytes_max=5 << 20)
-    running = [asyncio.create_task(world.page()) for _ in range(3)]
-    pages = await asyncio.gather(*running)
-    assert sorted(page.status.code for page in pages) == [Status.OK, Status.RATE_LIMITED, Status.RATE_LIMITED]
-    refused = next(page for page in pages if page.status.code == Status.RATE_LIMITED)
-    assert refused.status.retry_after_ms > 0
-    assert len(world.asked) == 4
-    assert (await world.page()).status.code == Status.OK
+    reserved = []
+    world.script = lambda _: reserved.append(world.scanner.bytes_open)
+    pages = await asyncio.gather(*(world.page() for _ in range(3)))
+    assert [page.status.code for page in pages] == [Status.OK] * 3
+    assert reserved == [4 << 20] * 12
 
 
 async def test_cancelled_scan_leaks_nothing() -> None:

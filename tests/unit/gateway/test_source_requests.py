@@ -19,11 +19,10 @@ from tests.harness.manual_clock import ManualClock
 
 
 async def test_waiting_mirrors_leave_capacity_for_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    scanner = SimpleNamespace(give_back=lambda size: None)
     permissions = SimpleNamespace(are_enforced=False)
     settings, clock = SimpleNamespace(requests_max=4), ManualClock(monotonic_ms=500)
     watches = SimpleNamespace(memory=ReplyMemory(clock))
-    gateway = SimpleNamespace(settings=settings, scanner=scanner, permissions=permissions, clock=clock, watches=watches)
+    gateway = SimpleNamespace(settings=settings, permissions=permissions, clock=clock, watches=watches)
     requests, news = SourceRequests(cast("Any", gateway)), asyncio.Event()
     deadlines: list[float] = []
 

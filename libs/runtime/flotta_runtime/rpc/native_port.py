@@ -31,7 +31,7 @@ from flotta_runtime.rpc.native_answers import CODE_NUMBERS, Answers
 from flotta_runtime.rpc.native_calls import CallContext, HandledMethod, Pairs, StreamContext
 from flotta_runtime.rpc.native_stats import AttackLog, NativePortMetrics
 from flotta_runtime.rpc.native_turns import TurnServices, Unary
-from flotta_runtime.rpc.turn_service import TurnService
+from flotta_runtime.rpc.turn_service import PARK, TurnService
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import method_access
 from flotta_runtime.threads import to_thread
@@ -246,6 +246,7 @@ class NativePort:
 
     async def _answer(self, route: HandledMethod, number: int, message: bytes, context: CallContext) -> None:
         payload = None
+        PARK.set(context.park)
         try:
             payload = route.serialize(await route.behaviour(route.parse(message), context))
             code, details, trailers = context.status()

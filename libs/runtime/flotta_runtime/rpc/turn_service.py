@@ -20,8 +20,9 @@ The service guarantees:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flotta_cluster.errors import ServiceError
 
@@ -82,6 +83,15 @@ class Replier(Protocol):
     def fail(self, call: int, error: ServiceError) -> None:
         """Answer with the error's code, message and trailers, as in `flotta_cluster.grpc_errors`."""
         ...
+
+
+PARK: Final[ContextVar[Callable[[], None] | None]] = ContextVar("park", default=None)
+
+
+def park_call() -> None:
+    """Like `Replier.park`, for the unary call that the current task serves. Only the native transport needs it."""
+    if (park := PARK.get()) is not None:
+        park()
 
 
 class TurnService(Protocol):

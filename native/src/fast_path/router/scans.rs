@@ -23,7 +23,7 @@ impl<T> Router<T> {
         if !self.permissions.has(arrival.authorization, name, Kind::Scan, now_us) {
             return None;
         }
-        let table = self.tables.get(name)?;
+        let table = self.tables.get(name).filter(|_| !self.stalled_tables.contains(name))?;
         let targets: Vec<(u64, Arc<Route>, Vec<u8>)> = if page.is_in_one_shard(table) {
             let route = table.route(&page.start)?;
             let link = self.links.choose(&request, route)?;

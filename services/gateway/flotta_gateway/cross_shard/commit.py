@@ -24,7 +24,6 @@ from __future__ import annotations
 import asyncio
 import enum
 import itertools
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from copy import deepcopy
@@ -61,9 +60,11 @@ from flotta_proto.flotta.storage_pb2 import (
 )
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, CrossShardRequest, CrossShardResponse, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.rpc.turn_service import park_call
 from flotta_runtime.security.credentials import ALL_ALLOWED
 from google.protobuf.message import Message
 
+from flotta_gateway.admission import AdmissionQueue, Lane
 from flotta_gateway.core.shared_commits import may_concern_one_row, sharing_obstacle
 from flotta_gateway.cross_shard.outdated_queries import has_outdated_query
 from flotta_gateway.cross_shard.part_calls import (
@@ -92,7 +93,6 @@ from flotta_gateway.cross_shard.parts import (
 )
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.page_queue import LaneKey, PageQueue
 from flotta_gateway.permissions import Usage
 
 FINISH_MS: Final = 1_000  # after that, the shards ask the home
@@ -125,7 +125,7 @@ class CrossShardCommits:
         self._limits = RequestLimits(value_bytes_max=gateway.settings.value_bytes_max)
         self._fences: dict[int, int] = {}  # by group
         # Only lanes have a limit, so that attempts at a lost shard delay no others.
-        self._attempts = PageQueue(sys.maxsize, gateway.clock)
+        self._attempts = AdmissionQueue(gateway.clock)
 
     async def commit(
         self, request: CrossShardRequest, deadline_ms: float, lost: Reply | None = None, client: str = ""
@@ -207,7 +207,7 @@ class _Commit:
     def _random(self) -> bytes:
         return b"".join(int(self._gateway.jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
 
-    async def run(self, lost: pb.Attempt | None, attempts: PageQueue, client: str) -> CrossShardResponse:
+    async def run(self, lost: pb.Attempt | None, attempts: AdmissionQueue, client: str) -> CrossShardResponse:
         has_met_lock = False
         for retries in itertools.count():
             parts, map_version = await self._divide()
@@ -262,7 +262,7 @@ class _Commit:
     def _may_have_committed(self) -> bool:
         return self.in_doubt or bool(self._request.retry_table_id)
 
-    async def run_shared(self, lost: pb.Attempt | None, attempts: PageQueue, client: str) -> CrossShardResponse:
+    async def run_shared(self, lost: pb.Attempt | None, attempts: AdmissionQueue, client: str) -> CrossShardResponse:
         try:
             return await self.run(lost, attempts, client)
         except _MustWithdraw:
@@ -294,13 +294,13 @@ class _Commit:
         raise AssertionError("only a verdict or an error ends the retries")
 
     def _admission(
-        self, attempts: PageQueue, client: str, parts: Sequence[ShardPart]
+        self, attempts: AdmissionQueue, client: str, parts: Sequence[ShardPart]
     ) -> AbstractAsyncContextManager[None]:
         """A request that has reserved its keys does not wait again, because others wait for it."""
         if self._ticket:
             return nullcontext()
         groups = frozenset(part.group for part in parts)
-        return attempts.turn(LaneKey(client, groups, ATTEMPTS_MAX), self._deadline_ms)
+        return attempts.turn(Lane(client, groups, ATTEMPTS_MAX), self._deadline_ms)
 
     async def _conclude(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
         """Respond with a commit or a conflict."""
@@ -448,6 +448,7 @@ class _Commit:
             suspects = [part for part in parts if self._gateway.dispatcher.is_suspect(part.group)]
             if not suspects:
                 return True
+            park_call()
             answers = await self._ask(FINISH, [(part, ordered_abort(b"")) for part in suspects])
             for part, answer in zip(suspects, answers, strict=True):
                 if self._is_gone(part):

@@ -21,6 +21,7 @@ from flotta_gateway.dispatch.dispatcher import Dispatcher
 T = TypeVar("T")
 RequestCalls = tuple[Sequence[GatewayCall], Sequence[GatewayCall]]
 """All calls of one request, and those of them to submit at once. The others wait for an answer to one of these."""
+Submit = Callable[[Sequence[GatewayCall]], None]
 
 
 class RequestFailed(Exception):
@@ -39,7 +40,7 @@ def status_after(error: ServiceError | RequestFailed) -> Status:
 async def response_to(
     dispatcher: Dispatcher,
     make: Callable[[Callable[[T], None]], RequestCalls],
-    submit: Callable[[Sequence[GatewayCall]], None],
+    submit: Submit,
 ) -> T:
     """The response to one request. `make` makes its calls, given the function that takes the response; `submit` gives
     the first of them to the dispatcher. All calls are abandoned when the waiting task is cancelled."""
@@ -94,7 +95,7 @@ async def reply_to(dispatcher: Dispatcher, table: str, node_request: Operation, 
 async def answers_to(
     dispatcher: Dispatcher,
     make: Sequence[Callable[[Callable[[Any], None]], GatewayCall]],
-    submit: Callable[[Sequence[GatewayCall]], None] | None = None,
+    submit: Submit | None = None,
     *,
     failures: bool = False,
 ) -> list[Any]:

@@ -14,6 +14,7 @@ from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests, open_router
+from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.indexes import IndexQueriesService
@@ -66,7 +67,8 @@ class CommitGateway:
         )
         scanner = Scanner(self.dispatcher, self, world, fast_path.router)
         limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
-        context = FaceContext(self.dispatcher, None, scanner, world, None, limits, settings, jitter=world.rng.random)
+        watches = SimpleNamespace(memory=ReplyMemory(world))
+        context = FaceContext(self.dispatcher, None, scanner, world, watches, limits, settings, jitter=world.rng.random)
         self._services = {
             KvStub: TableKvHandlers(context),
             TransactionsStub: TransactionHandlers(context),

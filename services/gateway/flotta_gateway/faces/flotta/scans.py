@@ -75,6 +75,8 @@ async def page(
                 response.last_position, _ = found.rows[-1]
             if wants_positions:
                 response.positions.extend(position for position, _ in found.rows)
+            if found.has_waited:  # all pages that waited for the shard are ready together
+                gateway.watches.memory.admit_answer(response.ByteSize())
             return response
     except (ServiceError, RequestFailed) as error:
         if isinstance(error, RequestFailed) and error.failure.unknown_kind:

@@ -29,7 +29,6 @@ from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.scans import page
-from flotta_gateway.page_queue import LaneKey
 from flotta_gateway.strict_snapshots import StrictShards, StrictSnapshots
 
 TABLES_MAX: Final = 64
@@ -44,9 +43,7 @@ class SnapshotsService(SnapshotsServicer):
         table = checked(request.table or DEFAULT_TABLE)
         deadline_ms = self._gateway.deadline_ms(context)
         try:
-            # A request that times out halfway leaves its views to expire, so few may be under way.
-            async with self._gateway.scanner.queue.turn(LaneKey(context.peer(), table), deadline_ms):
-                (snapshot,) = await self._snapshots.open_cut([table], deadline_ms)
+            (snapshot,) = await self._snapshots.open_cut([table], deadline_ms, context.peer())
         except (ServiceError, RequestFailed) as error:
             return OpenResponse(status=status_after(error))
         return OpenResponse(status=Status(code=Status.OK), snapshot=snapshot)
@@ -66,7 +63,7 @@ class SnapshotsService(SnapshotsServicer):
             if request.strict:
                 snapshots = await self._snapshots.open_strict(tables, shard_count, request.retries)
             else:
-                snapshots = await self._snapshots.open_cut(tables, deadline_ms)
+                snapshots = await self._snapshots.open_cut(tables, deadline_ms, context.peer())
         except (ServiceError, RequestFailed) as error:
             return OpenTablesResponse(status=status_after(error))
         return OpenTablesResponse(status=Status(code=Status.OK), snapshots=snapshots)

@@ -22,7 +22,8 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ShardCha
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import PRESENTED
 
-from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.admission import Lane
+from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.dispatch.shard_calls import PinnedCall, PinnedTable
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.mirrors.source.rules import TAKEN, WITH_KEY, check_request, hide_holders
@@ -72,26 +73,23 @@ class SourceRequests:
             request.changes.with_decisions = False
         in_namespace = is_of_namespace(table.name)
         weight = check_request(request, self._gateway.settings, in_namespace=in_namespace)
-        size, changes = 0, request.changes  # without `after`, they are asked for the newest revision
+        changes = request.changes  # without `after`, they are asked for the newest revision
         waits = request.kind == pb.CHANGES and changes.HasField("after") and not changes.at_once
         if waits and self._waiting >= self._waiting_max:
             raise RateLimited(TOO_MANY_WAIT, retry_after_ms=WAIT_LATER_MS)
         if waits and self._waiting >= self._waiting_max // 2:  # those that are refused have a turn soon
             deadline_ms = min(deadline_ms, self._gateway.clock.monotonic_ms() + CROWDED_WAIT_MS)
-        if request.kind == pb.SCAN:
-            request.scan.rows_max = min(request.scan.rows_max, SCAN_ROWS_MAX)
-            request.scan.bytes_max = min(request.scan.bytes_max, MIRROR_SCAN_BYTES_MAX)
-            size = request.scan.bytes_max or VALUE_BYTES_MAX
-            self._gateway.scanner.take(size)
         self._waiting += waits
         try:
-            address, reply = await self._ask(table, wanted.shard_index, request, "", deadline_ms, weight)
+            if request.kind == pb.SCAN:
+                address, reply = await self._scan(table, wanted.shard_index, request, deadline_ms)
+            else:
+                address, reply = await self._ask(table, wanted.shard_index, request, "", deadline_ms, weight)
             if request.kind == pb.CHANGES:
                 reply = await self._ask_others(table, wanted.shard_index, request, (address, reply), deadline_ms)
                 self._gateway.watches.memory.admit_answer(len(reply.value))
         finally:
             self._waiting -= waits
-            self._gateway.scanner.give_back(size)
         self._count_rows(table, request, reply)
         if in_namespace and reply.code == Status.OK:
             hide_holders(request.kind, reply)
@@ -120,6 +118,25 @@ class SourceRequests:
         if is_restore_table(name):  # no client may see its rows yet
             raise PreconditionFailed(f"table {found.table_id} is still being filled")
         return PinnedTable(name, found.table_id)
+
+    async def _scan(self, table: PinnedTable, index: int, request: Operation, deadline_ms: float) -> tuple[str, Reply]:
+        """Like `_ask`, with memory for the rows."""
+        request.scan.rows_max = min(request.scan.rows_max, SCAN_ROWS_MAX)
+        request.scan.bytes_max = min(request.scan.bytes_max, MIRROR_SCAN_BYTES_MAX)
+        turn = self._gateway.scanner.turn(deadline_ms)
+
+        async def scan() -> tuple[str, Reply]:
+            await turn.acquire(Lane("mirror", table.name), request.scan.bytes_max or VALUE_BYTES_MAX)
+            make = partial(PinnedCall, table, index, deepcopy(request), deadline_ms)
+            ((address, reply),) = await answers_to(self._gateway.dispatcher, [make], turn.submit)
+            return address, reply
+
+        try:
+            return await turn.run(scan)
+        except RequestFailed as error:
+            return error.failure.address, reply_of(error.failure)
+        finally:
+            turn.release()
 
     async def _ask(
         self, table: PinnedTable, index: int, request: Operation, address: str, deadline_ms: float, weight: int = 1
