@@ -61,6 +61,7 @@ __all__ = [
     "LogStats",
     "Membership",
     "Polled",
+    "Quota",
     "RaftHost",
     "RowMerge",
     "RowStream",
@@ -682,6 +683,23 @@ class Admission:
         """When to call `pop` even if nothing else happens."""
 
 @final
+class Quota:
+    """What a credential has used of the limits of one grant (`native/src/fast_path/quota.rs`). Limits and usages are
+    (requests, written bytes, keys). `now_ms` is the time on a clock of the caller that never goes back."""
+
+    def __new__(cls) -> Quota: ...
+    def set_limits(self, limits: tuple[int, int, int]) -> None:
+        """For each second; 0: no limit."""
+    def excess(self, usage: tuple[int, int, int], now_ms: float) -> tuple[str, int, float] | None:
+        """The unit and the limit that refuse a request, and for how many milliseconds. None admits it."""
+    def charge(self, usage: tuple[int, int, int], now_ms: float) -> None: ...
+    def keys_per_second(self) -> int: ...
+    def free_keys(self, now_ms: float) -> float:
+        """The keys that watches may send now; negative while in debt."""
+    def charge_watch(self, keys: int, now_ms: float) -> None:
+        """Count keys that a watch sends. They never refuse a request."""
+
+@final
 class FastPathRouter:
     """Answers plain gets, puts, deletes and batches of a gateway without Python. It sends them to the leaders of their
     shards by the links of a hub. Calls that it cannot finish come from `RpcServer.poll`, with the attempts so far.
@@ -752,8 +770,19 @@ class FastPathRouter:
         """Forget a link that is down. Returns whether the node has answered a request of the router on it."""
     def allow_all(self, allows_all: bool) -> None:
         """Forget all permissions. True: every client may do everything."""
-    def allow(self, authorization: str | None, table: str, *, writes: bool, now_us: int | None = None) -> None:
-        """For one second, clients with this `authorization` may write the table, or only read it."""
+    def allow(
+        self,
+        authorization: str | None,
+        table: str,
+        *,
+        writes: bool,
+        quota: tuple[Quota, float] | None = None,
+        valid_ms: int = ...,
+        now_us: int | None = None,
+    ) -> None:
+        """For one second, or `valid_ms` if that is less, clients with this `authorization` may write the table, or only
+        read it. `quota`: what their requests count against, and the present time on its clock. Python gets those that
+        it would refuse. A call that the router has begun stays counted if Python takes it over."""
     def admit(self, tenant: str, principal: str, *, now_us: int | None = None) -> tuple[int, int]:
         """Count a request that Python handles. (0, 0) if both rates allow it. Otherwise the milliseconds until the
         tenant's rate allows one, and until the principal's does."""

@@ -3,6 +3,7 @@
 use super::commit_attempt::Commit;
 use super::delivery::Delivery;
 use super::page::Page;
+use super::quota::Meter;
 use super::reply::Reply;
 use super::request::Kind;
 use super::routes::Route;
@@ -110,6 +111,8 @@ pub struct Job<T> {
     pub news: Vec<usize>,
     /// The latest end of an attempt.
     pub settled_us: u64,
+    /// Set if the rows of a page count against a limit.
+    pub meter: Option<Meter>,
 }
 
 impl<T> Job<T> {
@@ -125,6 +128,7 @@ impl<T> Job<T> {
             left: 0,
             news: Vec::new(),
             settled_us: now_us,
+            meter: None,
         }
     }
 

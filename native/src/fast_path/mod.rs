@@ -4,7 +4,7 @@
 //! At a gateway, `router` handles a call from its arrival to its response:
 //! - `request` parses it, with `context` and `options`. `scan_call` does that for scans, with `page`, `page_merge`,
 //!   `scan_request` and `query`.
-//! - `permissions` and `rates` admit it. `counts` and `callers` record its metrics.
+//! - `permissions`, `quota` and `rates` admit it. `counts` and `callers` record its metrics.
 //! - `routes` finds its shards, and `links` batches the requests for each node.
 //! - `job` tracks the `delivery` of each, and `reply` turns their replies into the response.
 //! - For a transaction across shards, `commit_request` splits it by shard, and `commit_attempt` runs two-phase commit.
@@ -46,6 +46,7 @@ pub mod put_txns;
 pub mod puts;
 pub mod query;
 pub mod query_reply;
+pub mod quota;
 pub mod rates;
 pub mod recent_ids;
 pub mod recent_locks;

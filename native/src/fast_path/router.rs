@@ -18,13 +18,14 @@ use super::links::{Link, Links};
 use super::overdue::Overdue;
 use super::page::Pages;
 use super::permissions::Permissions;
+use super::quota::{Meter, Usage};
 use super::rates::Rates;
 use super::reply::Reply;
 use super::request::{read, Kind, Limits, Method, Request};
 use super::routes::Table;
 use crate::messages;
-use crate::proto::{Fields, Value};
-use crate::schema::{code, reply, reply_frame};
+use crate::proto::{number_in, Fields, Value, PREFIX_BYTES};
+use crate::schema::{code, reply, reply_frame, scan_response};
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -147,6 +148,7 @@ impl<T> Router<T> {
         let table = self.tables.get_mut(name)?;
         let mut parts = Vec::with_capacity(requests.len());
         let mut bytes = 0;
+        let mut meter = None;
         for request in &mut requests {
             if table.is_mirror && !request.kind.is_read() {
                 return None;
@@ -156,10 +158,10 @@ impl<T> Router<T> {
             let number = self.links.choose(request, &route)?;
             let link = self.links.get(number)?;
             bytes += request.bytes();
-            let has_capacity = self.bounds.link_has_capacity(link, parts.len() + 1, bytes);
-            if !has_capacity || !self.permissions.has(arrival.authorization, name, request.kind, now_us) {
+            if !self.bounds.link_has_capacity(link, parts.len() + 1, bytes) {
                 return None;
             }
+            meter = self.permissions.find(arrival.authorization, name, request.kind, now_us)?.meter;
             parts.push(Part {
                 kind: request.kind,
                 key: match request.kind {
@@ -177,7 +179,7 @@ impl<T> Router<T> {
         let transfer_us = (bytes as u64 >> 16) * 64_000; // as in Python: about 1 s for each MiB
         let is_retryable = requests.first()?.is_retryable();
         let attempt_us = if is_retryable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
-        if !are_admitted(&mut self.rates, &requests, now_us) {
+        if !are_admitted(&mut self.rates, meter.as_ref(), &requests, now_us) {
             return None;
         }
         table.requests += requests.len() as u64;
@@ -316,6 +318,10 @@ impl<T> Router<T> {
         }
         if let Work::Scan(page) = &job.work {
             self.counts.callers.add(page.caller()); // only now, because Python counts the scans that it gets
+        }
+        if let Some(meter) = &job.meter {
+            meter
+                .charge([[0, 0, number_in(&response[PREFIX_BYTES..], scan_response::COUNT)]], job.settled_us);
         }
         let method = job.method;
         let took_us = job.settled_us.saturating_sub(job.began_us);
@@ -456,12 +462,30 @@ impl<T> Router<T> {
     }
 }
 
-/// Whether the rates allow all these requests. Python looks at each request of a batch with several callers.
-fn are_admitted(rates: &mut Rates, asked: &[Request<'_>], now_us: u64) -> bool {
+/// Count all these requests against the rates and the credential's limits, or else none. Python then looks at each
+/// request, as it does in a batch with several callers.
+fn are_admitted(rates: &mut Rates, meter: Option<&Meter>, asked: &[Request<'_>], now_us: u64) -> bool {
     let [first, others @ ..] = asked else { return false };
-    !rates.are_set()
+    let usages = || asked.iter().map(usage_of);
+    if meter.is_some_and(|meter| !meter.allows(usages(), now_us)) {
+        return false;
+    }
+    let is_within_rates = !rates.are_set()
         || (others.iter().all(|one| one.caller == first.caller)
-            && rates.admit_all(first.caller, asked.len() as u64, now_us))
+            && rates.admit_all(first.caller, asked.len() as u64, now_us));
+    if let Some(meter) = meter.filter(|_| is_within_rates) {
+        meter.charge(usages(), now_us);
+    }
+    is_within_rates
+}
+
+/// `Permissions.spend` in `permissions.py` defines it.
+fn usage_of(request: &Request<'_>) -> Usage {
+    match request.kind {
+        Kind::Put | Kind::Delete => [1, request.bytes() as u64, 1],
+        Kind::Txn => [1, request.bytes() as u64, Fields(request.value).count() as u64],
+        _ => [1, 0, 1],
+    }
 }
 
 fn is_invalid_argument(delivery: &Delivery) -> bool {

@@ -15,6 +15,7 @@ mod parts;
 mod polled;
 mod proposals;
 mod queries;
+mod quota;
 mod rounds;
 mod router;
 mod row_reads;
@@ -149,6 +150,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<link::LinkStats>()?;
     module.add_class::<link::LinkHub>()?;
     module.add_class::<admission::Admission>()?;
+    module.add_class::<quota::Quota>()?;
     module.add_class::<router::FastPathRouter>()?;
     module.add_class::<lanes::FastPathLanes>()?;
     module.add_class::<get_run::GetRun>()?;

@@ -2,11 +2,13 @@
 //! methods.
 
 use super::link::LinkHub;
+use super::quota::Quota;
 use crate::fast_path::callers::Counted;
 use crate::fast_path::commit_attempt::Home;
 use crate::fast_path::context::Caller;
 use crate::fast_path::delivery::Delivery;
 use crate::fast_path::job::CallAttempts;
+use crate::fast_path::quota::Meter;
 use crate::fast_path::request::{Kind, Limits};
 use crate::fast_path::router::{Arrival, Bounds, Done};
 use crate::fast_path::routes::{Indexes, Route, Table};
@@ -178,15 +180,21 @@ impl FastPathRouter {
         router.permissions.allows_all = allows_all;
     }
 
-    #[pyo3(signature = (authorization, table, *, writes, now_us=None))]
-    fn allow(&self, authorization: Option<&str>, table: &str, writes: bool, now_us: Option<u64>) {
+    #[pyo3(signature = (authorization, table, *, writes, quota=None, valid_ms=u64::MAX, now_us=None))]
+    fn allow(
+        &self,
+        authorization: Option<&str>,
+        table: &str,
+        writes: bool,
+        quota: Option<(Bound<'_, Quota>, f64)>,
+        valid_ms: u64,
+        now_us: Option<u64>,
+    ) {
         let kind = if writes { Kind::Put } else { Kind::Get };
-        self.driver.lock().permissions.allow(
-            authorization,
-            table,
-            kind,
-            now_us.unwrap_or_else(|| self.driver.now_us()),
-        );
+        let now_us = now_us.unwrap_or_else(|| self.driver.now_us());
+        let meter = quota.map(|(quota, now_ms)| Meter::new(quota.get().0.clone(), now_ms, now_us));
+        let valid_us = valid_ms.saturating_mul(1_000);
+        self.driver.lock().permissions.allow(authorization, table, kind, meter, valid_us, now_us);
     }
 
     #[pyo3(signature = (tenant, principal, *, now_us=None))]

@@ -1,32 +1,26 @@
 """Checks the permissions of a request, and the limits of its credential.
 
 The dispatcher checks the calls that it sends: the permissions before each attempt, since they may change while a
-request waits, and the limits once. The native router answers simple requests by itself where permissions are known and
-limits are not set (`fast_path_requests.py`). Faces and watches check all other requests.
+request waits, and the limits once. The native router checks the simple requests that it answers by itself, with the
+same `Quota` objects (`fast_path_requests.py`). Faces and watches check all other requests.
 
-Each gateway counts for itself. A request that exceeds a limit is admitted. Later ones that use the same limit are
-refused until the excess is paid back.
-
-Watches get the keys that requests leave: both are charged to a `KeyBudget`, for which only watches wait. So a watch
-never causes a request to be refused.
+Each gateway counts for itself. `native/src/fast_path/quota.rs` has the rule by which a limit refuses a request.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from flotta_cluster.errors import NoTable, RateLimited, ServiceError, Unavailable
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_cluster.requests.request_kinds import KINDS
+from flotta_native import Quota
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_runtime.security.credentials import PRESENTED, Credentials, KnownCredential
 
-from flotta_gateway.core.key_budget import KeyBudget
 from flotta_gateway.dispatch.call import GatewayCall, Presented
-
-AHEAD_MS: Final = 1_000  # a credential may use this much of its limit at once
 
 
 class Usage(NamedTuple):
@@ -43,8 +37,7 @@ class Permissions:
 
     def __init__(self, credentials: Credentials | None = None) -> None:
         self.credentials = credentials or Credentials.unenforced()
-        self._repaid_ms: dict[tuple[str, str, str], float] = {}  # credential, table, limit → when it is made up for
-        self._key_budgets: dict[tuple[str, str], KeyBudget] = {}  # by credential and table
+        self._quotas: dict[tuple[str, str], Quota] = {}  # by credential and scope
 
     @property
     def are_enforced(self) -> bool:
@@ -83,11 +76,6 @@ class Permissions:
         if self.are_enforced and (holder := self._holder(presented)).is_limited:
             self._spend(holder, [Usage(table_id, 1, 0, 1)], now_ms)
 
-    def is_unlimited(self, call: GatewayCall) -> bool:
-        """Whether the credential of a call has no limits, and is valid for all services."""
-        holder = self._holder(call.presented)
-        return not holder.is_limited and holder.services is None
-
     def allows_anonymous_write(self, call: GatewayCall, table_id: str) -> bool:
         """Whether a call has no token, and may write this table without one."""
         return call.presented is None and self.credentials.anonymous.permission_on(table_id) >= Right.WRITE
@@ -116,48 +104,37 @@ class Permissions:
 
     def count_scanned(self, table_id: str, keys: int, now_ms: float) -> None:
         """Count the keys that a scan has found."""
-        if self.are_enforced and (holder := self._holder(PRESENTED.get())).is_limited:
-            scope = table_id if table_id in holder.limits else ALL_TABLES
-            limits = holder.limits.get(scope)
-            if limits is not None and limits.keys:
-                self._charge(holder, scope, "keys", limits.keys, keys, now_ms)
+        if (quota := self.quota(PRESENTED.get(), table_id)) is not None:
+            quota.charge((0, 0, keys), now_ms)
 
-    def key_budget(self, presented: Presented, table_id: str) -> KeyBudget | None:
-        """The budget for a client's watches of a table; None if its keys have no limit."""
-        if self.are_enforced and (holder := self._holder(presented)).is_limited:
-            scope = table_id if table_id in holder.limits else ALL_TABLES
-            limits = holder.limits.get(scope)
-            if limits is not None and limits.keys:
-                return self._key_budget(holder, scope, limits.keys)
-        return None
+    def key_budget(self, presented: Presented, table_id: str) -> Quota | None:
+        """The quota for a client's watches of a table; None if its keys have no limit."""
+        quota = self.quota(presented, table_id)
+        return quota if quota is not None and quota.keys_per_second() else None
 
-    def _key_budget(self, holder: KnownCredential, scope: str, limit: int) -> KeyBudget:
-        budget = self._key_budgets.get((holder.name, scope))
-        if budget is None:
-            budget = self._key_budgets[holder.name, scope] = KeyBudget(limit)
-        budget.per_second = limit
-        return budget
+    def quota(self, presented: Presented, table_id: str) -> Quota | None:
+        """What a client's requests about a table count against; None if they have no limit."""
+        if not self.are_enforced or not (holder := self._holder(presented)).is_limited:
+            return None
+        scope = table_id if table_id in holder.limits else ALL_TABLES
+        limits = holder.limits.get(scope)
+        if limits is None or not any(limits):
+            return None
+        quota = self._quotas.get((holder.name, scope))
+        if quota is None:
+            quota = self._quotas[holder.name, scope] = Quota()
+        quota.set_limits(limits)
+        return quota
 
     def _spend(self, holder: KnownCredential, usages: Sequence[Usage], now_ms: float) -> None:
-        spent = []
-        for table_id, requests, size, keys in usages:
-            scope = table_id if table_id in holder.limits else ALL_TABLES
-            if (limits := holder.limits.get(scope)) is not None:
-                units = ("requests", limits.rate, requests), ("bytes", limits.bytes, size), ("keys", limits.keys, keys)
-                spent += [(scope, unit, limit, amount) for unit, limit, amount in units if limit and amount]
-        for scope, unit, limit, _ in spent:
-            wait_ms = self._repaid_ms.get((holder.name, scope, unit), 0.0) - now_ms - AHEAD_MS
-            if wait_ms > 0:
+        charges = [(quota, usage[1:]) for usage in usages if (quota := self.quota(holder, usage.table_id))]
+        for quota, amounts in charges:
+            if (excess := quota.excess(amounts, now_ms)) is not None:
+                unit, limit, wait_ms = excess
                 text = f"credential {holder.name} is over its limit of {limit} {unit}/s for {wait_ms / 1000:.1f} s more"
                 raise RateLimited(text, retry_after_ms=int(wait_ms) + 1)
-        for scope, unit, limit, amount in spent:
-            self._charge(holder, scope, unit, limit, amount, now_ms)
-
-    def _charge(self, holder: KnownCredential, scope: str, unit: str, limit: int, amount: int, now_ms: float) -> None:
-        key = (holder.name, scope, unit)
-        self._repaid_ms[key] = max(self._repaid_ms.get(key, 0.0), now_ms) + amount * 1000 / limit
-        if unit == "keys":
-            self._key_budget(holder, scope, limit).charge(amount, now_ms)
+        for quota, amounts in charges:
+            quota.charge(amounts, now_ms)
 
     # For requests that are not about keys. The handler of such a request checks its client.
 

@@ -168,17 +168,20 @@ class Scanner:
         counts_keys: bool = True,
         client: str = "",
         continues: bool = False,
+        is_counted: bool = False,
     ) -> AsyncIterator[ScanPage]:
         """One page, whose memory is reserved until the context ends. `template` is the request to each shard, without
         the range. `source` replaces the shards that the table has now. Without `counts_keys`, the caller charges the
         rows to the credential. Each `client` gets its turns. `continues`: it is not the first page of its scan.
-        Raises a ServiceError, or RequestFailed."""
+        `is_counted`: the router has counted its first request against the credential's limits. Raises a ServiceError,
+        or RequestFailed."""
         self.admit(caller)
         if plan.empty:
             yield ScanPage()
             return
         pauses = 0
         turn = self.turn(deadline_ms)
+        turn.counted_submits = int(is_counted)
         source = source or _LiveShards(self, table)
         work = _PageWork(self, turn, source, template, deadline_ms, table, client, continues)
         try:

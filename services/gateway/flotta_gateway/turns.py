@@ -88,7 +88,7 @@ class Turn:
         self._ticket: int | None = None
         self._probed: set[str] = set()
         self._submits = 0  # of this run
-        self._counted_submits = 0  # a further run does not count against the credential's limits again
+        self.counted_submits = 0  # a further run does not count against the credential's limits again
 
     async def acquire(self, lane: Lane, cost: int = 0, *, continues: bool = False) -> None:
         """Like `AdmissionQueue.acquire`. It replaces what the read holds."""
@@ -120,8 +120,8 @@ class Turn:
 
     def submit(self, calls: Sequence[GatewayCall]) -> None:
         self._submits += 1
-        is_counted = self._submits > self._counted_submits
-        self._counted_submits = max(self._counted_submits, self._submits)
+        is_counted = self._submits > self.counted_submits
+        self.counted_submits = max(self.counted_submits, self._submits)
         for call in calls:
             call.is_counted = is_counted
             call.on_backoff = self._may_back_off

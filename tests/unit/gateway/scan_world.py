@@ -14,6 +14,7 @@ from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.faces.flotta.scans import page
+from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
@@ -93,6 +94,7 @@ class ScanWorld:
         fast_path: FastPathRequests | None = None,
         table: str = DEFAULT_TABLE,
         router: FastPathRouter | None = None,
+        permissions: Permissions | None = None,
     ) -> None:
         self.table = table
         self.rows = rows
@@ -109,7 +111,7 @@ class ScanWorld:
         settings = GatewaySettings(internal_token="t", requests_max=2_000)
         links = cast("StorageLinks", self)
         self.dispatcher = Dispatcher(
-            self, links, Observer(), SYSTEM_CLOCK, lambda: 0.5, settings, admission, fast_path=fast_path
+            self, links, Observer(), SYSTEM_CLOCK, lambda: 0.5, settings, admission, None, permissions, fast_path
         )
         self.router = router or FastPathRouter()
         self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)

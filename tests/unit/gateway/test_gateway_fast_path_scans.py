@@ -30,8 +30,11 @@ PAGE_BYTES = 1 << 20
 
 class RoutedWorld(ScanWorld):
     def __init__(self, shards=1, table="default", memory_bytes_max=256 << 20, **options):
-        self.fast_path = FastPathRequests(FastPathRouter(**options), Permissions())
-        super().__init__(ROWS, shards, None, memory_bytes_max, self.fast_path, table, self.fast_path.router)
+        permissions = Permissions()
+        self.fast_path = FastPathRequests(FastPathRouter(**options), permissions)
+        super().__init__(
+            ROWS, shards, None, memory_bytes_max, self.fast_path, table, self.fast_path.router, permissions
+        )
         self.fast_path.map_changed(self.current)
         self.router.serve(["/flotta.kv.v1.Kv/Scan", "/flotta.kv.v2.Kv/Scan"])
         for link, address in enumerate(NODES):
@@ -214,17 +217,17 @@ def test_python_makes_the_spans_of_traced_scans():
 
 
 @pytest.mark.parametrize(
-    ("options", "is_cached"),
+    ("options", "is_routed"),
     [({}, True), ({"services": ["regatta.v1.Cluster"]}, False), ({"limits": {"default": GrantLimits(0, 0, 9)}}, False)],
 )
-async def test_the_router_caches_no_permission_of_a_restricted_credential(options, is_cached):
-    """Python counts the keys of credentials with limits. Armada's tokens are not valid for `Kv`."""
+async def test_the_router_leaves_restricted_calls_to_python(options, is_routed):
+    """The first page exceeds the limit. Armada's tokens are not valid for `Kv`."""
     world, holder = RoutedWorld(), KnownCredential("app", {"default": Right.READ}, **options)
     world.dispatcher.permissions.credentials = SimpleNamespace(
-        is_enforced=True, holder=lambda _: holder, anonymous=holder
+        is_enforced=True, holder=lambda _: holder, anonymous=holder, valid_ms=lambda _: 1_000
     )
     world.fast_path.now_us = lambda: 0
     world.router.allow_all(False)
     PRESENTED.set("Bearer app")
     assert (await world.page()).count == len(ROWS)
-    assert world.offer(authorization="Bearer app") == is_cached
+    assert world.offer(authorization="Bearer app") == is_routed

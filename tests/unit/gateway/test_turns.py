@@ -61,7 +61,7 @@ async def test_waiting_page_counts_as_one_request(monkeypatch):
     world = Outage()
     holder = KnownCredential("app", {"default": Right.READ})
     permissions = world.dispatcher.permissions
-    permissions.credentials = SimpleNamespace(is_enforced=True, holder=lambda _: holder, anonymous=holder)
+    permissions.credentials = SimpleNamespace(is_enforced=True, holder=lambda _: holder)
     counted = []
     monkeypatch.setattr(permissions, "spend", lambda call, *_: counted.append(call.is_counted))
     tasks = await world.waiting_pages(1)

@@ -39,7 +39,7 @@ class CallContext:
     """The context of a unary call, and the base of a stream's."""
 
     __slots__ = ("_arrived_s", "_callbacks", "_code", "_details", "_gone", "_metadata", "_peer",
-                 "_remaining_s", "_trailers", "park", "router_attempts", "router_ms")  # fmt: skip
+                 "_remaining_s", "_trailers", "park", "router_attempts", "router_ms", "was_routed")  # fmt: skip
 
     def __init__(self, metadata: CallMetadata | None, remaining_ms: float | None, peer: RpcPeer) -> None:
         self._metadata = metadata
@@ -50,6 +50,7 @@ class CallContext:
         self.park: Callable[[], None] | None = None
         self.router_attempts: tuple[Any, ...] = ()
         self.router_ms = 0.0  # how long the native router had the call
+        self.was_routed = False
         self._code: grpc.StatusCode | None = None
         self._details = ""
         self._trailers: Pairs = ()

@@ -201,6 +201,7 @@ class NativePort:
         context = CallContext(metadata, remaining_ms, peer)
         if tried:
             context.router_ms, context.router_attempts = tried[0]
+            context.was_routed = True
         if self._server is not None:
             context.park = partial(self._server.park, number)
         self._run(number, context, self._answer(route, number, message, context))

@@ -48,6 +48,11 @@ class NativeAttempt(NamedTuple):
     was_sent: bool
 
 
+def was_routed(context: object) -> bool:
+    """Whether the native router has begun a call, and so has counted it against the limits of its credential."""
+    return getattr(context, "was_routed", False)
+
+
 def router_attempts(context: object) -> list[NativeAttempt]:
     """The attempts with which the native router has left a call to an ordinary handler."""
     return [NativeAttempt(*attempt) for attempt in getattr(context, "router_attempts", ())]

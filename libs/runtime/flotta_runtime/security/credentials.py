@@ -223,6 +223,14 @@ class Credentials:
             raise Unauthenticated("the token has expired")
         return holder
 
+    def valid_ms(self, presented: str | None) -> int:
+        """How much longer `holder` accepts a caller that it has just accepted, unless `on_change` is called."""
+        end_ms = self._heard_ms + TRUSTED_MS
+        if presented is not None:
+            _, until_ms = self._known[presented]
+            end_ms = min(end_ms, until_ms or end_ms)
+        return max(end_ms - self._clock.monotonic_ms(), 0)
+
     async def soon(self, presented: str | None) -> KnownCredential:
         """Like `holder`, but waits up to `KNOWN_S` for credentials or keys that are not known yet. If no credentials
         come, the result is `ALL_ALLOWED`: look at `are_known`."""

@@ -10,6 +10,7 @@ use crate::fast_path::delivery::Delivery;
 use crate::fast_path::job::{self, CallAttempts, Job, Owner, Part, Work};
 use crate::fast_path::request::{Kind, Request};
 use crate::fast_path::routes::Route;
+use crate::proto::Fields;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -34,10 +35,16 @@ impl<T> Router<T> {
         let request = CommitRequest::read(arrival.message, self.bounds.requests)?;
         let (parts, layouts) = request.divide(&self.tables)?;
         let bytes = arrival.message.len();
-        for (name, _) in &request.tables {
-            if !self.permissions.has(arrival.authorization, name, Kind::Txn, now_us) {
-                return None;
+        let mut charges = Vec::new();
+        for (name, txn) in &request.tables {
+            if let Some(meter) = self.permissions.find(arrival.authorization, name, Kind::Txn, now_us)?.meter
+            {
+                let items = Fields(txn).count() + request.queries.len(); // as `_count` in `commit.py`
+                charges.push((meter, [1, txn.len() as u64, items as u64]));
             }
+        }
+        if !charges.iter().all(|(meter, usage)| meter.allows([*usage], now_us)) {
+            return None;
         }
         for part in &parts {
             let number = self.links.choose(&Request::default(), &part.route)?;
@@ -53,6 +60,7 @@ impl<T> Router<T> {
         if !self.rates.admit_all(attempt.caller(), 1, now_us) {
             return None;
         }
+        charges.into_iter().for_each(|(meter, usage)| meter.charge([usage], now_us));
         self.bytes += bytes;
         let commit = Box::new(Commit { attempt, deadline_us, bytes, is_in_series });
         let (prepares, until_us) = self.send_stage(arrival.call, &commit, now_us);

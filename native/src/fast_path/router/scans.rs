@@ -1,6 +1,6 @@
 //! Sends the requests for a page of a scan. Python begins a failed page again, so it is left half of the call's time.
 
-use super::{Arrival, Router, DEFAULT_TABLE};
+use super::{are_admitted, Arrival, Router, DEFAULT_TABLE};
 use crate::fast_path::job::{Job, Part, Work};
 use crate::fast_path::page_merge::group_by_node;
 use crate::fast_path::request::{Kind, Method, Request};
@@ -20,9 +20,7 @@ impl<T> Router<T> {
         let (name, mut page, mut request) =
             read_scan(method, arrival.message, self.bounds.requests, &self.pages, &self.tables)?;
         let name = name.unwrap_or(DEFAULT_TABLE);
-        if !self.permissions.has(arrival.authorization, name, Kind::Scan, now_us) {
-            return None;
-        }
+        let meter = self.permissions.find(arrival.authorization, name, Kind::Scan, now_us)?.meter;
         let table = self.tables.get(name).filter(|_| !self.stalled_tables.contains(name))?;
         let targets: Vec<(u64, Arc<Route>, Vec<u8>)> = if page.is_in_one_shard(table) {
             let route = table.route(&page.start)?;
@@ -43,7 +41,7 @@ impl<T> Router<T> {
             self.bounds.link_has_capacity(link, targets.len(), bytes).then(|| link.address.clone())
         });
         let addresses: Vec<_> = addresses.collect::<Option<_>>()?;
-        if !self.rates.admit_all(request.caller, 1, now_us) {
+        if !are_admitted(&mut self.rates, meter.as_ref(), &[request], now_us) {
             return None;
         }
         self.bytes += bytes;
@@ -72,6 +70,6 @@ impl<T> Router<T> {
                 delivery: None,
             });
         }
-        Some(Job { until_us: now_us + time_us, left: job.parts.len(), ..job })
+        Some(Job { until_us: now_us + time_us, left: job.parts.len(), meter, ..job })
     }
 }

@@ -128,14 +128,22 @@ class CrossShardCommits:
         self._attempts = AdmissionQueue(gateway.clock)
 
     async def commit(
-        self, request: CrossShardRequest, deadline_ms: float, lost: Reply | None = None, client: str = ""
+        self,
+        request: CrossShardRequest,
+        deadline_ms: float,
+        lost: Reply | None = None,
+        client: str = "",
+        *,
+        is_counted: bool = False,
     ) -> CrossShardResponse:
         """Commit, or raise a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open.
-        `lost`: the router's attempt and its home, if that attempt may have committed."""
+        `lost`: the router's attempt and its home, if that attempt may have committed. `is_counted`: the router has
+        counted the request against the limits of its credential."""
         if lost is not None:
             request.retry_table_id = table_of(lost.shard_id)
         commit = _Commit(self._gateway, self._fences, request, deadline_ms)
         commit.in_doubt = lost is not None
+        commit.is_counted = is_counted
         try:
             self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
             if not self._can_attempt(request):
@@ -197,7 +205,7 @@ class _Commit:
         self._grace_ms = self._extra_ms // 10  # large transactions also stall this gateway, and so its renewals
         self._renewal: asyncio.TimerHandle | None = None
         self._last_calls: list[PartCall] = []  # of `_ask`
-        self._is_counted = False
+        self.is_counted = False
         self._has_queued = False
         self._duplicate: Failure | None = None  # set if only a unique index kept the last attempt from being prepared
         self._ticket = request.ticket
@@ -425,15 +433,15 @@ class _Commit:
     async def _divide(self) -> tuple[list[ShardPart], int]:
         """Check the tables, and divide the request by the newest map. Returns the parts and the map's version."""
         scanner = self._gateway.scanner
-        if not self._is_counted:
+        if not self.is_counted:
             for table in self._request.tables:
                 await scanner.shards(table.name, self._deadline_ms)
         pauses = 0
         while True:
             current = scanner.maps.current
             table_ids = self._check_tables(current)
-            if not self._is_counted:
-                self._is_counted = True
+            if not self.is_counted:
+                self.is_counted = True
                 self._count(table_ids)
             try:
                 return divide(self._request, current), current.version

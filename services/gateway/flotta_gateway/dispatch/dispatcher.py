@@ -298,8 +298,8 @@ class Dispatcher:
             # The map and the credentials arrive separately, and one of them is late.
             message = f"this gateway does not know for certain yet whether table {call.table} is closed"
             return Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message, shard_id=shard_id)
-        if self._fast_path is not None and call.kind in FAST_PATH_KINDS and self.permissions.is_unlimited(call):
-            self._fast_path.allow(call)
+        if self._fast_path is not None and call.kind in FAST_PATH_KINDS:
+            self._fast_path.allow(call, table_id, self._clock.monotonic_ms())
         return None
 
     def _read_replica(self, route: Route, node_request: Operation, last: Failure | None, outgoing: _Outgoing) -> str:

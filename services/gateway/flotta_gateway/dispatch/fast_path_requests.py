@@ -8,8 +8,8 @@ takes the read and tries the others.
 
 While credentials are enforced, the router caches a permission when a request was allowed here. It clears the cache when
 this gateway learns of changed credentials, for example of a revoked token. It also drops each permission after a
-second, because a token can expire without such a change. The next request is then checked here again. Requests of
-credentials with limits are always checked here.
+second, or when its token expires. The next request is then checked here again. With a permission, the router gets the
+quota of its credential, and charges it. It leaves to Python each request that the quota refuses.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_INDEX
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_runtime.metrics import LATENCY_BUCKETS_S
+from flotta_runtime.security.credentials import KnownCredential
 
 from flotta_gateway.core.routing import nearest_replicas
 from flotta_gateway.core.shared_commits import has_unique_index
@@ -81,11 +82,21 @@ class FastPathRequests:
         """Clear the router's cached permissions, and set whether access is unrestricted."""
         self.router.allow_all(self._permissions.is_open)
 
-    def allow(self, call: GatewayCall) -> None:
-        """Record in the router that this call was allowed."""
-        if call.presented is None or isinstance(call.presented, str):
-            writes = call.kind not in (GET, SCAN, SCAN_INDEX) and call.right is not Right.READ
-            self.router.allow(call.presented, call.table, writes=writes, now_us=self.now_us())
+    def allow(self, call: GatewayCall, table_id: str, now_ms: float) -> None:
+        """Record in the router that this call was allowed, unless its token is only for some services."""
+        presented = call.presented
+        credentials = self._permissions.credentials
+        if isinstance(presented, KnownCredential) or (holder := credentials.holder(presented)).services is not None:
+            return
+        quota = self._permissions.quota(holder, table_id)
+        self.router.allow(
+            presented,
+            call.table,
+            writes=call.kind not in (GET, SCAN, SCAN_INDEX) and call.right is not Right.READ,
+            quota=None if quota is None else (quota, now_ms),
+            valid_ms=credentials.valid_ms(presented),
+            now_us=self.now_us(),
+        )
 
     def _mark_suspects(self, shard_map: ShardMap) -> None:
         """Suspect the shards that have just lost their leader or their majority, until they answer again."""

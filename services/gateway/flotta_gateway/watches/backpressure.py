@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from flotta_cluster.errors import ServiceError, Unavailable
+from flotta_native import Quota
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.core.key_budget import KeyBudget
 from flotta_gateway.dispatch.reply_memory import SMALL_BYTES, ReplyMemory
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.watches.watcher import Hold, Source, Watcher
@@ -40,14 +40,14 @@ class Holds:
         self._clock = clock
         self._small = Queue()
         self._large = Queue()
-        self._by_budget: dict[KeyBudget, Queue] = {}
-        self._no_keys = KeyBudget(0)
+        self._by_budget: dict[Quota, Queue] = {}
+        self._no_keys = Quota()
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return sum(map(len, (self._small, self._large, *self._by_budget.values())))
 
-    def budget_of(self, watcher: Watcher) -> KeyBudget | None:
+    def budget_of(self, watcher: Watcher) -> Quota | None:
         """The key limit of a watcher; None if it has none."""
         try:
             return self._permissions.key_budget(watcher.presented, watcher.table.table_id)
@@ -61,7 +61,7 @@ class Holds:
         hold.size = size
         self._enqueue(self._small if size <= SMALL_BYTES else self._large, hold, watcher)
 
-    def take_keys(self, watcher: Watcher, source: Source, budget: KeyBudget | None, totals: Sequence[int]) -> int:
+    def take_keys(self, watcher: Watcher, source: Source, budget: Quota | None, totals: Sequence[int]) -> int:
         """How many of some changes the watcher may get now; it waits for the others. `totals`: their keys, cumulated.
         A change is never divided, so the last one may exceed the limit."""
         earlier = watcher.holds.pop(source, None)
@@ -69,10 +69,10 @@ class Holds:
             return len(totals)
         now_ms = self._clock.monotonic_ms()
         paid = earlier.paid if earlier is not None else 0
-        allowance = paid + (0 if self._by_budget.get(budget) else max(budget.available(now_ms), 0))
+        allowance = paid + (0 if self._by_budget.get(budget) else max(budget.free_keys(now_ms), 0))
         count = min(bisect_left(totals, allowance) + 1, len(totals)) if allowance else 0
         taken = totals[count - 1] if count else 0
-        budget.charge(max(taken - paid, 0), now_ms)
+        budget.charge_watch(max(taken - paid, 0), now_ms)
         if count < len(totals):
             hold = watcher.holds[source] = Hold(keys=totals[-1] - taken)
             self._enqueue(self._by_budget.setdefault(budget, Queue()), hold, watcher)
@@ -111,17 +111,17 @@ class Holds:
         if self._small or self._large or self._by_budget:
             self._tick_soon()
 
-    def _grant_keys(self, budget: KeyBudget, queue: Queue) -> None:
+    def _grant_keys(self, budget: Quota, queue: Queue) -> None:
         """Resume the next watchers. Their keys are charged now, so that no other watcher takes them while they read
         the changes again. A turn has up to a second's worth, because each one costs a request to the shard."""
         now_ms = self._clock.monotonic_ms()
         while queue:
             if self.budget_of(next(iter(queue.values()))) is not budget:  # the limit was removed or replaced
                 _resume_first(queue)
-            elif budget.available(now_ms) > 0:
+            elif budget.free_keys(now_ms) > 0:
                 hold = _resume_first(queue)
-                hold.paid = min(hold.keys, budget.per_second)
-                budget.charge(hold.paid, now_ms)
+                hold.paid = min(hold.keys, budget.keys_per_second())
+                budget.charge_watch(hold.paid, now_ms)
             else:
                 break
 

@@ -9,11 +9,11 @@ from collections.abc import Collection, Sequence
 from itertools import accumulate
 from typing import Final
 
+from flotta_native import Quota
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.native_calls import StreamContext
 
-from flotta_gateway.core.key_budget import KeyBudget
 from flotta_gateway.dispatch.call import Presented
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.watches.backpressure import Holds
@@ -52,7 +52,7 @@ class Delivery:
     def _deliver(self, feed: Feed[Watcher], update: Update[Watcher], changes: Sequence[Change]) -> None:
         size = update.part.size
         copies = max(-(-self._memory.free_bytes(size) // size), 0)
-        budgets: dict[Presented, KeyBudget | None] = {}
+        budgets: dict[Presented, Quota | None] = {}
         totals: list[int] = []
         receivers: dict[int, list[Watcher]] = {}  # by the number of changes that they get
         for index, watcher in enumerate(update.watchers):

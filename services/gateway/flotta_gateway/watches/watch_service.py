@@ -134,7 +134,7 @@ class Watches:
         the nodes keep an unread snapshot."""
         budget = self.holds.budget_of(watcher)
         until_ms = self.clock.monotonic_ms() + SNAPSHOT_IDLE_MS
-        rows_max = PAGE_ROWS if budget is None else min(PAGE_ROWS, budget.per_second or 1)
+        rows_max = PAGE_ROWS if budget is None else min(PAGE_ROWS, budget.keys_per_second() or 1)
         while True:
             try:
                 message = await present.next_message(rows_max, partial(self.delivery.admit_page, watcher))

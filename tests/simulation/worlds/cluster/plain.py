@@ -126,6 +126,7 @@ class PlainWay:
             return response
         PRESENTED.set(authorization_of(context.invocation_metadata()))
         context.router_attempts = response.tried[1] if response.tried else ()
+        context.was_routed = response.tried is not None
         return (await handler(_Ordinary.requests[index].FromString(message), context)).SerializeToString()
 
     async def _serve(self, number: int, message: bytes, context: Any) -> bytes:

@@ -8,7 +8,7 @@ from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardServicer
-from flotta_runtime.rpc.turn_service import router_attempts
+from flotta_runtime.rpc.turn_service import router_attempts, was_routed
 
 from flotta_gateway.cross_shard.commit import CrossShardCommits
 from flotta_gateway.cross_shard.part_calls import is_duplicate
@@ -55,7 +55,10 @@ class CrossShardService(CrossShardServicer):
                 return await self._commits.reserve(request, self._gateway.deadline_ms(context))
             attempts = router_attempts(context)
             lost = Reply.FromString(attempts[0].reply or b"") if attempts else None
-            return await self._commits.commit(request, self._gateway.deadline_ms(context), lost, context.peer())
+            deadline_ms = self._gateway.deadline_ms(context)
+            return await self._commits.commit(
+                request, deadline_ms, lost, context.peer(), is_counted=was_routed(context)
+            )
         except ServiceError as error:
             return CrossShardResponse(status=status_after(error))
         except RequestFailed as error:

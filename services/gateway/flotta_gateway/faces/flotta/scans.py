@@ -22,6 +22,7 @@ from flotta_cluster.requests.scan_options import SCAN_OPTIONS
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse, ShardRead
 from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation, ScanPart
 from flotta_proto.kvdb.gateway_pb2 import READ_YOUR_WRITES, ServedGuarantee, Status
+from flotta_runtime.rpc.turn_service import was_routed
 
 from flotta_gateway.core.routing import make_strong
 from flotta_gateway.core.scans import PagePlan
@@ -67,7 +68,15 @@ async def page(
         caller = (request.ctx.tenant_id, request.ctx.principal)
         client = context.peer()
         async with gateway.scanner.page(
-            plan, template, caller, deadline_ms, table, source, client=client, continues=bool(request.page_token)
+            plan,
+            template,
+            caller,
+            deadline_ms,
+            table,
+            source,
+            client=client,
+            continues=bool(request.page_token),
+            is_counted=was_routed(context),
         ) as found:
             _check_same_table(request, found)
             response = await _response(request, found)
