@@ -31,6 +31,8 @@ COMMANDS = {
     "indexes": Command("bench.throughput.indexes", "puts, pages and builds of a table with a secondary index"),
     "list-pages": Command("bench.throughput.list_pages", "counts, offsets and AnyOf, compared with a page of 20 rows"),
     "bookings": Command("bench.throughput.bookings", "transactions that query an index, compared with a get"),
+    "write-rate": Command("bench.throughput.write_rate", "puts and transactions, compared with another checkout"),
+    "restart": Command("bench.cluster.restart", "the time until a killed node of a saturated cluster serves again"),
     "self-check": Command("bench.cluster.self_check", "puts during a background check, compared with puts without"),
     "quiet-table": Command("bench.cluster.quiet_table", "the latency of a quiet table beside a saturated one"),
     "many-tables": Command("bench.cluster.many_tables", "the time to create a table, and the cost of idle tables"),

@@ -12,8 +12,6 @@ import os
 import random
 import signal
 import time
-import urllib.error
-import urllib.request
 from argparse import Namespace
 from pathlib import Path
 
@@ -62,7 +60,7 @@ async def _kill_and_watch(target: Flotta, kills: int) -> list[list[float]]:
             gaps.append([longest_silence_s(writers.acks[shard], killed, until) for shard in shards])
             print(f"  killed {victim}, {len(shards)} shards: {max(gaps[-1]):.2f} s", flush=True)
             await asyncio.to_thread(target.script, "start", victim)
-            await asyncio.to_thread(_wait_ready, target, victim)
+            await asyncio.to_thread(target.wait_ready, victim, READY_S)
             await writers.all_acknowledge(time.monotonic(), list(writers.acks))
     return gaps
 
@@ -75,15 +73,3 @@ async def _led(target: Flotta, chance: random.Random) -> tuple[str, list[str]]:
         if shard["leader"]:
             leads.setdefault(shard["leader"], []).append(shard["shard_id"])
     return chance.choice(sorted(leads.items()))
-
-
-def _wait_ready(target: Flotta, name: str) -> None:
-    """Wait until the node is ready to serve."""
-    url, deadline = target.metrics_url(name).replace("/metrics", "/readyz"), time.monotonic() + READY_S
-    while time.monotonic() < deadline:
-        try:
-            with urllib.request.urlopen(url, timeout=2):
-                return
-        except (urllib.error.HTTPError, OSError):
-            time.sleep(0.1)
-    raise SystemExit(f"error: {name} is not ready after {READY_S:.0f} s")

@@ -125,6 +125,18 @@ class Flotta(Target):
             return f"http://127.0.0.1:{self.admin_port}/metrics"
         return f"http://127.0.0.1:{bases[role] + number_from_0 + HTTP_OFFSET}/metrics"
 
+    def wait_ready(self, name: str, seconds: float) -> None:
+        """Wait until a process is ready to serve. A node has caught up by then."""
+        url = self.metrics_url(name).replace("/metrics", "/readyz")
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            try:
+                with urllib.request.urlopen(url, timeout=2):
+                    return
+            except OSError:
+                time.sleep(0.1)
+        raise SystemExit(f"error: {name} is not ready after {seconds:.0f} s")
+
     def answered(self, operation: str) -> int:
         """For transactions and calls the number of keys, two for each."""
         names = ("CALL", "CALL_MANY") if operation == "call" else (operation.upper(),)
