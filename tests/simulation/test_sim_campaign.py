@@ -38,6 +38,14 @@ def test_shards_survive_their_faults(seed: int) -> None:
     assert not result.violation, f"{result.violation}\n{SIMULATOR.reproduce(seed)}"
 
 
+def test_shards_survive_crashes_between_flushes_that_bound_the_replay() -> None:
+    profile = draw_profile(1)
+    result = run_seed(replace(profile, raft=replace(profile.raft, replay_batches_max=5)))
+    assert not result.violation, result.violation
+    assert result.counts["flushes_for_replay"]
+    assert result.counts["crashes"]
+
+
 def test_a_run_is_a_function_of_its_seed() -> None:
     """Twice in this process, and in a fresh one whose hashes of strings differ."""
     seed = 20_261_121
@@ -80,6 +88,7 @@ def test_a_seed_is_plain_only_where_the_corpus_says_so(tmp_path: Path) -> None:
     fresh = [draw_profile(seed).raft for seed in range(100)]
     assert {raft.in_step for raft in fresh} == {False, True}
     assert {raft.apply_delay_ms for raft in fresh} >= {0, 20}
+    assert {bool(raft.replay_batches_max) for raft in fresh} == {False, True}
     plain = draw_profile(12, plain=True)
     assert (plain.raft.apply_delay_ms, plain.raft.in_step) == (0, False)
     assert plain.clocks == ClockProfile() != draw_profile(12).clocks

@@ -92,7 +92,10 @@ def open_replicas(
         lost = {status.group for status in statuses if status.first_index > 1}
         limits = replace(options.limits, entry_bytes_max=options.entry_bytes_max)
         cpu_clock = time.thread_time if options.short_turns else None
-        driver = Driver(host, send=send, limits=limits, failpoints=failpoints, cpu_clock=cpu_clock)
+        # Not CPU time: a replay also waits for the disk and for a core, and reading that clock is a system call.
+        driver = Driver(
+            host, send=send, limits=limits, failpoints=failpoints, cpu_clock=cpu_clock, apply_clock=time.perf_counter
+        )
         pending = []
         for group in known:
             install = host.pending_install(group)

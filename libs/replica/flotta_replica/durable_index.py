@@ -9,8 +9,14 @@ Invariant: the index rises only to entries that were written before a completed 
 from __future__ import annotations
 
 import threading
+from typing import NamedTuple
 
 from flotta_replica.api import Writes
+
+
+class _Position(NamedTuple):
+    write: int  # the number of a write
+    applied_index: int  # where it brought the machine
 
 
 class DurableIndex:
@@ -20,13 +26,20 @@ class DurableIndex:
         self._writes: Writes | None = writes
         self._index = index
         self._lock = threading.Lock()
-        self._noted = (writes.last(), index)  # the number of a write, and the index that it brought the machine to
+        # The next flush covers the latest position. The oldest one stays until it is covered, so that the index also
+        # rises if `newest` is called during every flush.
+        self._oldest = self._latest = _Position(writes.last(), index)
 
     def newest(self, applied_index: int) -> int:
-        write, index = self._noted
-        if self._writes is not None and write <= self._writes.flushed():
-            self.flushed(index)
-            self._noted = (self._writes.last(), applied_index)
+        if self._writes is None:
+            return self._index
+        flushed = self._writes.flushed()
+        present = _Position(self._writes.last(), applied_index)
+        if self._oldest.write <= flushed:
+            covered = self._latest if self._latest.write <= flushed else self._oldest
+            self.flushed(covered.applied_index)
+            self._oldest = present
+        self._latest = present
         return self._index
 
     def release(self) -> None:

@@ -10,6 +10,8 @@ an injected fault, ends the process; any other exception of the tested code ends
 
 from __future__ import annotations
 
+import itertools
+import math
 import random
 from abc import ABC, abstractmethod
 from collections import deque
@@ -20,6 +22,7 @@ import flotta_native
 from flotta_consensus.core.driver import Driver, DriverLimits
 from flotta_consensus.core.effects import Effects
 from flotta_consensus.core.log_compaction import LogPolicy
+from flotta_consensus.core.replay_bound import ReplayPolicy
 
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import US_PER_MS, stream
@@ -187,13 +190,19 @@ class SimNode(ABC):
             bytes_max=1 << 20, entries_max=raft.compact_entries, reserve_entries=raft.compact_entries // 4,
             spill_bytes_max=raft.spill_bytes_max,
         )  # fmt: skip
+        replay = ReplayPolicy(replay_s_max=raft.replay_batches_max or math.inf, flush_s_min=2)
         self._driver = Driver(
             self._host,
             send=self._send,
             limits=DriverLimits(
-                waiters_max=500, reads_max=500, apply_entries_max=self.rng.choice((1, 7, 4096)), log=policy
+                waiters_max=500,
+                reads_max=500,
+                apply_entries_max=self.rng.choice((1, 7, 4096)),
+                log=policy,
+                replay=replay,
             ),
             failpoints=self.failpoints,
+            apply_clock=itertools.count().__next__,  # applying takes no virtual time, so each batch counts as a second
         )
         for status in self._host.status():
             self.observer.promises.kept(status.group, status.replica, status.term, status.vote)
@@ -366,6 +375,8 @@ class SimNode(ABC):
         if self.on_effects is not None:
             self.on_effects(effects)
         for flush in effects.flushes:
+            if flush.is_for_replay:
+                transcript.count("flushes_for_replay")
             self.later(1, 30, partial(self.shipping.flush, flush))
         self.shipping.carry_out(effects)
         if effects.checks:

@@ -44,6 +44,7 @@ class RaftProfile:
     unapplied_bytes_max: int = 2 << 10
     snapshot_work_ms: int = 0  # building a snapshot takes this much longer, and so does installing it
     flush_every_ms: int = 400
+    replay_batches_max: int = 0  # a node with more unflushed batches of entries flushes; 0: no limit
     apply_delay_ms: int = 0  # how late followers may learn of a commit, and apply it; 0 on coordinators
     in_step: bool = False  # all leaders of a host send their heartbeats at the same time
 

@@ -152,10 +152,13 @@ def draw_raft(rng: random.Random) -> RaftProfile:
 
 
 def draw_delays(raft: RaftProfile, seed: int, *, plain: bool) -> RaftProfile:
-    """How late commits are announced and applied, and whether leaders beat together. A `plain` seed has neither."""
+    """How late commits are announced and applied, whether leaders beat together, and whether nodes flush to bound
+    their replay. A `plain` seed has none of these."""
     rng = stream(seed, "profile/delays")
     delay_ms, in_step = _maybe(rng, 0.7, 5, 50), rng.random() < 0.7
-    return raft if plain else replace(raft, apply_delay_ms=delay_ms, in_step=in_step)
+    batches_max = _maybe(rng, 0.5, 3, 40)
+    drawn = replace(raft, apply_delay_ms=delay_ms, in_step=in_step, replay_batches_max=batches_max)
+    return raft if plain else drawn
 
 
 def draw_clocks(seed: int, *, plain: bool) -> ClockProfile:

@@ -315,6 +315,26 @@ def test_log_compaction_decisions(view: LogView, decision: LogDecision) -> None:
     assert decide(view, POLICY) == decision
 
 
+@pytest.mark.parametrize("entry_bytes", [100, 300, 1_000])
+def test_busy_log_keeps_half_of_its_bounds_for_a_restarting_follower(entry_bytes: int) -> None:
+    """The reserve costs no flushes: there is still at most one for each full log."""
+    policy = LogPolicy()
+    full_entries = min(policy.entries_max, policy.bytes_max // entry_bytes)
+    compacted = durable = applied = flushes = 0
+    while applied < 20 * full_entries:
+        is_flushing = applied > 0 and applied == durable
+        applied += 100 if is_flushing else full_entries // 4 + 1  # until the next check
+        view = LogView(compacted + 1, applied, (applied - compacted) * entry_bytes, applied, durable)
+        decision = decide(view, policy)
+        if decision.compact_to:
+            compacted = decision.compact_to
+            assert applied - compacted >= full_entries // 2
+        if decision.flush:
+            durable = applied
+            flushes += 1
+    assert 0 < flushes <= 20
+
+
 def test_outcomes_after_an_install_are_committed_again() -> None:
     bench = Bench()
     offer_install(bench, 10)

@@ -38,8 +38,8 @@ def test_durable_follows_flushes_not_applies(crashable: Crashable, registry: Reg
     machine.apply_many([put(4, b"a", b"2")])
     assert machine.durable_index() == 1
     assert flush() == 3
-    assert (machine.applied_index(), machine.durable_index()) == (4, 3)
     machine.apply_many([put(5, b"a", b"3")])
+    assert (machine.applied_index(), machine.durable_index()) == (5, 4)
     reopened = Machine.open(crashable.crash(), "m", registry)
     assert reopened.applied_index() == reopened.durable_index() == 4  # the flush began after entry 4 was written
     assert reopened.view().get(b"da") == (4).to_bytes(8, "big") + b"2"
@@ -58,6 +58,21 @@ def test_flush_of_a_neighbour_covers_earlier_writes(crashable: Crashable, regist
     engine = crashable.crash()
     reopened = [Machine.open(engine, machine.name, registry).applied_index() for machine in machines]
     assert all(found >= index for found, index in zip(reopened, durable, strict=True))
+
+
+def test_flush_of_a_neighbour_covers_the_latest_writes_that_were_asked_about(
+    crashable: Crashable, registry: Registry
+) -> None:
+    machines = [create(crashable, registry, f"m{number}") for number in range(5)]
+    machines[0].apply_many([put(2, b"k", b"1")])
+    for index in (2, 3, 4):
+        machines[4].apply_many([put(index, b"k", b"1")])
+        assert machines[4].durable_index() == 1
+    machines[0].flush()()
+    machines[4].apply_many([put(5, b"k", b"1")])
+    durable = machines[4].durable_index()
+    assert durable == (4 if crashable.kind.startswith("small") else 1)
+    assert Machine.open(crashable.crash(), "m4", registry).applied_index() >= durable
 
 
 def test_older_flush_finishing_late_never_lowers_the_durable_index(crashable: Crashable, registry: Registry) -> None:

@@ -47,6 +47,7 @@ from flotta_consensus.core.host import DROP_REASONS, HostPlan, MembershipChange
 from flotta_consensus.core.log_compaction import compact_log
 from flotta_consensus.core.open_proposals import ProposeManyDone
 from flotta_consensus.core.portion_size import BYTES_MAX, MEASURED_BYTES_MIN, next_portion_bytes
+from flotta_consensus.core.replay_bound import ReplayBound
 from flotta_consensus.core.replicas import DriverLimits, refuse_corrupt
 from flotta_consensus.core.snapshots import GroupSnapshots
 from flotta_consensus.core.spill import disk_budget, group_budget
@@ -62,7 +63,8 @@ SPILL_CHECK_MS: Final = 1_000  # a spill is also checked while its log does not 
 
 class Driver(GroupSnapshots):
     """`send` is called inside `turn`, before the turn applies anything. Each `deadline_ms` is a time on the clock of
-    `now_ms`. With `cpu_clock`, which returns this thread's CPU time in seconds, turns are kept short."""
+    `now_ms`. With `cpu_clock`, which returns this thread's CPU time in seconds, turns are kept short. With
+    `apply_clock`, a steady clock in seconds, the replay of the next start is kept short."""
 
     def __init__(
         self,
@@ -72,8 +74,10 @@ class Driver(GroupSnapshots):
         limits: DriverLimits | None = None,
         failpoints: Failpoints | None = None,
         cpu_clock: Callable[[], float] | None = None,
+        apply_clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        super().__init__(host, limits, failpoints)
+        super().__init__(host, limits, failpoints, apply_clock)
+        self._replay_bound = ReplayBound(self._limits.replay)
         self._send = send
         self._cpu_clock = cpu_clock
         self._portion_bytes = BYTES_MAX
@@ -384,6 +388,7 @@ class Driver(GroupSnapshots):
                 if group.snapshot_minimum is not None and group.build is None:
                     self._offer_snapshot(group, group.snapshot_minimum)
                 self._check_log_if_due(group)
+        self._replay_bound.flush_if_due(self._groups, self._applier.applied_s, self._effects)
 
     def _check_log_if_due(self, group: Group) -> None:
         policy = self._log_share[1]
@@ -422,3 +427,4 @@ class Driver(GroupSnapshots):
             raise GroupError(f"group {group}: flushed to {index}, durable is {flushed.machine.durable_index()}")
         flushed.flushing = False
         flushed.check_due = True
+        self._replay_bound.flushed(group)

@@ -21,6 +21,7 @@ class Flush:
 
     group: int
     run: Callable[[], int]
+    is_for_replay: bool  # it shortens the replay of a start; otherwise it lets the log be cut
 
 
 @dataclass(frozen=True, slots=True)

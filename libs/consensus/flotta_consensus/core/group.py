@@ -26,11 +26,12 @@ from flotta_consensus.api import (
     RoleChange,
     StateMachine,
 )
-from flotta_consensus.core.effects import Effects, InstallSnapshot
+from flotta_consensus.core.effects import Effects, Flush, InstallSnapshot
 from flotta_consensus.core.host import members_of
 from flotta_consensus.core.manifest import SnapshotManifest
 from flotta_consensus.core.open_proposals import Waiters
 from flotta_consensus.core.read_barriers import GroupReads
+from flotta_consensus.core.unflushed_time import UnflushedTime
 
 _NORMAL = EntryKind.NORMAL
 HostApply = tuple[int, int, int, int, int, Any]
@@ -77,6 +78,7 @@ class Group:
     install: InstallSnapshot | None = None
     install_handed_out: bool = False
     flushing: bool = False
+    unflushed: UnflushedTime = field(default_factory=UnflushedTime)
     build: Build | None = None
     built: SnapshotManifest | None = None  # the newest snapshot file of this group
     sends: int = 0  # snapshots that are being sent
@@ -122,6 +124,19 @@ class Group:
             effects.superseded.append((self.number, self.built.index + 1))
             self.built = None
 
+    def begin_flush(self, effects: Effects, *, is_for_replay: bool) -> None:
+        self.flushing = True
+        self.unflushed.mark(self.machine.applied_index())
+        effects.flushes.append(Flush(self.number, self.machine.flush(), is_for_replay))
+
+    def update_unflushed(self) -> None:
+        """Deduct what has become durable, also by a snapshot or by the flush of a group with the same files."""
+        durable_index = self.machine.durable_index()
+        self.unflushed.deduct(durable_index)
+        if not self.flushing:  # a later mark would hide what that flush covers
+            self.unflushed.mark(self.machine.applied_index())
+            self.unflushed.deduct(durable_index)
+
     def quiet(self) -> bool:
         """Whether no slow work runs on the machine."""
         return not self.flushing and self.build is None and not self.install_handed_out
@@ -142,11 +157,15 @@ class Group:
 
 
 class Applier:
-    def __init__(self, host: RaftHost, waiters: Waiters, failpoints: Failpoints, entries_max: int) -> None:
+    def __init__(
+        self, host: RaftHost, waiters: Waiters, failpoints: Failpoints, entries_max: int, clock: Callable[[], float]
+    ) -> None:
         self._host = host
         self._waiters = waiters
         self._failpoints = failpoints
         self._entries_max = entries_max
+        self._clock = clock
+        self.applied_s = 0.0  # the time that all batches took
         self.on_fast_path: FastPathApplied = lambda revisions, results: None
 
     def apply(self, group: Group, items: Sequence[HostApply]) -> None:
@@ -251,7 +270,11 @@ class Applier:
     def _apply_batch(self, group: Group, batch: Sequence[LogEntry]) -> Sequence[Any]:
         machine = group.machine
         self._failpoints.reach("consensus.before_apply")
+        began_s = self._clock()
         results = machine.apply_many(batch)
+        took_s = self._clock() - began_s
+        group.unflushed.seconds += took_s
+        self.applied_s += took_s
         self._failpoints.reach("consensus.after_apply")
         if len(results) != len(batch) or machine.applied_index() != batch[-1].index:
             raise GroupError(

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from flotta_native import GroupStatus, RaftHost
 
 from flotta_consensus.api import Failpoints
-from flotta_consensus.core.effects import Effects, Flush, HostEvent
+from flotta_consensus.core.effects import Effects, HostEvent
 from flotta_consensus.core.group import Group
 from flotta_consensus.core.spill import SpillFollower, SpillView, decide_spill, is_responding
 
@@ -31,9 +31,9 @@ class LogPolicy:
 
     bytes_max: int = 16 << 20  # a larger log is compacted
     entries_max: int = 50_000  # a longer log is compacted
-    # Newest entries that stay, so that a follower can be away for a moment. They fill at most half of the bounds above,
-    # and go if they hold an old segment file.
-    reserve_entries: int = 5_000
+    # Newest entries that stay, so that a follower of a busy group can restart without needing a snapshot. They fill at
+    # most half of the bounds above, and go if they hold an old segment file.
+    reserve_entries: int = 25_000
     spill_bytes_max: int = 1 << 40  # for the spills of all groups; usually the disk sets a lower limit
     process_bytes_max: int = 256 << 20  # shared by all logs, as long as each share is `_SHARE_BYTES_MIN` or more
     disk_reserve_bytes: int = 512 << 20  # free space that spills leave alone
@@ -114,11 +114,10 @@ def compact_log(
         floor = spill_view.compact_to if spill.after is None else spill.after
         if group.built is not None and group.built.index < floor:
             group.drop_built(effects)  # a receiver of this snapshot would lack the entries after it
-    if decision.flush and not group.flushing:
-        group.flushing = True
-        effects.flushes.append(Flush(group.number, group.machine.flush()))
-    else:
+    if not decision.flush:
         group.pinned = 0
+    elif not group.flushing:  # otherwise the log is checked again when that flush ends
+        group.begin_flush(effects, is_for_replay=False)
 
 
 def _spill_view(group: Group, status: GroupStatus, compact_to: int) -> SpillView:

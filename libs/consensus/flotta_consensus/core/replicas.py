@@ -27,6 +27,7 @@ from flotta_consensus.core.group import Applier, Group, GroupPhase, HostApply
 from flotta_consensus.core.log_compaction import LogPolicy
 from flotta_consensus.core.open_proposals import Waiters
 from flotta_consensus.core.read_barriers import Barriers, GroupReads, ReadRetry
+from flotta_consensus.core.replay_bound import ReplayPolicy
 
 STARVED_DROPS = 2  # after the first drop, a follower may still catch up from a snapshot
 
@@ -39,6 +40,7 @@ class DriverLimits:
     apply_entries_max: int = 4_096  # in one call of `apply_many`
     read_retry: ReadRetry = field(default_factory=ReadRetry)
     log: LogPolicy = field(default_factory=LogPolicy)
+    replay: ReplayPolicy = field(default_factory=ReplayPolicy)
     renews: bool = False  # the caller renews corrupt replicas; else an entry that needs corrupt rows ends the process
 
 
@@ -46,7 +48,11 @@ class Replicas:
     """The lowest layer of the driver. `GroupSnapshots` builds on it, and `Driver` on that."""
 
     def __init__(
-        self, host: RaftHost, limits: DriverLimits | None = None, failpoints: Failpoints | None = None
+        self,
+        host: RaftHost,
+        limits: DriverLimits | None,
+        failpoints: Failpoints | None,
+        apply_clock: Callable[[], float],
     ) -> None:
         self._host = host
         self._limits = limits or DriverLimits()
@@ -57,7 +63,7 @@ class Replicas:
         self._spilling: dict[int, Group] = {}  # groups with a spill, or with followers whose spill was dropped
         self._waiters = Waiters(self._limits.waiters_max)
         self._barriers = Barriers(self._limits.reads_max, self._waiters.new_id)
-        self._applier = Applier(host, self._waiters, self._failpoints, self._limits.apply_entries_max)
+        self._applier = Applier(host, self._waiters, self._failpoints, self._limits.apply_entries_max, apply_clock)
         self._effects = Effects()
         self._closed = False
         self.renews = self._limits.renews

@@ -18,6 +18,7 @@ RAFT_EVENTS = {
     "snapshots_installed": "snapshots installed",
     "membership_changes": "membership changes",
     "partitions": "partitions",
+    "flushes_for_replay": "flushes that bound a replay",
     "delays_ended": "delays that ran out",
     "unknown_outcomes": "unknown outcomes",
 }
