@@ -1008,6 +1008,17 @@ class FileAppender:
         """The files with a failed append since the last call, and the `errno` of each."""
 
 @final
+class LoopWatchdog:
+    """Watches the event loop of a service from a native thread; a process has at most one. The loop counts as blocked
+    after 3 s without a heartbeat if a thread hangs in disk I/O, and otherwise after 10 s. Until the next heartbeat,
+    each threaded `RaftHost` leads only groups without other voters, and each `RpcServer` refuses health checks."""
+
+    def __new__(cls) -> LoopWatchdog: ...
+    def heartbeat(self) -> str | None:
+        """Call this about twice a second. Returns the cause of the blockage that it ends: "disk" or "unknown"."""
+    def stop(self) -> None: ...
+
+@final
 class SimDisk:
     """A simulated disk in memory. A crash may lose, tear or reorder unsynced writes."""
 

@@ -88,6 +88,17 @@ groups:
         Check `dmesg` and `iostat -x` on that machine. If the disk is broken, stop the process and replace it: a storage
         node with `flotta drain NODE --remove`, a coordinator with `flotta recover coordinators --replace NAME`.
 
+  # A blocked process serves no metrics, so the leading coordinator reports it.
+  - alert: FlottaProcessBlocked
+    expr: max by (namespace, flotta_cluster, kind) (flotta_coordinator_problems{kind=~"disk-hangs|loop-blocked"}) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: 'A storage node or coordinator is blocked: {{ $labels.kind }}.'
+      runbook: docs/reference/failures.md#hanging-disks
+      description: >-
+        Run `flotta status` for its name. Check `dmesg` and `iostat -x` on that machine, and whether its file system is
+        frozen. If the disk is broken, stop the process and replace it.
+
   - alert: FlottaDiskNearlyFull
     expr: |-
       flotta_storage_disk_free_bytes / flotta_storage_disk_bytes < 0.05
@@ -227,7 +238,7 @@ groups:
   - alert: FlottaProblem
     expr: |-
       max by (namespace, flotta_cluster, kind) (flotta_coordinator_problems{
-        kind!~"node-away|no-leader|quorum-lost|quorum-in-doubt|replicas-missing",
+        kind!~"node-away|no-leader|quorum-lost|quorum-in-doubt|replicas-missing|disk-hangs|loop-blocked",
         kind!~"certificate-ends|disk-nearly-full|link-broken|mirror-stopped|replicas-differ"
       }) > 0
     for: 15m

@@ -3,7 +3,8 @@
 //! A module imports only from those in earlier lines of this list. `tests/suite/layers.rs` enforces that.
 //!
 //! 1. `hash`, `limits`, `locks`, `memory`, `metrics`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: shared basics.
-//! 2. `appender`, `io`, `messages`, `tls`: appends to files, the I/O thread, typed protobuf messages, TLS configuration.
+//! 2. `appender`, `io`, `messages`, `tls`, `watchdog`: appends to files, the I/O thread, typed protobuf messages, TLS
+//!    configuration, detection of a blocked event loop.
 //! 3. `admission`, `chain`: admission control at a gateway, certificate chain checks.
 //! 4. `raft`: all replicas of a process, and their log. Entries are opaque to it.
 //! 5. `kv`: the formats of entries and rows, and the loops over a batch of them.
@@ -34,6 +35,7 @@ pub mod rpc;
 pub mod schema;
 pub mod socket;
 pub mod tls;
+pub mod watchdog;
 
 #[cfg(feature = "python")]
 mod py;

@@ -28,6 +28,7 @@ mod stored_indexes;
 mod tls;
 mod txn_runs;
 mod values;
+mod watchdog;
 mod writes;
 
 use crate::peer::Peer;
@@ -131,6 +132,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<LogStats>()?;
     module.add_class::<polled::Polled>()?;
     module.add_class::<appender::FileAppender>()?;
+    module.add_class::<watchdog::LoopWatchdog>()?;
     module.add_class::<disk::SimDisk>()?;
     module.add_class::<index::IndexEncoder>()?;
     module.add_class::<row_streams::RowStream>()?;

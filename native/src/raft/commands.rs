@@ -4,11 +4,13 @@
 
 use super::error::Fatal;
 use super::failpoints as points;
+use super::group::Group;
 use super::guard::{self, Change, Refusal};
 use super::host::{first_state, Host};
 use super::live_entries;
 use super::node_beats::NO_GROUP;
 use super::node_of;
+use super::options::Options;
 use super::out::Reason;
 use super::record::{Base, Hard};
 use super::responder::Responder;
@@ -22,13 +24,22 @@ use std::panic::resume_unwind;
 
 impl<R: Responder> Host<R> {
     pub fn tick(&mut self) {
+        self.tick_groups(Group::tick);
+    }
+
+    /// A tick while the application is blocked, and so cannot serve as a leader.
+    pub fn tick_blocked(&mut self) {
+        self.tick_groups(Group::tick_blocked);
+    }
+
+    fn tick_groups(&mut self, tick_group: impl Fn(&mut Group<R>, u64, &Options) -> bool) {
         self.ticks += 1;
         let oldest = self.ticks.saturating_sub(2 * self.options.election_ticks as u64);
         for id in self.group_ids() {
             let Some(group) = self.groups.get_mut(&id) else { continue };
             // Most ticks only change a count, and then the round can skip the group.
             let mut changed = group.count_arrivals_as_contact(&self.arrivals, self.ticks, &self.options);
-            changed |= group.tick(self.ticks, &self.options);
+            changed |= tick_group(group, self.ticks, &self.options);
             changed |= group.age_snapshots(self.options.snapshot_timeout_ticks);
             self.out.drop_reads(id, group.reads.drop_older(oldest), Reason::NoLeader, group.leader());
             self.direct_reads.retry(group, oldest, &mut self.out);

@@ -13,7 +13,7 @@ use super::responder::Responder;
 use super::store::{names, sorted, Store};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType};
-use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
+use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole, INVALID_ID};
 use slog::{o, Logger};
 use std::collections::BTreeMap;
 
@@ -181,6 +181,22 @@ impl<R: Responder> Group<R> {
             self.in_step = self.node.raft.term;
         }
         self.node.tick()
+    }
+
+    /// Like `tick`, but steps down and starts no election, unless no other voter could lead. The replica still stores
+    /// entries and votes. Stepping down within a term is what the core does when it loses its quorum.
+    pub fn tick_blocked(&mut self, tick: u64, options: &Options) -> bool {
+        if self.has_quorum(|_| false) {
+            return self.tick(tick, options);
+        }
+        let raft = &mut self.node.raft;
+        if raft.state == StateRole::Follower {
+            // A follower refuses votes until its leader has been silent for an election timeout.
+            raft.election_elapsed += 1;
+            return false;
+        }
+        raft.become_follower(raft.term, INVALID_ID);
+        true
     }
 
     /// The core draws random election timeouts. They are replaced after every step by ones from the seed, so that a run

@@ -12,6 +12,7 @@ use super::out::Out;
 use super::responder::Responder;
 use crate::locks::lock;
 use crate::memory;
+use crate::watchdog;
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{mpsc, Arc, Mutex};
@@ -231,8 +232,10 @@ fn run<R: Responder>(mailbox: &Mailbox<R>, tick: Duration) -> Result<(), Fatal> 
         let stalled = host.backlog_bytes > OUTBOX_BYTES_MAX;
         if now >= next_tick {
             next_tick = if now - next_tick > tick { now + tick } else { next_tick + tick };
-            // While the application leaves so much output unpolled, this host's clock is paused.
-            if !stalled {
+            if watchdog::blockage().is_some() {
+                host.tick_blocked();
+            } else if !stalled {
+                // While the application leaves so much output unpolled, this host's clock is paused.
                 host.tick();
             }
         }

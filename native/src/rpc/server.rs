@@ -16,7 +16,7 @@ use super::plaintext::PlaintextHosts;
 use super::reader::Reader;
 use super::router_driver::RouterDriver;
 use super::stats::{Counters, Notices};
-use super::status::{Status, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
+use super::status::{Status, RESOURCE_EXHAUSTED, UNAVAILABLE, UNIMPLEMENTED};
 use super::writer::{Outcome, Writer};
 use crate::admission::Admission;
 use crate::fast_path::job::CallAttempts;
@@ -26,10 +26,11 @@ use crate::locks::lock;
 use crate::metrics::Times;
 use crate::peer::Peer;
 use crate::tls::ServerTls;
+use crate::watchdog::{self, Cause};
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::{HeaderMap, Method, Request, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -38,6 +39,9 @@ use std::time::{Duration, Instant};
 
 /// Limit for refused calls whose rest is being read. Further ones are reset.
 const DRAINS_MAX: u64 = 1_000;
+/// As in `health_call.py`.
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+const BLOCKED_TRAILER: &str = "x-flotta-blocked";
 
 pub enum Command {
     /// An `Answer` with status OK.
@@ -58,6 +62,15 @@ pub enum Command {
 enum Refusal {
     Http(StatusCode),
     Status(Status),
+    /// A health check, which the blocked event loop cannot answer.
+    Blocked(Cause),
+}
+
+fn blocked_outcome(cause: Cause) -> Outcome {
+    let mut trailers = HeaderMap::new();
+    trailers.insert(BLOCKED_TRAILER, HeaderValue::from_static(cause.code()));
+    let message = format!("the event loop is blocked (cause: {})", cause.code());
+    Outcome { code: UNAVAILABLE, message, trailers: Some(trailers) }
 }
 
 struct Route {
@@ -344,6 +357,7 @@ impl Server {
                     // `drive` notices a lost stream.
                     Refusal::Http(status) => drop(writer.send_http(status)),
                     Refusal::Status(status) => writer.finish(Outcome::of(status)),
+                    Refusal::Blocked(cause) => writer.finish(blocked_outcome(cause)),
                 }
                 Call::refused(conn, reader, writer)
             }
@@ -367,6 +381,9 @@ impl Server {
         let Some(route) = self.routes.get(parts.uri.path()) else {
             return refuse(UNIMPLEMENTED, format!("there is no method {}", parts.uri.path()));
         };
+        if let Some(cause) = watchdog::blockage().filter(|_| parts.uri.path() == HEALTH_CHECK) {
+            return Err(Refusal::Blocked(cause));
+        }
         let head = parse_head(&parts.headers, self.options.metadata_bytes_max).map_err(Refusal::Status)?;
         // Only a client that does not read its own replies is refused for unread replies.
         let share = self.options.reply_bytes_max / 8;

@@ -1,5 +1,6 @@
 //! One test program, because each one costs seconds to compile and link.
 
+mod blocked_application;
 mod blocked_heartbeats;
 mod catch_up;
 mod collection;

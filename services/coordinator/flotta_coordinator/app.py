@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from flotta_cluster.health.findings import finding_of_notice
+from flotta_cluster.health.findings import LOG_SYNC_HANGS, finding_of_notice
 from flotta_cluster.health.process_findings import outdated_admins
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.peer_identity import Identify
@@ -49,6 +49,7 @@ from flotta_coordinator.api import (
 )
 from flotta_coordinator.api.watch import Watchers
 from flotta_coordinator.archive_monitor import monitor_archives
+from flotta_coordinator.blocked_processes import find_blocked_processes
 from flotta_coordinator.cluster_metrics import ClusterMetrics
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
@@ -292,6 +293,7 @@ class CoordinatorApp:
         tasks.spawn("background checks", self.checker.run(), critical=False)
         tasks.spawn("idle links", self.node.transport.check_links(lambda: self.node.machine.members().nodes()))
         tasks.spawn("peer reports", poll_peers(self.member))
+        tasks.spawn("blocked processes", find_blocked_processes(self.member, self.node.dial), critical=False)
         tasks.spawn("archives", monitor_archives(self.member))
         tasks.spawn("starts", self._starts.run())
         changes = MemberChanges(host, GROUP, partial(wanted, self.member), self._coordinators, "coordinator")
@@ -302,7 +304,8 @@ class CoordinatorApp:
         self._log.info("formed", cluster_id=identity.cluster_id, number=identity.node_num)
 
     def _own_notices(self, disk: DiskWatch) -> list[ReportedNotice]:
-        texts = {"disk-filling": disk.filling(), LOG_SYNCS_SLOW: disk.slow(), **self._certificates.notices()}
+        texts = {"disk-filling": disk.filling(), LOG_SYNCS_SLOW: disk.slow(), LOG_SYNC_HANGS: disk.hang()}
+        texts |= self._certificates.notices()
         texts |= exposure.plaintext_notices(self._tls)
         return [ReportedNotice(kind, f"{self.settings.node_id}: {text}") for kind, text in texts.items() if text]
 

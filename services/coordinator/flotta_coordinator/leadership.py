@@ -61,6 +61,7 @@ class LeaderSession:
         self.failure_detector = liveness
         self.addresses = NodeAddresses()
         self.links = BrokenLinks()
+        self.blocked: list[ClusterFinding] = []  # from `blocked_processes.py`
         self.memory = PlanMemory()
         self.sizes = SizeReports()
         self.copy_reservations = CopyReservations(self.sizes)
@@ -141,8 +142,9 @@ class LeaderSession:
         return [(place.address, notice) for place in there for notice in place.notices]
 
     def findings(self, state: ClusterState, now_ms: int) -> list[ClusterFinding]:
-        """Broken links, and the archives, gateways and admin services that are missing."""
+        """Blocked processes, broken links, and the archives, gateways and admin services that are missing."""
         return [
+            *self.blocked,
             *self.links.findings(now_ms),
             *stopped_archives(state.archives, self.admins.running(now_ms)),
             *presence_findings(self.gateways, self.admins, now_ms, has_credentials=bool(state.credentials)),

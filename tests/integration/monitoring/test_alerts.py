@@ -186,6 +186,12 @@ FIRES: Final = (
         N1,
     ),
     Fires(
+        "FlottaProcessBlocked",
+        {'flotta_coordinator_problems{kind="disk-hangs"}': "1"},
+        "A storage node or coordinator is blocked: disk-hangs.",
+        {"kind": "disk-hangs"},
+    ),
+    Fires(
         "FlottaDiskNearlyFull",
         {'flotta_storage_disk_free_bytes{instance="n1"}': "4", 'flotta_storage_disk_bytes{instance="n1"}': "100"},
         "The disk of n1 is nearly full: 4% is free.",
@@ -580,6 +586,7 @@ def test_a_rolling_upgrade_fires_no_alert(tmp_path: Path) -> None:
         "FlottaMirrorSourceUnreachable",
         "FlottaNoGatewayReady",
         "FlottaNodeRefusesPuts",
+        "FlottaProcessBlocked",
         "FlottaProcessRestarts",
         "FlottaReplicasDiffer",
         "FlottaQueueBehind",

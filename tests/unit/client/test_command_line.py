@@ -305,7 +305,7 @@ async def test_status_fits_problems_and_advice_on_one_screen(flotta_cli: Run) ->
         assert [line.split()[0] for line in lines if line.startswith("shard-")] == ["shard-7", "shard-8"]
         assert lines[-5:] == [
             "98 more shards: `flotta shards` lists them",
-            f"{tolerance}table default (3 replicas, 2 running) and the coordinators (1 member)",
+            f"{tolerance}table default (3 replicas, 2 available) and the coordinators (1 member)",
             "! coordinator-1: the disk fills up",
             "! node node-2 is DEAD and holds 100 replicas: check its log, then restart it with its data directory",
             "! 2 shards have no leader, so writes are blocked; see `flotta why shard-7`",

@@ -87,7 +87,7 @@ async def test_dead_coordinator_is_reported_without_being_named(network: Network
     found = await status("db2:9001")
     assert kinds(found) == [("coordinator-down", "db3:9001", True)]
     assert found.fault_tolerance is not None
-    assert found.fault_tolerance.text.endswith("the coordinators (3 members, 2 running)")
+    assert found.fault_tolerance.text.endswith("the coordinators (3 members, 2 available)")
 
 
 async def test_gateway_leads_to_the_coordinators(network: Network) -> None:

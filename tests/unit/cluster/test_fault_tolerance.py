@@ -62,4 +62,4 @@ def test_shared_machines_and_dead_nodes_use_up_the_tolerance():
     state = cluster()
     state.nodes["node-1"].status = pb.DEAD
     tolerance = fault_tolerance(weakest_placements(state), THREE)
-    assert tolerance.machines == 0 and tolerance.text.endswith("(3 replicas, 2 running)")
+    assert tolerance.machines == 0 and tolerance.text.endswith("(3 replicas, 2 available)")

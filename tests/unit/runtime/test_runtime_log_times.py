@@ -30,6 +30,6 @@ def test_one_hanging_sync_is_a_notice_without_a_further_check(tmp_path: Path) ->
     under_way_ns = 0
     disk = DiskWatch(tmp_path, 0, SYSTEM_CLOCK)
     disk.look(lambda: ([], 0, under_way_ns))
-    assert disk.slow() == ""
+    assert disk.hang() == ""
     under_way_ns = 11 * 10**9
-    assert "has not responded for 11 s: check the disk" in disk.slow()
+    assert "has not responded for 11 s: check the disk" in disk.hang()

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from flotta_cluster.health.fault_tolerance import fault_tolerance, weakest_placements
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.findings import ClusterFinding, stalled_processes
 from flotta_cluster.health.map_survey import in_order, quorum_of, survey
 from flotta_cluster.health.members import MEMBERS_MAX, ask_members
 from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
@@ -78,6 +78,7 @@ async def gather(
     )
     if state is None or shards is None or not state.map_version:
         return Overview(peers, replies.peers, findings=findings, admins=replies.admins)
+    placements = weakest_placements(state, stalled_processes(findings))
     records = (state.shards[shard_id] for shard_id in in_order(state.shards))
     return Overview(
         peers,
@@ -93,7 +94,7 @@ async def gather(
         admins=replies.admins,
         mirrors=tuple(mirrors_on_map(state)),
         checks=check_summary(replies.answers),
-        fault_tolerance=fault_tolerance(weakest_placements(state), coordinator_placement(replies.answers)),
+        fault_tolerance=fault_tolerance(placements, coordinator_placement(replies.answers)),
     )
 
 

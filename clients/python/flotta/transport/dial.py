@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import SplitResult, unquote_to_bytes
 
+from flotta_cluster.health.health_call import BLOCKED
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta._threads import Event, start_thread
@@ -44,6 +45,15 @@ class _FailedAttempt(NamedTuple):
     had_connected: bool
     reason: str
     is_late: bool
+    blocked_by: str = ""
+
+
+class _BlockedServerError(ValueError):
+    """The server reports that its event loop is blocked."""
+
+    def __init__(self, details: str, cause: str) -> None:
+        super().__init__(details)
+        self.cause = cause
 
 
 def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
@@ -108,7 +118,8 @@ class _Dial:
         except Exception as error:  # the callers get it as the reason
             is_late = isinstance(error, TimeoutError)
             reason = f"no answer within {CONNECT_S:.1f} s" if is_late else describe(error)
-            self._failures.append(_FailedAttempt(is_connected, reason, is_late))
+            blocked_by = error.cause if isinstance(error, _BlockedServerError) else ""
+            self._failures.append(_FailedAttempt(is_connected, reason, is_late, blocked_by))
             if len(self._failures) == len(self._places):
                 self._finish(self._failure(max(self._failures)))
         finally:
@@ -136,6 +147,8 @@ class _Dial:
         reason = f"through the proxy: {attempt.reason}" if is_proxied else attempt.reason
         failure = not_sent(reason)
         failure.is_proxied = is_proxied
+        if attempt.blocked_by:
+            failure.trailers = {BLOCKED: attempt.blocked_by}
         failure.is_connect_timeout = attempt.is_late and not is_proxied  # the proxy may be the silent one
         if self._tls is not None:
             from flotta_runtime.tls.certificate_problems import certificate_problem  # few programs need it
@@ -182,6 +195,8 @@ def _probe(wire: Wire) -> None:
     if probe.failure is not None and probe.failure.code is Code.DEADLINE_EXCEEDED:
         raise TimeoutError
     if probe.failure is not None and probe.failure.code is Code.UNAVAILABLE:
+        if cause := probe.trailers.get(BLOCKED):
+            raise _BlockedServerError(probe.failure.details, cause)
         raise ValueError(probe.failure.details)
     if not wire.core.is_usable():
         raise ValueError(wire.core.ended or "the server accepts no calls")

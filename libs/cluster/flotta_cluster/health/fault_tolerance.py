@@ -1,13 +1,13 @@
 """How many machines may fail before a table or the coordinators lose their quorum. Pure.
 
-It is the worst case: any machines, at the same time, on top of those that are down now. A coordinator's machine is the
-host in its address.
+It is the worst case: any machines, at the same time, on top of those that are down or stalled now. A coordinator's
+machine is the host in its address.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -25,14 +25,19 @@ class Placement(NamedTuple):
 
     may_fail: int
     members: int
-    running: int
-    machines: int  # of the running members
+    available: int
+    machines: int  # of the available members
+
+    @property
+    def spare(self) -> int:
+        """`may_fail`, or -1 if the quorum is lost already."""
+        return self.may_fail if 2 * self.available > self.members else -1
 
     def describe(self, noun: str) -> str:
         text = count(self.members, noun)
-        if self.running < self.members:
-            text += f", {self.running} running"
-        if self.machines < self.running:
+        if self.available < self.members:
+            text += f", {self.available} available"
+        if self.machines < self.available:
             text += f" on {count(self.machines, 'machine')}"
         return text
 
@@ -47,7 +52,7 @@ class FaultTolerance:
 
 
 def placement_of(members: int, machines: Iterable[Hashable]) -> Placement:
-    """`machines`: that of each running member."""
+    """`machines`: that of each available member."""
     sizes = sorted(Counter(machines).values(), reverse=True)
     spare = sum(sizes) - (members // 2 + 1)
     may_fail = 0
@@ -59,10 +64,11 @@ def placement_of(members: int, machines: Iterable[Hashable]) -> Placement:
     return Placement(may_fail, members, sum(sizes), len(sizes))
 
 
-def weakest_placements(state: pb.ClusterState) -> dict[str, Placement]:
-    """By the name of each table, that of its weakest shard."""
+def weakest_placements(state: pb.ClusterState, stalled: Collection[str] = ()) -> dict[str, Placement]:
+    """By the name of each table, that of its weakest shard. `stalled`: nodes that count as down even if ALIVE."""
     shared = shared_machines(state.nodes.values())
-    machines = {name: shared.get(name, name) for name, node in state.nodes.items() if node.status == pb.ALIVE}
+    alive = (name for name, node in state.nodes.items() if node.status == pb.ALIVE)
+    machines = {name: shared.get(name, name) for name in alive if name not in stalled}
     names = {DEFAULT_TABLE: DEFAULT_TABLE} | {one.table_id: one.name for one in state.tables if not one.dropping}
     groups = {
         (table_of(shard_id), tuple(shard.replicas))
@@ -73,13 +79,13 @@ def weakest_placements(state: pb.ClusterState) -> dict[str, Placement]:
     for table_id, replicas in groups:
         if name := names.get(table_id):
             placement = placement_of(len(replicas), (machines[node] for node in replicas if node in machines))
-            weakest[name] = min(placement, weakest.get(name, placement))
+            weakest[name] = min(placement, weakest.get(name, placement), key=lambda one: (one.spare, one))
     return weakest
 
 
 def fault_tolerance(tables: Mapping[str, Placement], coordinators: Placement) -> FaultTolerance:
-    may_fail = min(placement.may_fail for placement in (coordinators, *tables.values()))
-    limiting = sorted(name for name, placement in tables.items() if placement.may_fail == may_fail)
+    spare = min(placement.spare for placement in (coordinators, *tables.values()))
+    limiting = sorted(name for name, placement in tables.items() if placement.spare == spare)
     groups: dict[Placement, list[str]] = {}
     for name in limiting:
         groups.setdefault(tables[name], []).append(name)
@@ -87,12 +93,15 @@ def fault_tolerance(tables: Mapping[str, Placement], coordinators: Placement) ->
     limits = [_describe_tables(names, placement) for placement, names in ordered[:GROUPS_NAMED_MAX]]
     if unnamed := sum(len(names) for _, names in ordered[GROUPS_NAMED_MAX:]):
         limits.append(count(unnamed, "more table"))
-    by_coordinators = coordinators.may_fail == may_fail
+    by_coordinators = coordinators.spare == spare
     if by_coordinators:
         limits.append(f"the coordinators ({coordinators.describe('member')})")
-    machines = count(may_fail, "machine") if may_fail else "no machine"
-    text = f"{machines} may fail without an outage; limited by {' and '.join(limits)}"
-    return FaultTolerance(may_fail, tuple(limiting), by_coordinators, text)
+    named = " and ".join(limits)
+    if spare < 0:
+        text = f"there is an outage already: no quorum for {named}"
+    else:
+        text = f"{count(spare, 'machine') if spare else 'no machine'} may fail without an outage; limited by {named}"
+    return FaultTolerance(max(spare, 0), tuple(limiting), by_coordinators, text)
 
 
 def _describe_tables(names: Sequence[str], placement: Placement) -> str:

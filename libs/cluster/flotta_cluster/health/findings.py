@@ -16,6 +16,7 @@ from flotta_proto.flotta.cluster_pb2 import ListNotesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.health.health_call import DISK_CODE
 from flotta_cluster.health.map_survey import MapSurvey, Quorum, ThinShard, survey
 from flotta_cluster.text_format import count, name_some
 
@@ -27,6 +28,14 @@ NODE_CUT_OFF: Final = "node-cut-off"
 """A node is DEAD for the coordinators, but its port answers."""
 NODE_TLS_MISMATCH: Final = "node-tls-mismatch"
 """While TLS is being turned on or off, other processes cannot reach a node, now or in the next round."""
+DISK_HANGS: Final = "disk-hangs"
+"""The event loop of a process is blocked, and one of its threads hangs in disk I/O."""
+LOOP_BLOCKED: Final = "loop-blocked"
+"""The event loop of a process is blocked for another reason."""
+LOG_SYNC_HANGS: Final = "log-sync-hangs"
+"""A process answers, but cannot write its Raft log."""
+STALLED_KINDS: Final = frozenset({DISK_HANGS, LOOP_BLOCKED, LOG_SYNC_HANGS})
+"""The subject of these kinds runs, but its replicas do not work."""
 LINK_BROKEN: Final = "link-broken"
 NODE_FLAPPING: Final = "node-flapping"
 RESTORE_RUNNING: Final = "restore-running"
@@ -77,6 +86,19 @@ class ClusterFinding(NamedTuple):
 def finding_of_notice(kind: str, subject: str, text: str) -> ClusterFinding:
     """A note of the coordinators, or a notice of a process, as a finding."""
     return ClusterFinding(kind, subject, text, kind not in HARMLESS_KINDS)
+
+
+def blocked_finding(role: str, name: str, cause: str) -> ClusterFinding:
+    """`cause`: from the process's answer to a health check."""
+    if cause == DISK_CODE:
+        advice = "check the disk (dmesg, iostat -x), and whether its file system is frozen"
+        return ClusterFinding(DISK_HANGS, name, f"{role} {name} is blocked because its disk hangs: {advice}")
+    advice = "check its CPU, memory and disk, and restart it if this lasts"
+    return ClusterFinding(LOOP_BLOCKED, name, f"{role} {name} is running, but its event loop is blocked: {advice}")
+
+
+def stalled_processes(findings: Iterable[ClusterFinding]) -> set[str]:
+    return {finding.subject for finding in findings if finding.kind in STALLED_KINDS}
 
 
 def findings_of_notes(listed: ListNotesResponse) -> list[ClusterFinding]:
@@ -142,7 +164,7 @@ def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str], run
     advice = "restart the nodes with their data directories or, if those are lost, see `flotta recover`"
     advice += f"; if no replica can be recovered, {drop_lost_advice(table)}"
     if cut_off := [node_id for node_id in dead if node_id in running]:
-        advice = f"{_are(cut_off, 'still running')}, so restore the connection to the coordinators first"
+        advice = f"{_are(cut_off, 'still running')}, so first fix the cause of the missing heartbeats"
     return (
         f"{count(len(shards), 'shard')} of {table} ({name_some(shards)}) lost quorum because {_are(dead, 'DEAD')}"
         f": writes, moves and repairs are blocked; {advice}"
@@ -150,19 +172,29 @@ def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str], run
 
 
 def no_leader_finding(
-    silent: Sequence[str], asked: int, *, data_is_served: bool | None, unknown: Sequence[str] = ()
+    silent: Sequence[str],
+    asked: int,
+    *,
+    data_is_served: bool | None,
+    unknown: Sequence[str] = (),
+    stalled: Sequence[str] = (),
 ) -> ClusterFinding:
     """The finding when no coordinator returns the shard map. `silent`: the addresses that do not answer, of `asked`
     ones. `data_is_served`: None if no known process could report it. `unknown`: further addresses, of coordinators that
-    cannot be asked but may be running. They are no evidence of a lost quorum."""
-    answering = asked - len(silent) - len(unknown)
+    cannot be asked but may be running. They are no evidence of a lost quorum. `stalled`: further addresses, of
+    coordinators that run but cannot work."""
+    answering = asked - len(silent) - len(unknown) - len(stalled)
+    restart = f", and restart {name_some(silent)}" if silent else ""
     if answering > asked // 2:
         what = f"the coordinators have no leader, although {answering} of {asked} respond"
         advice = "if this lasts more than a few seconds, check that they can reach each other and have the same TLS "
         advice += "settings and internal token"
+    elif stalled:
+        what = f"the coordinators have no leader, because {_are(stalled, 'stalled')}"
+        advice = f"fix the cause of that first{restart}"
     elif unknown:
         what = f"no coordinator leader was found: {name_some(unknown)} may be running, but cannot be queried from here"
-        advice = "fix the connection to them first" + (f", and restart {name_some(silent)}" if silent else "")
+        advice = f"fix the connection to them first{restart}"
     else:
         what = f"the coordinators lost quorum: {answering} of {asked} {'responds' if answering == 1 else 'respond'}"
         advice = f"restart {name_some(silent)} or, if their disks are lost, see `flotta recover coordinators`"

@@ -19,6 +19,8 @@ CUT_OFF_CODE = "x-flotta-cut-off-code"  # the same for programs
 ADDRESS = "x-flotta-address"  # the address that a gateway reports to the coordinators
 COORDINATORS = "x-flotta-coordinators"  # the addresses in a gateway's settings, with commas
 CREDENTIALS = "x-flotta-credentials"  # "none": no credential exists yet, so tokens are not checked
+BLOCKED = "x-flotta-blocked"  # with UNAVAILABLE: why the event loop is blocked; DISK_CODE, or another word
+DISK_CODE = "disk"
 # Values of CUT_OFF_CODE:
 PARTIAL_CODE = "partial"  # some shards are out of reach
 ISOLATED_CODE = "isolated"  # most storage nodes are, so any other gateway is probably better

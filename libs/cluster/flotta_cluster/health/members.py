@@ -96,7 +96,7 @@ def _without_duplicates(
         if answer.member:
             yield answer
         elif not answer.peer.up:
-            if not are_guesses:
+            if answer.blocked_by or not are_guesses:
                 yield answer
         elif not any(other.peer.up and _looks_alike(answer, other) for other in others):
             yield answer
@@ -119,7 +119,7 @@ def _as_peers_see_them(
     for answer in others:
         peer = answer.peer
         has_invalid_certificate = peer.state == UNREACHABLE and bool(peer.why)  # established links still work
-        if has_leader and not (peer.up or has_invalid_certificate or answer.member in down):
+        if has_leader and not (peer.up or answer.blocked_by or has_invalid_certificate or answer.member in down):
             yield answer._replace(peer=replace(peer, state=REPORTING, release=UNKNOWN))
         else:
             yield answer

@@ -18,11 +18,14 @@ from flotta_cluster.health.fault_tolerance import Placement, placement_of
 from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
     GATEWAY_SILENT,
+    STALLED_KINDS,
     ClusterFinding,
+    blocked_finding,
     finding_of_notice,
     findings_of_notes,
     judge,
     no_leader_finding,
+    stalled_processes,
 )
 from flotta_cluster.health.map_survey import MapSurvey
 from flotta_cluster.health.overview import CheckSummary
@@ -114,13 +117,18 @@ def findings_of(
     """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator returned it. With
     `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: no process
     could be asked. `probed`: findings about certificates and TLS settings. The subject of each is running."""
-    notes = _notes(reported.answers, named)
+    blocked = [
+        blocked_finding("coordinator", one.peer.address, one.blocked_by) for one in reported.answers if one.blocked_by
+    ]
+    observed = (*blocked, *probed)
+    notes = [note for note in _notes(reported.answers, named) if note not in observed]
+    running = {one.subject for one in probed} | stalled_processes(notes)
     return (
         *([ClusterFinding(CLUSTERS_MIXED, "", reported.mixed)] if reported.mixed else ()),
         *_of_gateways(named),
         *_of_coordinators(reported.answers, state, advice, is_served=is_served),
-        *(notes if state is None else judge(state, notes, shards, {one.subject for one in probed})),
-        *probed,
+        *(notes if state is None else judge(state, notes, shards, running)),
+        *observed,
         *outdated_admins([answer.gateways for answer in reported.answers if answer.gateways is not None]),
         *_remarks(named, others, reported.answers),
     )
@@ -128,9 +136,14 @@ def findings_of(
 
 def coordinator_placement(answers: Sequence[CoordinatorAnswer]) -> Placement:
     members = _members(answers)
-    running = {answer.member or answer.peer.address for answer in members if answer.peer.up and not answer.not_ready}
+    working = (answer for answer in members if answer.peer.up and not answer.not_ready and not _is_stalled(answer))
+    available = {answer.member or answer.peer.address for answer in working}
     total = len({answer.member or answer.peer.address for answer in members})
-    return placement_of(total, (address.rpartition(":")[0] for address in running))
+    return placement_of(total, (address.rpartition(":")[0] for address in available))
+
+
+def _is_stalled(answer: CoordinatorAnswer) -> bool:
+    return bool(answer.blocked_by) or any(notice.kind in STALLED_KINDS for notice in answer.notices)
 
 
 def _members(answers: Sequence[CoordinatorAnswer]) -> list[CoordinatorAnswer]:
@@ -202,11 +215,12 @@ def _of_coordinators(
     answers = [answer for answer in answers if answer.peer.state != OTHER_SERVICE]
     members = _members(answers)
     yield from _of_unreached(answers, members, advice)
-    silent = [answer.peer for answer in members if not answer.peer.up]
+    silent = [answer.peer for answer in members if not answer.peer.up and not answer.blocked_by]
     if state is None and answers:
         down = [peer.address for peer in silent if peer.seems_down]
         unknown = [peer.address for peer in silent if not peer.seems_down]
-        found = no_leader_finding(down, len(members), data_is_served=is_served, unknown=unknown)
+        stalled = [answer.peer.address for answer in members if _is_stalled(answer)]
+        found = no_leader_finding(down, len(members), data_is_served=is_served, unknown=unknown, stalled=stalled)
         are_some = len(silent) not in (0, len(members)) or any(answer.members for answer in answers)
         yield (found if are_some else found._replace(text=f"{found.text}; if there are others, {advice.add}"))
     for peer in silent:
@@ -215,7 +229,7 @@ def _of_coordinators(
             yield ClusterFinding("coordinator-down", peer.address, text)
     for answer in answers:
         address = answer.peer.address
-        if answer.not_ready and state is not None:
+        if answer.not_ready and state is not None and not _is_stalled(answer):
             text = f"coordinator {address} is not participating: {answer.not_ready}; check that the others can reach it"
             yield ClusterFinding("coordinator-not-ready", address, text)
         yield from (finding_of_notice(notice.kind, address, notice.text) for notice in answer.notices)
@@ -232,7 +246,7 @@ def _of_unreached(
         if peer.state == REPORTING:
             text = f"coordinator {peer.address} cannot be queried from here, but the other coordinators reach it"
             yield ClusterFinding("coordinator-not-reached", peer.address, text, False)
-        elif not peer.up and answer not in members:
+        elif not peer.up and not answer.blocked_by and answer not in members:
             known = ", ".join(sorted({member.member for member in members}))
             hint = f"; unless it is another address of one of the members ({known}), {advice.correct}"
             text = f"coordinator {peer.address}: {peer.state}{_advice(peer) if peer.why else hint}"

@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError, Message
 from flotta_cluster.health.health_call import (
     ADDRESS,
     ASK,
+    BLOCKED,
     CHECK,
     COORDINATORS,
     CREDENTIALS,
@@ -28,6 +29,7 @@ from flotta_cluster.health.health_call import (
     ask,
 )
 from flotta_cluster.health.processes import (
+    BLOCKED_LOOP,
     NO_ANSWER,
     OTHER_SERVICE,
     UNKNOWN,
@@ -81,16 +83,20 @@ async def ask_coordinator(
     async def fetch(method: str, response: type[M], request: bytes = b"") -> M | None:
         return _decoded(await call(method, request, timeout_s), response)
 
-    answer = await call(f"/{COORDINATOR_SERVICE}/GetCoordinatorLeader", b"", timeout_s)
+    answer, health = await asyncio.gather(
+        call(f"/{COORDINATOR_SERVICE}/GetCoordinatorLeader", b"", timeout_s),
+        _health(call, COORDINATOR_SERVICE, timeout_s),
+    )
     leader = _decoded(answer, pb.GetCoordinatorLeaderResponse)
     if leader is None:
+        if health.blocked_by:
+            return CoordinatorAnswer(Peer(address, BLOCKED_LOOP), blocked_by=health.blocked_by)
         if answer.code in ("OK", "UNIMPLEMENTED"):
             return CoordinatorAnswer(Peer(address, OTHER_SERVICE))
         state, why = await _diagnose(_state_after(answer), answer.details, reason)
         return CoordinatorAnswer(Peer(address, state, why=why))
     state, node_id = ("leader", leader.leader_id) if leader.is_leader else ("follower", "")
-    health, shard_map, nodes, notes, gateways = await asyncio.gather(
-        _health(call, COORDINATOR_SERVICE, timeout_s),
+    shard_map, nodes, notes, gateways = await asyncio.gather(
         fetch(f"/{COORDINATOR_SERVICE}/GetShardMap", pb.GetShardMapResponse, wanted.SerializeToString()),
         fetch(f"/{COORDINATOR_SERVICE}/ListNodes", pb.ListNodesResponse),
         fetch("/flotta.cluster.v1.Cluster/ListNotes", ListNotesResponse),
@@ -130,6 +136,8 @@ async def _health(call: Call, service: str, timeout_s: float) -> Health:
     answer = await call(CHECK, ask(service), timeout_s)
     if answer.code == "NOT_FOUND":
         answer = await call(CHECK, ASK, timeout_s)
+    if cause := answer.trailers.get(BLOCKED):
+        return Health(BLOCKED_LOOP, details=answer.details, blocked_by=cause)
     if answer.code != "OK":
         return Health(_state_after(answer), details=answer.details)
     trailers = answer.trailers

@@ -23,6 +23,8 @@ UNRESOLVED = "name not resolved"
 """The host name has no address here, so nothing is known about the process."""
 UNREADY = "not ready"
 """The process answers, but cannot do its work."""
+BLOCKED_LOOP = "blocked"
+"""The process runs, but its event loop is blocked."""
 REPORTING = "heard of"
 """The process reports to the coordinators. Whether it can be reached from here is unknown."""
 OTHER_SERVICE = "not a coordinator"
@@ -77,6 +79,7 @@ class Health(NamedTuple):
     checks_tokens: bool = True  # False: no credential exists yet; True also if the process does not report it
     address: str = ""  # a gateway's own, whichever address it was asked at; empty if it does not report it
     coordinators: Sequence[str] = ()  # the addresses in a gateway's settings; empty if it does not report them
+    blocked_by: str = ""  # with BLOCKED_LOOP: the cause
 
 
 class GatewayAnswer(NamedTuple):
@@ -96,3 +99,4 @@ class CoordinatorAnswer(NamedTuple):
     members: Sequence[str] = ()  # addresses of all coordinators, by its settings
     unreachable: Sequence[str] = ()  # the members that it cannot connect to
     member: str = ""  # the member at the address that was asked; empty: unknown
+    blocked_by: str = ""  # as in `Health`

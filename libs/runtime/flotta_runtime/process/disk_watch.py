@@ -98,11 +98,14 @@ class DiskWatch:
             else ""
         )
 
-    def slow(self) -> str:
-        """A notice for the operator; empty unless the disk hangs or counts as slow (`slow_syncs.py`)."""
+    def hang(self) -> str:
+        """A notice for the operator; empty unless a sync hangs."""
         # Not from the last check, since `run` may hang with the disk.
-        if self._sync_times is not None and (hang := disk_hang(self._sync_times)):
-            return f"{hang}: check the disk, and whether its file system is frozen"
+        text = "" if self._sync_times is None else disk_hang(self._sync_times)
+        return text and f"{text}: check the disk, and whether its file system is frozen"
+
+    def slow(self) -> str:
+        """A notice for the operator; empty unless the disk counts as slow (`slow_syncs.py`)."""
         if not self._syncs.slow:
             return ""
         lately = self._syncs.lately  # 0 after a minute without a write

@@ -14,8 +14,8 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Sequence
-from typing import NoReturn, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, NoReturn, Protocol, TypeVar
 
 import uvloop
 
@@ -49,10 +49,16 @@ class RunningService(Protocol):
 S = TypeVar("S", bound=Settings)
 
 
-def main(cls: type[S], start: Callable[[S], Awaitable[RunningService]], argv: Sequence[str] | None = None) -> int:
+def main(
+    cls: type[S],
+    start: Callable[[S], Awaitable[RunningService]],
+    argv: Sequence[str] | None = None,
+    *,
+    watchdog: Callable[[], Coroutine[Any, Any, None]] | None = None,
+) -> int:
     """Runs the service until a signal or a failure. Returns the exit code, unless the process ends here.
 
-    Use: `def main() -> None: sys.exit(run.main(Settings, start))`.
+    Use: `def main() -> None: sys.exit(run.main(Settings, start))`. `watchdog` runs from start to stop.
     """
     if not os.isatty(0):
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the event loop handles it
@@ -61,7 +67,16 @@ def main(cls: type[S], start: Callable[[S], Awaitable[RunningService]], argv: Se
     buffer_stderr()
     configure(settings.log_format, settings.log_level)
     descriptors.raise_soft_limit()
-    return uvloop.run(_run(settings, start))
+
+    async def run_watched() -> int:
+        async with asyncio.TaskGroup() as tasks:
+            watching = None if watchdog is None else tasks.create_task(watchdog())
+            code = await _run(settings, start)
+            if watching is not None:
+                watching.cancel()
+        return code
+
+    return uvloop.run(run_watched())
 
 
 async def _run(settings: S, start: Callable[[S], Awaitable[RunningService]]) -> int:

@@ -13,8 +13,9 @@ from flotta_cluster.health.findings import (
     NODE_TLS_MISMATCH,
     PLAINTEXT_ACCEPTED,
     ClusterFinding,
+    blocked_finding,
 )
-from flotta_cluster.health.processes import NO_ANSWER, GatewayAnswer
+from flotta_cluster.health.processes import NO_ANSWER, GatewayAnswer, Health
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_runtime.security.port_probe import probe_port
@@ -46,8 +47,10 @@ async def of_silent_processes(
             return ClusterFinding(CERTIFICATE_ENDS, name, f"{name} is silent: {reason}; replace its tls_cert_file")
         if name not in dead or not (probe := await to_thread(probe_port, tls, address)).answers:
             return None
-        # Another thread accepts connections, but health checks need the event loop.
-        if not probe.mismatch and (await check_health(address)).peer.state == NO_ANSWER:
+        health = Health("") if probe.mismatch else (await check_health(address)).health
+        if health.blocked_by:
+            return blocked_finding("node", name, health.blocked_by)
+        if health.state == NO_ANSWER:  # earlier releases do not report a blocked event loop
             cause = (
                 "accepts connections and serves no request: check its disk, which may hang or be frozen, and its log"
             )

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from flotta_cluster.health.fault_tolerance import fault_tolerance
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.fault_tolerance import fault_tolerance, weakest_placements
+from flotta_cluster.health.findings import ClusterFinding, stalled_processes
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.health.overview import Overview, node_rows
 from flotta_cluster.health.process_findings import (
@@ -76,7 +76,9 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
         findings = with_mirrors(findings, mirrors)
     tolerance = None
     if answers.has_leader and state.map_version:
-        tolerance = fault_tolerance(view.placements, coordinator_placement(answers.coordinators.answers))
+        stalled = stalled_processes(findings)
+        placements = weakest_placements(view.state, stalled) if stalled else view.placements
+        tolerance = fault_tolerance(placements, coordinator_placement(answers.coordinators.answers))
     return Overview(
         gateway_peers(answers.coordinators, (), answers.gateways, answers.unasked),
         answers.coordinators.peers,

@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from flotta_cluster.health.findings import LOG_SYNC_HANGS
 from flotta_cluster.health.map_survey import quorum_of
 from flotta_cluster.text_format import count, name_some
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -62,7 +63,7 @@ def _lost_without(state: pb.ClusterState, node_id: str) -> int:
 
 NOT_REACHED: Final = "not-reached"
 """The kind of notice for a node that does not answer at the address that it gives."""
-TAKES_NOTHING: Final = frozenset({NOT_REACHED, DISK_NEARLY_FULL, DISK_FAILING})
+TAKES_NOTHING: Final = frozenset({NOT_REACHED, DISK_NEARLY_FULL, DISK_FAILING, LOG_SYNC_HANGS})
 TAKES_NO_LEADERSHIP: Final = TAKES_NOTHING | {ROWS_UNREADABLE, LOG_SYNCS_SLOW}
 
 

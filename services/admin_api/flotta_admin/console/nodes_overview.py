@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.health.findings import NODE_DRAINED, ClusterFinding
+from flotta_cluster.health.findings import LOG_SYNC_HANGS, NODE_DRAINED, ClusterFinding
 from flotta_cluster.health.map_survey import MapSurvey
 from flotta_cluster.health.table_health import HEALTHY, QUORUM_LOST, WORST_FIRST, ShardJudge
 from flotta_proto.flotta import operator_pb2
@@ -26,7 +26,7 @@ DISK: Final = {
     "disk-filling": "filling up",
 }
 CLOCK: Final = {"clock-out-of-bounds": "skewed"}
-SYNCS: Final = {LOG_SYNCS_SLOW: "slow"}
+SYNCS: Final = {LOG_SYNC_HANGS: "hanging", LOG_SYNCS_SLOW: "slow"}
 
 Drain = Literal["", "draining", "stuck", "drained"]
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 import flotta_native
+from flotta_cluster.health.findings import LOG_SYNC_HANGS
 from flotta_replica.api import Engine
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, LOG_SYNCS_SLOW
@@ -83,6 +84,7 @@ def add_notices(notices: Notices, disk: DiskWatch) -> None:
     notices.add("disk-filling", lambda: "" if refusal(disk) else disk.filling())
     notices.add(DISK_NEARLY_FULL, full)
     notices.add(LOG_SYNCS_SLOW, slow)
+    notices.add(LOG_SYNC_HANGS, disk.hang)
 
 
 def remedy(error: OSError, folder: Path) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from flotta_cluster.health.findings import LOG_SYNC_HANGS
 from flotta_runtime.notice_kinds import (
     DISK_FAILING,
     DISK_NEARLY_FULL,
@@ -34,6 +35,8 @@ def restrictions_of(address_problem: str, notices: Iterable[ReportedNotice]) -> 
     kinds = {notice.kind for notice in notices}
     if address_problem:
         return NodeRestrictions("is unreachable at its advertised address")
+    if LOG_SYNC_HANGS in kinds:
+        return NodeRestrictions("has a disk that hangs")
     if DISK_NEARLY_FULL in kinds:
         return NodeRestrictions(
             "has a disk that is nearly full", gives_leaderships_away=True, lacks_space=DISK_SPACE_NEEDED in kinds

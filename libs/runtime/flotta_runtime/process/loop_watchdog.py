@@ -1,0 +1,30 @@
+"""Sends the event loop's heartbeats to the native watchdog (`native/src/watchdog.rs`).
+
+Storage nodes and coordinators run it, because they call RocksDB on the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Final
+
+import flotta_native
+
+from flotta_runtime.logging import get_logger
+
+HEARTBEAT_S: Final = 0.5
+
+
+async def watch_loop() -> None:
+    """Runs until cancelled. Logs each blockage once it is over."""
+    watchdog = flotta_native.LoopWatchdog()
+    try:
+        while True:
+            began_s = time.monotonic()
+            await asyncio.sleep(HEARTBEAT_S)
+            if cause := watchdog.heartbeat():
+                seconds = round(time.monotonic() - began_s)
+                get_logger("watchdog").warning("the event loop was blocked", cause=cause, seconds=seconds)
+    finally:
+        watchdog.stop()
