@@ -154,7 +154,7 @@ class AdminService:
         exposure.log_exposure("admin", self._http.listen, self._tls)
         await self._supervisor.start()
         if self._tls is not None:
-            self._supervisor.spawn("tls files", follow_files(self._tls))
+            self._supervisor.spawn("tls files", follow_files(self._tls, coordinators=self._coordinators.addresses))
         if self._signed is not None:
             self._supervisor.spawn("signed tokens", self._signed.run())
         self._supervisor.spawn("admin keys", self._admin_keys.follow(self._use_keys))

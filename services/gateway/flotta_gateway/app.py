@@ -41,7 +41,9 @@ from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, Access, token_metadata
 from flotta_runtime.security.signed_tokens import SignedTokens
 from flotta_runtime.stats.recorder import StatsRecorder
+from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.client_usage import client_usage_problem
 from flotta_runtime.tls.native_tls import client_tls
 from flotta_runtime.tls.tls_watch import follow_files
 from flotta_runtime.tracing import open_tracer
@@ -71,6 +73,7 @@ class Gateway:
         self._tracer = open_tracer(settings.otlp_endpoint, "gateway", self.metrics)
         self._supervisor = Supervisor("gateway")
         self._tls = settings.tls()
+        self._certificate_refusal = ""
         self._certificates = CertificateTimes(self._tls, self.metrics)
         self._credentials = Credentials(SYSTEM_CLOCK, own=holders(settings))
         self._signed = SignedTokens.of(settings, self._credentials)
@@ -179,7 +182,7 @@ class Gateway:
             self.port = await self._server.start(waiting=self._server.services)
             self.other_ports = tuple([await server.start() for server in self._face_servers])
             http_tls = self._tls if self._settings.http_tls else None
-            http = status_server(self.metrics, self.core.readiness, self._settings.http_address(self.port), http_tls)
+            http = status_server(self.metrics, self._readiness, self._settings.http_address(self.port), http_tls)
             self.http_port = await http.start()
             self._http = http
             listen = self._server.listen
@@ -199,14 +202,15 @@ class Gateway:
             self._native.shut_down()
             raise
         if self._tls is not None:
-            self._supervisor.spawn("tls files", follow_files(self._tls))
+            self._supervisor.spawn("tls files", follow_files(self._tls, coordinators=self._settings.coordinators))
+            self._supervisor.spawn("client usage", self._check_client_usage())
         if self._source_tls is not None:
             self._supervisor.spawn("tls files of the source", follow_files(self._source_tls, prefix="mirror_"))
         if self._signed is not None:
             self._supervisor.spawn("signed tokens", self._signed.run())
         if self._tracer is not None:
             self._supervisor.spawn("tracing", self._tracer.run())
-        self._supervisor.spawn("health", follow_readiness(self._server, self._server.services, self.core.readiness))
+        self._supervisor.spawn("health", follow_readiness(self._server, self._server.services, self._readiness))
         self._supervisor.spawn("coordinators", self._coordinators.run())
         self._supervisor.spawn("figures", self._stats_recorder.run(), critical=False)
         self._supervisor.spawn("partitions", self.core.detect_partitions(self._server.report))
@@ -242,6 +246,17 @@ class Gateway:
             if text := self.core.mirrors.open_problem():
                 notices.append(NodeNotice(kind=MIRROR_OPEN, text=text))
         return notices
+
+    def _readiness(self) -> tuple[bool, str]:
+        ready, reason = self.core.readiness()
+        return ready, f"{reason}: {self._certificate_refusal}" if self._certificate_refusal else reason
+
+    async def _check_client_usage(self) -> None:
+        """Until a coordinator answers, find out whether this gateway's certificate is the reason that none does."""
+        while not self.core.maps.answered:
+            self._certificate_refusal = await to_thread(client_usage_problem, self._tls, self._settings.coordinators)
+            await asyncio.sleep(REMARK_S)
+        self._certificate_refusal = ""
 
     async def _follow(self) -> None:
         """Follow the shard map as soon as this gateway knows its cluster."""

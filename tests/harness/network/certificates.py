@@ -36,13 +36,23 @@ class Authority:
         self._sign_itself(0, days)
 
     def sign(
-        self, name: str, names: str = "DNS:localhost,IP:127.0.0.1,IP:::1", *, begins: int = 0, ends: int = 30
+        self,
+        name: str,
+        names: str = "DNS:localhost,IP:127.0.0.1,IP:::1",
+        *,
+        begins: int = 0,
+        ends: int = 30,
+        server_only: bool = False,
     ) -> Pair:
         """A new certificate for `name` with these subject alternative names, valid from `begins` to `ends` days after
         now. The same name again overwrites the files."""
         pair = Pair(self.folder / f"{name}.pem", self.folder / f"{name}.key")
         alternatives = x509.SubjectAlternativeName(map(_alternative_name, names.split(",")))
         builder = self._builder(_common_name(name), _new_key(pair.key), begins, ends)
+        if server_only:
+            builder = builder.add_extension(
+                x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False
+            )
         self._write(pair.cert, builder.add_extension(alternatives, critical=False))
         return pair
 

@@ -23,6 +23,7 @@ _UNRESOLVED: Final = ("cannot be resolved", "errors resolving", "DNS resolution 
 class PortProbe(NamedTuple):
     answers: bool = False  # with our TLS settings, or with others
     mismatch: str = ""  # such as `answers without TLS`; empty if the settings fit, or nothing answers
+    refuses_us: bool = False  # we trust the port, but it ends the connection
 
 
 def diagnose(tls: Tls | None, address: str, details: str) -> Diagnosis:
@@ -59,12 +60,13 @@ def _probe_with_tls(tls: Tls, place: tuple[str, int]) -> PortProbe:
             tls.client_context().wrap_socket(plain, server_hostname=name) as secured,
         ):
             # With TLS 1.3 a server refuses our certificate only after the handshake, perhaps without an alert.
-            return PortProbe(True, "" if _greets(secured) else _refusal(tls))
+            return PortProbe(True) if _greets(secured) else PortProbe(True, _refusal(tls), refuses_us=True)
     except ssl.SSLCertVerificationError as error:
         return PortProbe(True, f"answers with a certificate that is not trusted here ({error.verify_message})")
     except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError) as error:
         if "ALERT" in str(error):
-            return PortProbe(True, f"answers, but refuses the TLS handshake ({getattr(error, 'reason', error)})")
+            mismatch = f"answers, but refuses the TLS handshake ({getattr(error, 'reason', error)})"
+            return PortProbe(True, mismatch, refuses_us=True)
     return PortProbe(True, "answers without TLS") if _answers_plaintext(place) else PortProbe()
 
 

@@ -2,8 +2,7 @@
 
 Links use rustls, which is stricter than gRPC: a CA certificate cannot identify a server, a common name is not a host
 name, and a listed purpose must fit. A storage node or coordinator with such a certificate would run without ever
-finding a leader, so it does not start. Gateways do not check theirs: they start, and storage nodes that require client
-certificates may refuse their links.
+finding a leader, so it does not start. Gateways and admin services start with any; see `client_usage.py`.
 """
 
 from __future__ import annotations
@@ -89,6 +88,12 @@ def client_tls(tls: Tls | None) -> flotta_native.ClientTls | None:
     return found
 
 
+def lacks_client_usage(cert_pem: bytes) -> bool:
+    """Whether a chain's first certificate lists its purposes, without clientAuth."""
+    purposes = _extension(next(certificate_ders(cert_pem), b""), _EXTENDED_KEY_USAGE)
+    return bool(purposes) and _FOR_CLIENTS not in purposes
+
+
 def _link_objection(cert_pem: bytes, *, clients_are_asked: bool) -> str:
     """Why links refuse the extensions of a chain's first certificate; empty if they accept them. `clients_are_asked`:
     the certificate must also be valid for clients."""
@@ -100,7 +105,7 @@ def _link_objection(cert_pem: bytes, *, clients_are_asked: bool) -> str:
     purposes = _extension(der, _EXTENDED_KEY_USAGE)
     if purposes and _FOR_SERVERS not in purposes:
         return "is not for servers; its extendedKeyUsage must have serverAuth"
-    if purposes and clients_are_asked and _FOR_CLIENTS not in purposes:
+    if clients_are_asked and lacks_client_usage(cert_pem):
         return "is not for clients, which this process is as well; its extendedKeyUsage must have clientAuth"
     return ""
 

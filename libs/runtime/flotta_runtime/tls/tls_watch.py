@@ -4,27 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes, with_prefix
 from flotta_runtime.tls.certificate_warnings import CertificateWarnings
-from flotta_runtime.tls.process_tls import Tls, TlsError
+from flotta_runtime.tls.client_usage import client_usage_problem
+from flotta_runtime.tls.process_tls import Tls, TlsChange, TlsError
 
 LOOK_MS = 1_000
 REMIND_S = 86_400
 
 
 async def follow_files(
-    tls: Tls, look_ms: int = LOOK_MS, now_s: Callable[[], float] = time.time, *, prefix: str = ""
+    tls: Tls,
+    look_ms: int = LOOK_MS,
+    now_s: Callable[[], float] = time.time,
+    *,
+    prefix: str = "",
+    coordinators: Sequence[str] = (),
 ) -> None:
     """Puts replaced files into force for new connections, or logs why they cannot be used. Logs which certificates end
-    soon when that changes, and once a day. Runs until cancelled. `prefix` starts the names of the settings."""
+    soon when that changes, and once a day. Runs until cancelled. `prefix` starts the names of the settings.
+    With `coordinators`, a certificate that they refuse for its usage cannot be used."""
     log = get_logger("tls")
     times = CertificateTimes(tls, prefix=prefix, now_s=now_s)
     logged = CertificateWarnings()
     logged_s = 0.0
+    if coordinators and (problem := await to_thread(client_usage_problem, tls, coordinators)):
+        log.error("certificate", reason=problem)
     while True:
         found = times.warnings()
         if found != logged or now_s() - logged_s >= REMIND_S:
@@ -36,10 +45,18 @@ async def follow_files(
                 log.info("certificate", reason=found.remark)
         await asyncio.sleep(look_ms / 1000)
         try:
-            replaced = tls.apply(await to_thread(tls.read_changes))
+            replaced = tls.apply(await to_thread(_read_changes, tls, coordinators))
         except TlsError as error:
             reason = with_prefix(str(error), prefix)
             log.error("the replaced TLS files cannot be used; keeping the old ones", reason=reason)
             continue
         if replaced:
             log.info("TLS files replaced; new connections use them")
+
+
+def _read_changes(tls: Tls, coordinators: Sequence[str]) -> TlsChange | None:
+    change = tls.read_changes()
+    if change is None or change.loaded is None or not coordinators:
+        return change
+    problem = client_usage_problem(Tls(tls.files, tls.mode), coordinators)
+    return TlsChange(change.signature, None, problem) if problem else change
