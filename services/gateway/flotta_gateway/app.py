@@ -271,7 +271,7 @@ class Gateway:
         while not self.core.maps.answered:  # noqa: ASYNC110 - polled like the readiness
             await asyncio.sleep(CHECK_MS / 1000)
         if not self._stopped:
-            self._server.share(port)
+            await self._server.share(port)
             get_logger("gateway").info("joined the shared port", port=port)
 
     async def _remark(self, listen: str) -> None:

@@ -10,6 +10,7 @@ import grpc.aio
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.grpcio_tls import server_credentials
+from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.web.listening import bind_all, close_all
 
@@ -31,7 +32,7 @@ class GrpcioPort:
         host, port = split_address(listen)
         if port:
             # gRPC would also report a taken port, but only after log lines of its own.
-            close_all(bind_all(host, port, listen, "gRPC"))
+            close_all(await to_thread(bind_all, host, port, listen, "gRPC"))
         try:
             if self._tls is not None and self._tls.serves:
                 bound = self._server.add_secure_port(listen, server_credentials(self._tls))

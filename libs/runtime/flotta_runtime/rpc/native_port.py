@@ -117,7 +117,7 @@ class NativePort:
         loop = asyncio.get_running_loop()
         loop.add_reader(server.notify_fd(), self._take)
         try:
-            port = server.start(listen)
+            port = await to_thread(server.start, listen)  # it looks the name up
         except OSError as error:
             loop.remove_reader(server.notify_fd())
             self._server = None
@@ -127,11 +127,11 @@ class NativePort:
         self._looking = loop.call_later(_LOOK_MS / 1000, self._poll_notices)
         return port
 
-    def share(self, listen: str) -> None:
+    async def share(self, listen: str) -> None:
         """After `start`, also listen on an address that other processes share. Raises StartupError."""
         assert self._server is not None
         try:
-            self._server.start(listen, shared=True)
+            await to_thread(self._server.start, listen, shared=True)
         except OSError as error:
             hint = "all processes on this port must have it as their shared_port, and run as the same user"
             raise _not_listening(listen, error, hint) from error

@@ -307,10 +307,10 @@ class GrpcServer:
         self.listen = join_address(split_address(self.listen)[0], self.port)
         return self.port
 
-    def share(self, port: int) -> None:
+    async def share(self, port: int) -> None:
         """After `start`, also serve a port that other processes share, on the same host. Native transport only."""
         assert not isinstance(self._port, GrpcioPort)
-        self._port.share(join_address(split_address(self.listen)[0], port))
+        await self._port.share(join_address(split_address(self.listen)[0], port))
 
     def unread_bytes(self) -> int:
         """Bytes of replies that clients have not read yet. grpcio does not report them, so there this is 0."""

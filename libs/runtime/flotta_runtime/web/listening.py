@@ -18,7 +18,7 @@ PORTS_TRIED: Final = 16
 
 def bind_all(host: str, port: int, listen: str, protocol: str) -> list[socket.socket]:
     """One socket for each address of `host` (localhost may be IPv4 and IPv6), all bound to one port. They do not listen
-    yet. Raises StartupError, which names `listen`, if the port cannot be bound."""
+    yet. Raises StartupError, which names `listen`, if the port cannot be bound. Blocks for the name lookup."""
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:

@@ -22,6 +22,7 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import CONTENT_TYPE, Metrics
 from flotta_runtime.readiness import Readiness, ReadyMetric
 from flotta_runtime.release import release
+from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.web.bounds import bounded_http
 from flotta_runtime.web.listening import bind_all, close_all
@@ -115,7 +116,7 @@ class HttpServer:
     async def start(self) -> int:
         """Returns the port. Raises StartupError, which names the address, if the port cannot be bound."""
         host, port = split_address(self.listen)
-        self._sockets = bind_all(host, port, self.listen, "HTTP")
+        self._sockets = await to_thread(bind_all, host, port, self.listen, "HTTP")
         self.port = self._sockets[0].getsockname()[1]
         self.listen = join_address(host, self.port)
         self._task = asyncio.create_task(self._server.serve(self._sockets), name=f"http.{self.port}")

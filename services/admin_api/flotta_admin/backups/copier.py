@@ -214,7 +214,9 @@ class Copier:
             await self._check_unwritten(state)
         check_names(wanted, state)
         is_shared = bool(set(begun.get(path.name, ())) - {one.name for one in wanted})
-        copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared, credentials=spec.credentials)
+        copy = await asyncio.to_thread(
+            self._restore, chosen, wanted, remembered=True, is_shared=is_shared, credentials=spec.credentials
+        )
         return PlannedRestore(chosen, wanted, request, copy)
 
     async def archived_tables(self, directory: str, at: RestorePoint | None) -> ArchivedTables:
@@ -238,7 +240,7 @@ class Copier:
         credentials: bool = False,
     ) -> Copy:
         """`remembered`: the coordinators can remember where an unfinished restore comes from. `is_shared`: another
-        unfinished one comes from there, too."""
+        unfinished one comes from there, too. Blocks."""
         path = chosen.path
 
         def restore(about: str = "", is_fresh: bool = False) -> Restore:

@@ -76,7 +76,7 @@ VIEWS: Final = (
     node_actions,
     activity,
 )
-FILES: Final = frozenset(file.name for file in STATIC.iterdir())
+MEDIA_TYPES: Final = {name: mimetypes.guess_type(name)[0] or "text/plain" for name in STATIC}
 
 OTHER_SITE: Final = (
     "The request was blocked by CSRF protection because the form came from another site. If it came from the "
@@ -102,11 +102,10 @@ def make_console(context: Context, callers: Callers, seals: Seals, codes: SignIn
     @app.get("/static/{name}")
     async def file(name: str, v: str = "") -> Response:
         """Behind a proxy, a page of another release may ask for its file here. What it gets must not be kept."""
-        if name not in FILES:
+        if name not in STATIC:
             raise HTTPException(404)
-        kind = mimetypes.guess_type(name)[0] or "text/plain"
         kept = KEPT if static(name).endswith(f"?v={v}") else "no-cache"
-        return Response((STATIC / name).read_bytes(), media_type=kind, headers={"cache-control": kept})
+        return Response(STATIC[name], media_type=MEDIA_TYPES[name], headers={"cache-control": kept})
 
     app.add_middleware(GZipMiddleware, minimum_size=COMPRESSED_FROM)
     return _checked(app, parts)

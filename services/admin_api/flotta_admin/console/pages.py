@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from flotta_runtime.clock import Clock
 from flotta_runtime.release import release
-from jinja2 import Environment, PackageLoader, StrictUndefined
+from jinja2 import DictLoader, Environment, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
@@ -18,7 +18,12 @@ from flotta_admin.console.sessions import Viewer, set_cookie
 from flotta_admin.console.template_filters import FILTERS
 from flotta_admin.operations.seals import Seals
 
-STATIC: Final = resources.files("flotta_admin.console") / "static"
+_PACKAGE: Final = resources.files("flotta_admin.console")
+# Files are read once, so that no request waits for a disk.
+STATIC: Final = {file.name: file.read_bytes() for file in (_PACKAGE / "static").iterdir() if file.is_file()}
+_TEMPLATES: Final = {
+    file.name: file.read_text("utf-8") for file in (_PACKAGE / "templates").iterdir() if file.name.endswith(".html")
+}
 NOTICE_S: Final = 60
 SECRET: Final = (
     "keys.html",
@@ -36,7 +41,7 @@ NOTICE_CHARS_MAX: Final = 700  # of up to four bytes: a browser drops cookies of
 @cache
 def static(name: str) -> str:
     """The link to a file. It changes with the content, so browsers may keep the file for ever."""
-    return f"static/{name}?v={zlib.crc32((STATIC / name).read_bytes()):08x}"
+    return f"static/{name}?v={zlib.crc32(STATIC[name]):08x}"
 
 
 class Pages:
@@ -44,7 +49,7 @@ class Pages:
         self._seals = seals
         self._clock = clock
         self._templates = Environment(
-            loader=PackageLoader("flotta_admin.console"),
+            loader=DictLoader(_TEMPLATES),
             autoescape=True,
             undefined=StrictUndefined,
             trim_blocks=True,
