@@ -59,6 +59,7 @@ __all__ = [
     "LinkStats",
     "LogCorruption",
     "LogStats",
+    "LoopWatchdog",
     "Membership",
     "Polled",
     "Quota",

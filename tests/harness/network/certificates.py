@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from flotta_runtime.tls.process_tls import TlsFiles
 
 
@@ -50,9 +51,7 @@ class Authority:
         alternatives = x509.SubjectAlternativeName(map(_alternative_name, names.split(",")))
         builder = self._builder(_common_name(name), _new_key(pair.key), begins, ends)
         if server_only:
-            builder = builder.add_extension(
-                x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False
-            )
+            builder = builder.add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         self._write(pair.cert, builder.add_extension(alternatives, critical=False))
         return pair
 
