@@ -65,7 +65,10 @@ async def test_lost_quorum_of_blocked_coordinators_is_not_blamed_on_the_network(
     [
         (["node-1"], "no machine may fail without an outage; limited by table default (3 replicas, 2 available)"),
         (["db2:9001"], "no machine may fail without an outage; limited by the coordinators (3 members, 2 available)"),
-        (["node-1", "node-2"], "there is an outage already: no quorum for table default (3 replicas, 1 available)"),
+        (
+            ["node-1", "node-2"],
+            "no machine may fail; fewer than a quorum are available for table default (3 replicas, 1 available)",
+        ),
     ],
 )
 async def test_process_with_a_hanging_sync_counts_as_down(status, hanging: list[str], text: str) -> None:

@@ -98,7 +98,7 @@ def fault_tolerance(tables: Mapping[str, Placement], coordinators: Placement) ->
         limits.append(f"the coordinators ({coordinators.describe('member')})")
     named = " and ".join(limits)
     if spare < 0:
-        text = f"there is an outage already: no quorum for {named}"
+        text = f"no machine may fail; fewer than a quorum are available for {named}"
     else:
         text = f"{count(spare, 'machine') if spare else 'no machine'} may fail without an outage; limited by {named}"
     return FaultTolerance(max(spare, 0), tuple(limiting), by_coordinators, text)
