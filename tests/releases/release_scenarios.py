@@ -273,6 +273,33 @@ def merge(random: Random, folder: Path) -> Recorded:
     yield "source", sources[0].finish()
 
 
+def merged_terms(random: Random, folder: Path) -> Recorded:
+    """Four shards merge in two steps. Each stores term logs, but not while it is too early, or a second time."""
+    clock = Clock()
+    target = Shard(random, clock, start_of(0, 4, VOTERS, 0), folder / "target")
+    clients = Clients(random, 60)
+    for order, index, count in ((3, 2, 4), (8, 1, 2)):
+        source = Shard(random, clock, start_of(index, count, VOTERS, 9_000 * order), folder / f"{index}")
+        for shard in (target, source):
+            busy(shard, clients, 40, 900)
+        target.do(wire.term(target.replica.revision + 1, target.stamp()))
+        copies = [wire.Source(f"shard-{index}", 30 + index, index)]
+        source.do(wire.command("kv.follow", source.stamp()), wire.command("kv.seal", source.stamp()))
+        target.do(wire.start_merge(target.stamp(), order, count // 2, copies), _merge_with_terms(target, order))
+        while copies[0].phase != 3:
+            copies = _copy(target, [source], clients, order, copies, pages=1, sealed=True)
+        target.do(_merge_with_terms(target, order), wire.raise_revisions(copies[0].revision))
+        target.do(*(_merge_with_terms(target, number) for number in (order + 1, order, order)))
+        source.finish()
+    busy(target, clients, 40, 900)
+    yield "merged-terms", target.finish()
+
+
+def _merge_with_terms(target: Shard, order: int) -> bytes:
+    """The shard stores the terms unread."""
+    return wire.command("kv.merge", target.stamp(), encode_value([order, target.random.randbytes(20)]), version=2)
+
+
 def _begin(target: Shard, sources: list[Shard], order: int) -> list[wire.Source]:
     requests = [wire.Source(f"shard-{number}", 30 + number, number) for number in range(1, len(sources) + 1)]
     for source in sources:
@@ -612,5 +639,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     24: second_extraction,
     250: transaction_queries,
     264: query_locks,
+    280: merged_terms,
 }
 """By seed."""

@@ -69,6 +69,7 @@ class Feature(enum.Enum):
     SCHEDULE_STATES = 26, "schedules without overlap"  # `no_overlap` and `error` in a schedule's row
     GROUP_TURNS = 26, "groups that take turns"  # an older leader would report such jobs as overdue
     EXPECTED_ARCHIVES = 27, "a record of archives"  # expect_archive, mark_archive_stopped, end_archives
+    MERGED_TERMS = 28, "term logs that survive a merge"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

@@ -44,6 +44,7 @@ from flotta_storage.merge.merge_target import (
     cancel_merge,
     copy,
     merge,
+    merge_with_terms,
     start_merge,
 )
 from flotta_storage.mirrors.mirror_command import MIRROR, REOPEN, apply_steps, record_split, reopen
@@ -127,6 +128,7 @@ COMMANDS: Final = (
     LogCommand(START_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(start_merge)),
     LogCommand(COPY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(copy)),
     LogCommand(MERGE, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(merge)),
+    LogCommand(MERGE, 2, Feature.MERGED_TERMS, _COPY_EFFECTS, one_by_one(merge_with_terms)),
     LogCommand(CANCEL_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(cancel_merge)),
 )
 
@@ -138,6 +140,7 @@ _KEPT_ROWS: Final = (
     keys.MERGE_KEY,
     keys.MIRROR_KEY,
     keys.TERMS_KEY,
+    keys.MERGED_TERMS_KEY,
     keys.INDEXES_KEY,
 )
 

@@ -103,7 +103,7 @@ class RequestPath:
         self._unchecked = ClosedTables(self.handler, model)
         budget = self._shards.budget
         self._connections = Connections(budget, self.telemetry)
-        self._shards_service = ShardsService(self.handler, self._unchecked, replicas, self._connections, stamps.of)
+        self._shards_service = ShardsService(self.handler, self._unchecked, replicas, self._connections, stamps)
         self._backups = BackupsService(replicas, hints, stamps.of)
         self._puts = FastPathLanes(
             requests_max=settings.operations_max,

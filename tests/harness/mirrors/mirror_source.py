@@ -182,6 +182,7 @@ class TakingShard(Mirror):
     """A `LocalShard`. With `lose`, its next answers get lost after it has taken the step."""
 
     first_copy = 0
+    index = 0
 
     def __init__(self) -> None:
         super().__init__()

@@ -91,7 +91,7 @@ class Sites:
         world = self.rome.world
         return {node: ProcessImage(node, random.Random(1)) for node in (*world.coordinators, *world.storages)}
 
-    def restart(self, disks: dict[Any, ProcessImage] | None = None) -> None:
+    def restart(self, disks: dict[Any, ProcessImage] | None = None, settle_ms: int = 8_000) -> None:
         """Restart all of Rome, perhaps from older disks."""
         world = self.rome.world
         processes = [*world.coordinators, *world.storages, *world.gateways]
@@ -105,7 +105,7 @@ class Sites:
             image.start_on(node)
         for node in processes:
             node.start()
-        self.rome.wait(8_000)
+        self.rome.wait(settle_ms)
 
     def reshard(self, count: int) -> None:
         order(self.rome, OperatorStub, "SetShardCount", SetShardCountRequest(table="default", num_shards=count))

@@ -148,7 +148,7 @@ async def test_slow_gateway_gets_backpressure_and_all_replies_after_half_close()
     budget, context = Budget(10, 1 << 30), Context()
     connections = Connections(budget, Silent())
     handler: object = Handler()
-    service = ShardsService(handler, handler, None, connections, lambda replica: 0)  # type: ignore[arg-type]
+    service = ShardsService(handler, handler, None, connections, None)  # type: ignore[arg-type]
     context.writable.clear()
     serving = asyncio.create_task(service.Execute(None, context))  # type: ignore[arg-type]
     for call in range(4):

@@ -273,7 +273,7 @@ class MirrorCommands:
             for other in range(index % shared, there, shared):  # the shards that may have keys of this one
                 if doubt := why_doubtful(at, revisions[other]):
                     raise SourceDoubtful(doubt)
-                if has_branched(at, logs[other]):
+                if has_branched(at, (index, len(positions)), logs[other]):
                     raise SourceDoubtful(UNPROVEN)
 
     async def _run_command(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:

@@ -13,7 +13,7 @@ broken its history does the merge start from scratch.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -43,8 +43,10 @@ from flotta_storage.merge.merge_target import (
     cancel_merge_payload,
     copy_payload,
     merge_payload,
+    merge_with_terms_payload,
     start_merge_payload,
 )
+from flotta_storage.merge.merged_terms import AskPage, NoTerms, TermCollector
 from flotta_storage.mirrors.mirror_command import begin_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
@@ -52,8 +54,6 @@ from flotta_storage.replicas.replica_table import Replica
 STEP_TIMEOUT_MS: Final = 10_000
 ROUND_MS: Final = 1_000
 PAGES_MAX: Final = 4  # pages that one target asks its sources for at the same time
-
-AskPage = Callable[[MergeSource, bool], Awaitable[SourcePage | None]]
 
 
 class MergeLeader:
@@ -68,6 +68,7 @@ class MergeLeader:
         self._stamp_ms = parts.stamps.of
         self._upkeep_stamp_ms = partial(upkeep_stamp_ms, parts.stamps.of)
         self._page = page
+        self._terms = TermCollector(parts, groups, page)
         self._account = parts.disk_account
         self._on_change = on_change
         self._caught_up: dict[int, int] = {}  # by group: the merge that lacks only the newest changes
@@ -147,6 +148,7 @@ class MergeLeader:
     async def _cancel_merge(self, replica: Replica, open_merge: OpenMerge) -> None:
         self._caught_up.pop(replica.group, None)
         self._draining.discard(replica.group)
+        self._terms.forget(replica.group)
         payload = cancel_merge_payload(self._upkeep_stamp_ms(replica), open_merge.order)
         await self._propose(replica, payload, "merge cancelled")
 
@@ -222,8 +224,16 @@ class MergeLeader:
         gap = open_merge.revision - replica.applied_revision()
         if gap >= 0:
             await self._propose(replica, raise_revisions(gap + 1))
-        result = await self._propose(replica, merge_payload(self._upkeep_stamp_ms(replica), open_merge.order))
-        if result is MergeKind.MERGED:
+        terms = await self._terms.collect(replica, open_merge)
+        if terms is NoTerms.NOT_YET:
+            return
+        stamp_ms = self._upkeep_stamp_ms(replica)
+        if terms is NoTerms.NEVER:
+            payload = merge_payload(stamp_ms, open_merge.order)
+        else:
+            payload = merge_with_terms_payload(stamp_ms, open_merge.order, terms.SerializeToString())
+        if await self._propose(replica, payload) is MergeKind.MERGED:
+            self._terms.forget(replica.group)
             self._caught_up.pop(replica.group, None)
             self._draining.discard(replica.group)
             for source in open_merge.sources:

@@ -65,6 +65,7 @@ class SourcePage:
     rows: tuple[tuple[bytes, bytes | None], ...] = ()
     time_ms: int = 0
     undrained: bool = False  # the source cannot be sealed yet
+    term_log: bytes = b""  # only after the last page (`merged_terms.py`)
 
 
 def _without_arguments(name: str, version: int = VERSION) -> Callable[[int], bytes]:

@@ -1,4 +1,4 @@
-"""The target of a merge: what it has copied from its sources, and the commands `kv.absorb@1`, `kv.copy@1`, `kv.merge@1`
+"""The target of a merge: what it has copied from its sources, and the commands `kv.absorb@1`, `kv.copy@1`, `kv.merge`
 and `kv.let_go@1`. Pure.
 
 Example: a table has 4 shards, and is to have 2. Shard 1 has the keys whose hash modulo 4 is 1, and shard 3 those whose
@@ -43,6 +43,7 @@ FORMAT: Final = 1
 _encode_start_merge = command_encoder(START_MERGE, VERSION)
 _encode_copy = command_encoder(COPY, VERSION)
 _encode_merge = command_encoder(MERGE, VERSION)
+_encode_merge_with_terms = command_encoder(MERGE, 2)
 _encode_cancel_merge = command_encoder(CANCEL_MERGE, VERSION)
 
 
@@ -136,6 +137,11 @@ def merge_payload(stamp_ms: int, order: int) -> bytes:
     return _encode_merge(stamp_ms, encode_value(order))
 
 
+def merge_with_terms_payload(stamp_ms: int, order: int, terms: bytes) -> bytes:
+    """`terms`: a serialised `MergedTerms` (`merged_terms.py`)."""
+    return _encode_merge_with_terms(stamp_ms, encode_value([order, terms]))
+
+
 def cancel_merge_payload(stamp_ms: int, order: int) -> bytes:
     return _encode_cancel_merge(stamp_ms, encode_value(order))
 
@@ -185,8 +191,21 @@ def copy(overlay: Overlay, command: Command) -> bool:
 
 def merge(overlay: Overlay, command: Command) -> MergeKind:
     """`kv.merge@1`."""
+    return _merge(overlay, command, decode_value(command.args))
+
+
+def merge_with_terms(overlay: Overlay, command: Command) -> MergeKind:
+    """`kv.merge@2`, which also stores the term logs of the merged shards."""
+    order, terms = decode_value(command.args)
+    kind = _merge(overlay, command, order)
+    if kind is MergeKind.MERGED:
+        overlay.put(keys.MERGED_TERMS_KEY, terms)
+    return kind
+
+
+def _merge(overlay: Overlay, command: Command, order: int) -> MergeKind:
     state, found = _read(overlay)
-    if state is None or found is None or found.order != decode_value(command.args) or not found.whole:
+    if state is None or found is None or found.order != order or not found.whole:
         return MergeKind.NOT_WHOLE
     if command.revision <= found.revision:
         return MergeKind.TOO_LOW

@@ -13,16 +13,17 @@ from typing import Final
 from flotta_proto.flotta import storage_pb2 as pb
 
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import StampSource
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage, page_of
 from flotta_storage.merge.merge_target import MergeSource
+from flotta_storage.mirrors.term_requests import read_term_log
 from flotta_storage.replicas.membership import NodeClient
 from flotta_storage.replicas.replica_table import Replica
 
 PAGE_TIMEOUT_MS: Final = 5_000
 
 
-def page_response(replica: Replica | None, request: pb.FollowRequest, stamp_ms: StampSource) -> pb.FollowResponse:
+def page_response(replica: Replica | None, request: pb.FollowRequest, stamps: Stamps) -> pb.FollowResponse:
     """The page that the target asks for, from this node's replica; empty if it has none."""
     if replica is None:
         return pb.FollowResponse()
@@ -30,6 +31,7 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamp_ms: 
     if page is None:
         return pb.FollowResponse()
     rows = [pb.FollowedRow(key=key, row=row or b"", gone=row is None) for key, row in page.rows]
+    is_copied = request.phase == CopyPhase.WHOLE
     return pb.FollowResponse(
         followed=True,
         token=page.token,
@@ -39,8 +41,9 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamp_ms: 
         more=page.more,
         revision=page.revision,
         group_time_ms=page.group_time_ms,
-        time_ms=stamp_ms(replica),
+        time_ms=stamps.of(replica),
         undrained=not replica.ledger().is_drained,
+        term_log=read_term_log(replica, stamps).SerializeToString() if is_copied else b"",
     )
 
 
@@ -69,4 +72,5 @@ async def fetch_page(nodes: NodeClient, model: MapModel, source: MergeSource, dr
         tuple((one.key, None if one.gone else one.row) for one in answer.rows),
         answer.time_ms,
         answer.undrained,
+        answer.term_log,
     )

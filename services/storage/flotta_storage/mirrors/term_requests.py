@@ -11,7 +11,7 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import Term, TermLog
 
 from flotta_storage.cluster.stamps import Stamps
-from flotta_storage.core.keys import TERMS_KEY
+from flotta_storage.core.keys import MERGED_TERMS_KEY, TERMS_KEY
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.mirrors.term_log import TermRecord, decode_terms, logged_revision, term_payload
 from flotta_storage.replicas.replica_table import Levels, Replica
@@ -29,14 +29,22 @@ def due_term_payload(
         first_revision = starts[-1] if starts_log and starts else 0
     else:
         first_revision = _unrecorded_start(replica, row)
-    if not first_revision:
-        return None
-    role = groups.role(replica.group)
-    if role is None or replica.machine.applied_term() < role.term:
+    if not first_revision or not _has_applied_term(replica, groups):
         return None
     if replica.open_split() is not None or replica.level(levels) < Feature.TERM_LOGS.level:
         return None
     return term_payload(first_revision, stamps.started_ms(replica))
+
+
+def has_recorded_term(replica: Replica, groups: Groups) -> bool:
+    """Whether the shard has a term log, and the current term is in it."""
+    row = replica.machine.kept_row(TERMS_KEY)
+    return row is not None and _has_applied_term(replica, groups) and not _unrecorded_start(replica, row)
+
+
+def _has_applied_term(replica: Replica, groups: Groups) -> bool:
+    role = groups.role(replica.group)
+    return role is not None and replica.machine.applied_term() >= role.term
 
 
 def _unrecorded_start(replica: Replica, row: bytes) -> int:
@@ -60,13 +68,17 @@ def serve_term_log(request: LeaderRequest) -> None:
         shards.groups.propose_many_with(replica.group, [payload], lambda _: request.after_barrier(reply), timeout_ms)
 
     def reply(state: ShardState) -> None:
-        request.reply(replies.done(request.operation, _term_log(replica, state, shards.stamps).SerializeToString()))
+        request.reply(replies.done(request.operation, read_term_log(replica, shards.stamps).SerializeToString()))
 
     if request.take_budget():
         request.after_barrier(record_term)
 
 
-def _term_log(replica: Replica, state: ShardState, stamps: Stamps) -> TermLog:
+def read_term_log(replica: Replica, stamps: Stamps) -> TermLog:
+    """The log as applied here."""
+    state = replica.state()
+    if state is None:
+        return TermLog()
     row = replica.machine.kept_row(TERMS_KEY)
     records = decode_terms(row or b"")
     if row is not None and (start := _unrecorded_start(replica, row)):  # as while a split is open
@@ -76,4 +88,6 @@ def _term_log(replica: Replica, state: ShardState, stamps: Stamps) -> TermLog:
     log = TermLog(terms=terms, shard_index=state.shard_index, shard_count=state.shard_count)
     log.time_ms = max(replica.machine.group_time_ms(), stamps.of(replica))
     log.promoted_ms = replica.promoted_ms()
+    if (merged := replica.machine.kept_row(MERGED_TERMS_KEY)) is not None:
+        log.merged.ParseFromString(merged)
     return log

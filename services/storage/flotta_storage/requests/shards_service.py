@@ -21,7 +21,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import ShardsServicer
 
 from flotta_storage.backend import Backend
-from flotta_storage.cluster.stamps import StampSource
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge.source_pages import page_response
@@ -83,13 +83,13 @@ class ShardsService(ShardsServicer):
         unchecked: Handler,
         replicas: ReplicaTable,
         connections: Connections,
-        stamp_ms: StampSource,
+        stamps: Stamps,
     ) -> None:
         self._handler = handler
         self._unchecked = unchecked
         self._replicas = replicas
         self._connections = connections
-        self._stamp_ms = stamp_ms
+        self._stamps = stamps
         self.backend: Backend | None = None
 
     def _open_backend(self) -> Backend:
@@ -229,6 +229,6 @@ class ShardsService(ShardsServicer):
         if request.drain and replica is not None:
             self._replicas.hold(replica, RESHAPING, host.now_ms())
         try:
-            return page_response(replica, request, self._stamp_ms)
+            return page_response(replica, request, self._stamps)
         except StateCorrupt:
             return pb.FollowResponse()  # the rows are corrupt here; another replica will lead

@@ -18,7 +18,7 @@ from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, NewMachine, begi
 from flotta_replica.registry import Registry
 
 from flotta_storage.core.commands import new_shard_rows
-from flotta_storage.core.keys import INDEXES_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY, TERMS_KEY
+from flotta_storage.core.keys import INDEXES_KEY, MERGED_TERMS_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY, TERMS_KEY
 from flotta_storage.core.replica_decisions import LocalReplica
 from flotta_storage.core.shard_state import decode_state
 from flotta_storage.indexes.catalog import decode_catalog
@@ -47,9 +47,8 @@ def complete_children(
         return None
     # A child inherits what its parent knew at the split as a mirror or as a source, whenever the child is made.
     progress = copy.parent.kept_row(MIRROR_KEY)
-    terms = copy.parent.kept_row(TERMS_KEY)
     inherited = [] if progress is None else [(MIRROR_KEY, row_for_children(progress, open_split.revision))]
-    inherited += [] if terms is None else [(TERMS_KEY, terms)]
+    inherited += [(key, row) for key in (TERMS_KEY, MERGED_TERMS_KEY) if (row := copy.parent.kept_row(key)) is not None]
     indexes = copy.parent.kept_row(INDEXES_KEY)
     inherited += [] if indexes is None else [(INDEXES_KEY, decode_catalog(indexes).row_for_children())]
     children = [copy.children[record.shard_index] for record in records]

@@ -272,7 +272,7 @@ class StorageProcess(ClusterNode):
         self.handler = handler = RequestHandler(work, uncounted)
         self.connections = Connections(budget, uncounted)
         self.gets = FastPathGets(replicas, stamps.of, budget, uncounted)
-        shards = ShardsService(handler, handler, replicas, self.connections, self.stamps.of)
+        shards = ShardsService(handler, handler, replicas, self.connections, self.stamps)
         add_ShardsServicer_to_server(shards, self.server)
         backups = BackupsService(replicas, hints, stamps.of)
         add_BackupsServicer_to_server(backups, self.server)

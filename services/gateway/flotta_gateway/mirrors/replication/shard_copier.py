@@ -230,7 +230,7 @@ class ShardCopier:
                 self._newest = await check_source(self._source, at)
                 log = await self._terms()
             self._parts.turns.answered()
-            if has_branched(at, log):
+            if has_branched(at, (self._local.index, self._source.num_shards), log):
                 await self._prove(at)
             elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
                 async with self._parts.copying:  # it scans the shard

@@ -12,9 +12,11 @@ import enum
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog
+from flotta_cluster.term_logs import all_terms, complete_since_ms, had_all_keys, had_some_keys
+from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
 from flotta_proto.flotta.watch_pb2 import Change
 
+from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.replication.steps import has_part
 
 LEAP_MIN: Final = (1 << 32) - (1 << 28)
@@ -30,10 +32,14 @@ NOT_TAKEN_OVER: Final = f"the source has gone back to a state from before it too
 
 
 class Witness(NamedTuple):
-    """A change that the mirror has copied. A source that had this change also had all earlier ones."""
+    """A change that the mirror has copied. A source that had this change also had all earlier ones.
+
+    `keys`: the shard that made the change had at least these. None for a row, which may come from any of several merged
+    shards: the verdict then leaves out `restarts_before_merges`."""
 
     revision: int
     time_ms: int
+    keys: Residue | None = None
 
 
 class Lineage(enum.Enum):
@@ -46,28 +52,30 @@ def lineage_of(witness: Witness, log: TermLog) -> Lineage:
     """Decide from the term log whether the source's shard had a change.
 
     A source can only go back by a restart. The first leader after it has started later than the lost changes were made,
-    and its term begins at or before their revisions. A leader that has been running since before the change rules out
-    any restart up to its own term. Before a merge, the change may have been in a shard with other revisions.
+    and its term begins at or before their revisions. Splits and merges never lower the revision of a key, so this holds
+    for every shard that has had some of the witness's keys. Other shards have unrelated revisions.
 
     A shard's time may have been ahead of the clocks. Older disks set it back then, so a later leader seems to have
     started earlier. But a shard that had the change is never at a time before it."""
     if 0 < log.time_ms < witness.time_ms:
         return Lineage.BRANCHED
-    is_own = [_had_all_keys(term, log) for term in log.terms]
-    for term, own in zip(log.terms, is_own, strict=True):
-        if own and term.leader_started_ms > witness.time_ms and term.first_revision <= witness.revision:
+    for term in all_terms(log):
+        is_related = had_all_keys(term, log) or (witness.keys is not None and had_some_keys(term, *witness.keys))
+        if is_related and term.leader_started_ms > witness.time_ms and term.first_revision <= witness.revision:
             return Lineage.BRANCHED
-    for term, own in zip(reversed(log.terms), reversed(is_own), strict=True):
-        if term.leader_started_ms <= witness.time_ms:
-            return Lineage.PROVEN
-        if not own:
-            break
-    return Lineage.UNKNOWN
+    since_ms = complete_since_ms(log)
+    return Lineage.PROVEN if since_ms is not None and since_ms <= witness.time_ms else Lineage.UNKNOWN
 
 
-def _had_all_keys(term: Term, log: TermLog) -> bool:
-    count = term.shard_count
-    return count > 0 and log.shard_count % count == 0 and log.shard_index % count == term.shard_index
+def restarts_before_merges(log: TermLog, after_ms: int) -> dict[Residue, int]:
+    """For the shards that had only some of the keys, and a leader that started after a time: the first revision of such
+    a leader. A row from before that time is lost unless its version is lower."""
+    revisions: dict[Residue, int] = {}
+    for term in all_terms(log):
+        if term.leader_started_ms > after_ms and term.shard_count and not had_all_keys(term, log):
+            keys = (term.shard_index, term.shard_count)
+            revisions[keys] = min(term.first_revision, revisions.get(keys, term.first_revision))
+    return revisions
 
 
 def why_doubtful(at: Progress, revision: int) -> str:

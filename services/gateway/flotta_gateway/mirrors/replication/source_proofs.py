@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
 
+from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.source_checks import (
@@ -13,13 +14,14 @@ from flotta_gateway.mirrors.replication.source_checks import (
     Witness,
     lineage_of,
     newest_change,
+    restarts_before_merges,
 )
 from flotta_gateway.mirrors.replication.source_shard import FollowedShard, check_history
 
 
-def has_branched(at: Progress, log: TermLog) -> bool:
-    """Whether the term log speaks against the newest change that the shard has copied."""
-    return bool(newest_change(at)) and lineage_of(Witness(at.changed, at.changed_ms), log) is Lineage.BRANCHED
+def has_branched(at: Progress, keys: Residue, log: TermLog) -> bool:
+    """Whether the term log speaks against the newest change that the shard with these keys has copied."""
+    return bool(newest_change(at)) and lineage_of(Witness(at.changed, at.changed_ms, keys), log) is Lineage.BRANCHED
 
 
 async def check_newest_row(source: FollowedShard, local: LocalShard, at: Progress, log: TermLog) -> None:
@@ -37,19 +39,28 @@ async def prove_rows(source: FollowedShard, local: LocalShard, at: Progress, end
     copy loses nothing. `end`: only the keys before it count; empty: all."""
     log = await source.terms()
     revision = newest_change(at)
-    lineage = lineage_of(Witness(revision, at.changed_ms), log) if revision else Lineage.UNKNOWN
-    if lineage is Lineage.PROVEN or await check_history(source, at):
+    change = Witness(revision, at.changed_ms, (local.index, source.num_shards))
+    if (revision and await _terms_prove(change, log, local, end)) or await check_history(source, at):
         return
     row = await local.newest_row(end)
-    if lineage is Lineage.BRANCHED:  # an older row does not outweigh that: the lost changes may be deletions
+    if revision and lineage_of(change, log) is Lineage.BRANCHED:
+        # An older row does not outweigh that: the lost changes may be deletions.
         is_proven = row is not None and row.version == revision and await source.has_row(row)
     elif row is None:
         return
     else:
-        by_terms = lineage_of(Witness(row.version, row.update_time_ms), log)
-        is_proven = by_terms is Lineage.PROVEN or await source.has_row(row)
+        is_proven = await _terms_prove(Witness(row.version, row.update_time_ms), log, local, end)
+        is_proven = is_proven or await source.has_row(row)
     if not is_proven:
         raise SourceDoubtful(UNPROVEN)
+
+
+async def _terms_prove(witness: Witness, log: TermLog, local: LocalShard, end: bytes) -> bool:
+    """A witness speaks only for the shard that made it. After merges, the rows here may come from several."""
+    if lineage_of(witness, log) is not Lineage.PROVEN:
+        return False
+    restarts = restarts_before_merges(log, witness.time_ms)
+    return not (restarts and await local.has_version_from(restarts, end))
 
 
 async def prove_takeover(source: FollowedShard, local: LocalShard) -> None:

@@ -1,0 +1,103 @@
+"""A mirror can tell a restart of its source from a rollback, although the source has merged shards since."""
+
+from __future__ import annotations
+
+import pytest
+from flotta_cluster.features import Feature
+from flotta_cluster.hashing import shard_index
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_storage.core.keys import MERGED_TERMS_KEY
+from flotta_storage.merge import merged_terms
+
+from tests.harness.cluster.features import withhold_feature
+from tests.simulation.mirrors.mirrored_sites import (
+    KEYS,
+    Sites,
+    sites_fixture,  # noqa: F401 - a fixture
+)
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("sites", [2], indirect=True)]
+
+ABSORBED = [key for key in KEYS if shard_index(key, 2) == 1]
+
+
+def begin(sites: Sites) -> None:
+    sites.begin()
+    sites.put_all(b"monday")
+    sites.until_equal()
+
+
+def overwrite_and_reshard(sites: Sites, *counts: int) -> None:
+    """Beyond the revisions that the mirror knows."""
+    for _ in range(3):
+        sites.put_all(b"wednesday")
+    for count in counts:
+        sites.reshard(count)
+    sites.heal()
+
+
+def has_merged_terms(sites: Sites) -> bool:
+    return any(replica.machine.kept_row(MERGED_TERMS_KEY) for replica in sites.rome.world.storages[0].table)
+
+
+@pytest.mark.parametrize("counts", [(1,), (1, 2)])
+def test_mirror_continues_after_a_restart_and_a_merge(sites: Sites, counts: tuple[int, ...]) -> None:
+    begin(sites)
+    sites.cut()
+    sites.restart()
+    overwrite_and_reshard(sites, *counts)
+    sites.until_equal()
+
+
+@pytest.mark.parametrize("lost", ["update", "deletion"])
+def test_rollback_of_an_absorbed_shard_stops_the_mirror(sites: Sites, lost: str) -> None:
+    begin(sites)
+    disks = sites.disks()
+    if lost == "update":
+        sites.put(ABSORBED[0], b"tuesday")
+    else:
+        sites.rome.call(KvGatewayStub, "Delete", kv.DeleteRequest(key=ABSORBED[0]))
+    sites.until_equal()
+    rows = sites.rows()
+    sites.cut()
+    sites.restart(disks)
+    overwrite_and_reshard(sites, 1)
+    sites.until_problem(UNPROVEN)
+    assert sites.rows() == rows
+
+
+def test_rows_expose_the_rollback_of_an_absorbed_shard_without_a_known_change(sites: Sites) -> None:
+    sites.put_all(b"monday")
+    sites.begin()
+    disks = sites.disks()
+    sites.cut()
+    sites.put(ABSORBED[0], b"tuesday")
+    sites.heal()  # the new copy begins without a change
+    sites.until_equal()
+    rows = sites.rows()
+    sites.cut()
+    sites.restart(disks)
+    overwrite_and_reshard(sites, 1)
+    sites.until_problem(UNPROVEN)
+    sites.until(lambda: sites.rows() == rows)
+
+
+def test_merge_beside_an_older_node_keeps_no_terms_and_proves_nothing(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    withhold_feature(monkeypatch, merged_terms, Feature.MERGED_TERMS)
+    begin(sites)
+    sites.cut()
+    sites.restart()
+    overwrite_and_reshard(sites, 1)
+    sites.until_problem(UNPROVEN)
+    assert not has_merged_terms(sites)
+
+
+def test_table_without_a_mirror_keeps_no_terms(sites: Sites) -> None:
+    sites.put_all(b"monday")
+    sites.reshard(1)
+    assert len(sites.rome.world.map_rules.newest.shards) == 1
+    assert not has_merged_terms(sites)

@@ -1,0 +1,1 @@
+"""The simulator of a mirror whose source restarts, splits, merges and rolls back."""
