@@ -1,8 +1,8 @@
 """The `flotta` command.
 
-Exit codes: 0 done, 1 no such key, table, node, shard or operation (status, check: something is wrong; may-restart: not
-now), 2 usage error or missing permission, 3 a condition did not hold, 4 unavailable (a `load` or an admin request may
-have started), 5 outcome unknown, 6 other failure.
+Exit codes: 0 done, 1 no such key, table, node, shard or operation (status, check: something is wrong; may-restart,
+ready: not now), 2 usage error or missing permission, 3 a condition did not hold, 4 unavailable (a `load` or an admin
+request may have started), 5 outcome unknown, 6 other failure.
 """
 
 from __future__ import annotations

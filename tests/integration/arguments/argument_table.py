@@ -267,6 +267,7 @@ COMMANDS = f"""
     0 | table list
     0 | table show name=rows
     0 | table set name=rows value_bytes_max=1000
+    0 | table replicas name=rows replicas=1
     1 | table drop name=missing --yes
     1 | table undo table=rows before=missing after=absent --dry-run
     0 | index create name=name fields=name:str table=rows
@@ -280,6 +281,8 @@ COMMANDS = f"""
     1 | mirror copy name=missing --yes
     1 | mirror rejoin names=missing --yes
     ? | status
+    4 | ready address=127.0.0.1:1
+    ? | init shards=1 replicas=1
     ? | cluster
     0 | nodes
     0 | shards node=node-1

@@ -46,7 +46,7 @@ def test_the_overview_fits_one_screen(monkeypatch: pytest.MonkeyPatch, is_dev_in
     lines = help_of("", application=app.build()).splitlines()
     assert len(lines) <= ROWS_MAX
     assert max(map(len, lines)) < 80
-    listing = lines[lines.index("Data:") : lines.index("", lines.index("Data:"))]
+    listing = lines[lines.index("Data:") : -1]
     assert [line.rstrip(":") for line in listing if not line.startswith(" ")] == SECTIONS
     assert sorted(line.split()[0] for line in listing if line.startswith(" ")) == sorted(ROOT.commands)
     assert listing[listing.index("Tables:") + 1].startswith("  table ")

@@ -341,3 +341,14 @@ def test_a_rejoin_asks_first(flotta_mirror: Run, admin: FakeAdmin) -> None:
     assert requests_of(admin) == [{"name": "default", "cluster_id": "paris"}]
     admin.answers[LIST] = [[mirror()]]
     assert "no table can rejoin" in flotta_mirror("rejoin --all --yes", code=3).stderr
+
+
+def test_dry_runs_request_nothing(flotta_mirror: Run, admin: FakeAdmin) -> None:
+    old = mirror("default", table_id=None, cluster_id=None, problem="it has rows", rejoin_cluster_id="paris")
+    admin.answers = {LIST: [[old, mirror(lag_changes=3, lag_ms=2_000)]]}
+    assert "would promote orders; it is 3 changes" in flotta_mirror("promote --all --unsafe --yes --dry-run").stdout
+    assert "default would not change" in flotta_mirror("promote default --dry-run", code=3).stdout
+    assert "default: its rows will be replaced" in flotta_mirror("rejoin --all --yes --dry-run").stdout
+    assert "orders would not change" in flotta_mirror("rejoin orders --dry-run", code=3).stdout
+    flotta_mirror("promote orders --cancel --dry-run", code=2)
+    assert requests_of(admin) == []

@@ -384,3 +384,44 @@ def test_an_earlier_release_has_no_console(flotta_cli: Run) -> None:
     ended = flotta_cli("console")
     assert ended.exit_code == 1
     assert "has no console" in ended.stderr and "it runs an older release: upgrade it" in ended.stderr
+
+
+def test_replicas_sets_the_replication_factor(flotta_cli: Run, admin: FakeAdmin) -> None:
+    admin.answers = {"POST /admin/tables/orders/replication-factor": order(operation())}
+    assert flotta_cli("table", "replicas", "orders", "0").exit_code == 2
+    assert "flotta ops 7 --wait" in flotta_cli("table", "replicas", "orders", "5").stdout
+    assert [json.loads(body) for _, _, body in admin.asked] == [{"replication_factor": 5}]
+
+
+def test_dry_run_of_dropping_a_lost_table_confirms_nothing(flotta_cli: Run, admin: FakeAdmin) -> None:
+    admin.answers = {"POST /admin/tables/orders/drop-lost": order(None)}
+    ended = flotta_cli("table", "drop", "orders", "--lost", "--dry-run", "--yes", "--gateway", "127.0.0.1:1")
+    assert (ended.exit_code, ended.stdout) == (0, f"{order(None)['message']}\n")
+    assert [json.loads(body) for _, _, body in admin.asked] == [{"dry_run": True}]
+
+
+def shards_led_by(leader: str) -> list[dict[str, Any]]:
+    return [{"shard_id": "shard-0", "leader": leader, "replicas": ["node-1", "node-2"]}]
+
+
+def test_init_waits_for_leaders_and_warns_of_missing_replicas(
+    flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cli_orders, "POLL_S", 0.01)
+    admin.answers = {
+        "POST /admin/config/shard-init": {"success": True},
+        "GET /admin/shards": [[], shards_led_by(""), shards_led_by("node-1")],
+    }
+    ended = flotta_cli("init", "--shards", "1")
+    assert (ended.exit_code, ended.stdout) == (0, "default has 1 shard with replication factor 3\n")
+    assert "only 2 of 3 replicas" in ended.stderr
+    assert json.loads(admin.asked[0][2]) == {"num_shards": 1, "replication_factor": 3}
+    assert len(admin.asked) == 4
+    assert flotta_cli("init", "--replicas", "2").stderr == ""
+
+
+def test_init_gives_up_on_shards_without_a_leader(flotta_cli: Run, admin: FakeAdmin) -> None:
+    admin.answers = {"POST /admin/config/shard-init": {"success": True}, "GET /admin/shards": [shards_led_by("")]}
+    ended = flotta_cli("init", "--wait-max", "1ms")
+    assert (ended.exit_code, ended.stdout) == (4, "")
+    assert "some have no leader yet" in ended.stderr

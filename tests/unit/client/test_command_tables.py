@@ -121,6 +121,16 @@ def test_drop_needs_confirmation_on_a_terminal_or_yes(
     assert "there is no table 'orders'" in shell.run("table drop orders --yes", code=1).stderr
 
 
+def test_dry_run_of_a_drop_keeps_the_table(shell: Shell) -> None:
+    shell.run("table create orders --shards 4")
+    assert (
+        shell.run("table drop orders --dry-run --yes").stdout == "would drop orders with 4 shards (rows: ?, size: ?)\n"
+    )
+    assert json.loads(shell.run("table drop orders --dry-run --json").stdout)["dropped"] is False
+    assert "orders" in shell.run("table list").stdout
+    assert "there is no table 'nothing'" in shell.run("table drop nothing --dry-run", code=1).stderr
+
+
 def test_commands_for_keys_take_a_table(shell: Shell, gateway: FakeGateway, tmp_path: Path) -> None:
     shell.run("table create orders")
     assert shell.run("put k v --table orders").stdout == "version 1\n"

@@ -37,7 +37,9 @@ SAMPLES = {
     "txn": ("-",),
     "move": ("shard-0", "node-1", "node-2"),
     "recover": ("shard-0", "--unsafe", "--yes"),
+    "ready": (UNREACHABLE,),
     "reshard": ("8",),
+    "table replicas": ("orders", "3"),
     "rewrite": ("copy:copy",),
     "table drop": ("orders", "--yes"),
     "table undo": ("orders", "--before", "orders-before", "--after", "orders-after"),
@@ -143,7 +145,7 @@ def test_every_verb_supports_json_and_a_timeout(verb: str) -> None:
 
 
 @pytest.mark.parametrize("json_", [(), ("--json",)])
-@pytest.mark.parametrize("verb", VERBS)
+@pytest.mark.parametrize("verb", [verb for verb in VERBS if verb != "ready"])  # it asks one process, not a cluster
 def test_unreachable_cluster_is_explained(flotta_cli: Run, verb: str, json_: tuple[str, ...]) -> None:
     ended = flotta_cli(*verb.split(), *sample(verb), *quickly(verb), *json_)
     hint = check_error(ended, Exit.UNAVAILABLE)

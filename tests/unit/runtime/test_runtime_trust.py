@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from flotta.command_line import admin_api
+from flotta.command_line import http_target
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 from tests.harness.network.certificates import Authority, Pair
 
 BY: dict[str, Callable[[Tls], ssl.SSLContext | None]] = {
-    "command line": admin_api._context,
+    "command line": http_target.ssl_context,
     "http/2": Tls.client_context,
     "keys of tokens": lambda tls: client_ssl_context(tls.content.ca),
 }

@@ -8,21 +8,17 @@ from __future__ import annotations
 
 import http.client
 import json
-import socket
-import ssl
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, NoReturn
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 from flotta_runtime.config.texts import header_value
-from flotta_runtime.tls.certificate_problems import CLOSED, certificate_problem
-from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles
-from flotta_runtime.tls.ssl_contexts import client_ssl_context
+from flotta_runtime.tls.process_tls import TlsFiles
 
 from flotta import errors
 from flotta._sync.primitives import run_all
+from flotta.command_line.http_target import HttpTarget, failure_reason
 
 ANSWER_BYTES_MAX = 64 << 20
 
@@ -41,20 +37,12 @@ _ERRORS: dict[int, type[errors.FlottaError]] = {
 class AdminApi:
     def __init__(self, url: str, key: str, timeout_ms: int, tls: TlsFiles, token: str = "") -> None:
         """`token` of a credential is used if there is no key."""
-        self._url = urlsplit(url)
         try:
             self._key = header_value(key)
         except ValueError as error:
             raise errors.InvalidArgumentError(f"the admin key cannot be sent: {error}") from error
         self._token = token
-        self._timeout_s = timeout_ms / 1000
-        is_secured = self._url.scheme == "https"
-        try:
-            self._tls = Tls(tls) if is_secured and tls else None
-        except TlsError as error:
-            raise errors.InvalidArgumentError(str(error)) from error
-        self._context = _context(self._tls) if is_secured else None
-        self._server_name = tls.server_name
+        self._target = HttpTarget(url, timeout_ms, tls)
         self.begun: int | None = None
         """The id of the operation that the last request began, if the answer had it only in a header."""
         self.answered = False
@@ -83,7 +71,7 @@ class AdminApi:
         self, method: str, path: tuple[str, ...], query: Mapping[str, str | int], body: bytes | None, kind: str = ""
     ) -> Any:
         target = (
-            self._url.path
+            self._target.url.path
             + "/"
             + "/".join(quote(part, safe="") for part in path)
             + (f"?{urlencode(query)}" if query else "")
@@ -93,16 +81,16 @@ class AdminApi:
             headers["Authorization"] = f"Bearer {self._token}"
         if body:
             headers["Content-Type"] = kind
-        connection = self._connection()
+        connection = self._target.connection()
         self.answered = False
-        where = self._url.geturl()
+        where = self._target.url.geturl()
         try:
             connection.connect()
         except (OSError, http.client.HTTPException) as error:
-            if certificate := self._certificate(error):
+            if certificate := self._target.certificate_problem(error):
                 raise errors.CertificateError(f"the admin service cannot be reached: {certificate}") from error
             raise errors.UnavailableError(
-                f"the admin service cannot be reached at {where}: {_reason(error)}"
+                f"the admin service cannot be reached at {where}: {failure_reason(error)}"
             ) from error
         try:
             connection.request(method, target, body, headers)
@@ -112,11 +100,11 @@ class AdminApi:
             number = answer.getheader("X-Operation-Id", "")
             self.begun = int(number) if number.isdecimal() else None
         except (OSError, http.client.HTTPException) as error:
-            certificate = self._certificate(error)
+            certificate = self._target.certificate_problem(error)
             error_type: type[errors.FlottaError] = errors.CertificateError if certificate else errors.UnavailableError
             if method != "GET":
                 error_type = errors.OutcomeUnknownError
-            reason = certificate or _reason(error)
+            reason = certificate or failure_reason(error)
             raise error_type(f"no response from the admin service at {where}: {reason}") from error
         finally:
             connection.close()
@@ -137,39 +125,6 @@ class AdminApi:
             _raise(status, found, self._key or self._token, reads=method == "GET")
         return found
 
-    def _certificate(self, error: Exception) -> str:
-        """Which certificate is the reason why the connection failed; empty if none is known to be."""
-        if self._context is None:
-            return ""
-        address = f"{self._url.hostname}:{self._url.port or http.client.HTTPS_PORT}"
-        # A server that refuses our certificate may close the connection without a reason.
-        return certificate_problem(self._tls, address, CLOSED if isinstance(error, ConnectionError) else str(error))
-
-    def _connection(self) -> http.client.HTTPConnection:
-        host = self._url.hostname or ""
-        port = self._url.port
-        return _HttpConnection(host, port, self._timeout_s, self._context, self._server_name or host)
-
-
-class _HttpConnection(http.client.HTTPConnection):
-    """With a `context`, HTTPS that accepts only a certificate for `name`: `tls_server_name`, or else the host."""
-
-    def __init__(
-        self, host: str, port: int | None, timeout_s: float, context: ssl.SSLContext | None, name: str
-    ) -> None:
-        super().__init__(host, port or (http.client.HTTPS_PORT if context else None), timeout=timeout_s)
-        self._context = context
-        self._name = name
-
-    def connect(self) -> None:
-        if sys.platform == "win32" and self.host == "localhost":  # Windows tries a closed port on ::1 for two seconds
-            with suppress(ConnectionRefusedError):
-                self.sock = socket.create_connection(("127.0.0.1", self.port), self.timeout)
-        if not self.sock:
-            super().connect()
-        if self._context is not None:
-            self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name.removesuffix("."))
-
 
 def _raise(status: int, found: Any, key: str, *, reads: bool) -> NoReturn:
     """Raise the error that the answer means. `reads`: the request changed nothing, so its outcome cannot be in
@@ -187,21 +142,3 @@ def _raise(status: int, found: Any, key: str, *, reads: bool) -> NoReturn:
     if reads and kind is errors.OutcomeUnknownError:
         kind = errors.UnavailableError
     raise kind(message, shard_id=str(body.get("shard_id") or ""))
-
-
-def _context(tls: Tls | None) -> ssl.SSLContext:
-    """Trusts `tls_ca_file`, or the CAs of the system if there is none."""
-    if tls is None:
-        return client_ssl_context()
-    context = client_ssl_context(tls.content.ca or None)
-    if tls.files.cert_file is not None:
-        context.load_cert_chain(tls.files.cert_file, tls.files.key_file)
-    return context
-
-
-def _reason(error: Exception) -> str:
-    if isinstance(error, TimeoutError):
-        return "timed out"
-    if isinstance(error, OSError) and error.strerror:
-        return error.strerror
-    return str(error) or type(error).__name__

@@ -62,6 +62,7 @@ SECTIONS = {
     },
     "Cluster": {
         "status": "status.status",
+        "ready": "ready.ready",
         "cluster": "status.cluster",
         "nodes": "status.nodes",
         "shards": "status.shards",
@@ -74,6 +75,7 @@ SECTIONS = {
         "rebalance": "operations.rebalance",
         "may-restart": "may_restart.may_restart",
         "recover": "recover.recover",
+        "init": "init.init",
     },
     "Backups": {
         "backup": "backups.backup",

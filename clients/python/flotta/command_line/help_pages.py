@@ -94,7 +94,8 @@ def page(ctx: Any, *, brief: bool = False) -> str:
     if isinstance(command, TyperGroup):
         purpose = f", or `{path} --help-all` for global options" if brief else " for details and examples"
         blocks.append(_wrap(f"Run `{path} COMMAND --help`{purpose}.", width))
-    return "\n\n".join("\n".join(block) for block in blocks)
+    separator = "\n" if brief else "\n\n"  # the list of all commands must fit one screen
+    return separator.join("\n".join(block) for block in blocks)
 
 
 def _subcommands(group: TyperGroup, width: int) -> Iterator[str]:

@@ -18,7 +18,7 @@ from flotta_gateway.storage_link import Reason
 OVERLOAD_RETRY_AFTER_MS: Final = 100
 SOURCE: Final = "source"
 """Stands for an address in the failures of writes that went to the source of a mirror."""
-NO_SHARDS: Final = "the cluster has no shards yet: initialise it with POST /admin/config/shard-init"
+NO_SHARDS: Final = "the cluster has no shards yet: run `flotta init`, or POST /admin/config/shard-init"
 
 
 def late(call: GatewayCall, reason: Reason) -> Failure:

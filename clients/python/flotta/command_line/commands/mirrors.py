@@ -41,6 +41,7 @@ GONE = (
 READ_ONLY = "is now an ordinary, read-only table: `flotta table set {} --writable` enables writes"
 Mirror = dict[str, Any]
 """A mirror as the admin service describes it."""
+DryRun = Annotated[bool, Option("--dry-run", help="Only show what would be done. (preview)")]
 
 
 class _ListsByDefault(GroupWithHelp):
@@ -107,6 +108,7 @@ def promote(
         bool, Option("--cancel", help="Cancel a promotion that is waiting for its source, and resume mirroring.")
     ] = False,
     yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    dry_run: DryRun = False,
 ) -> None:
     """Turn mirrors into ordinary, writable tables.
 
@@ -126,8 +128,14 @@ def promote(
         fail(
             "--unsafe and --cancel are mutually exclusive", Exit.USAGE, "a promotion with --unsafe cannot be cancelled"
         )
+    if dry_run and cancel:
+        fail("--dry-run and --cancel are mutually exclusive", Exit.USAGE, "`flotta mirror` shows waiting promotions")
     before = _mirrors_by_name(service)
     wanted = list(dict.fromkeys(names or before))
+    if dry_run:
+        effects = {name: f"would promote {name}; {_behind(mirror)}" for name, mirror in before.items()}
+        _print_dry_run(service, wanted, effects, "it is not a mirror")
+        return
     if cancel:
         orders = [_request(service, name, "cancel") for name in wanted]
         _print_outcomes(service, orders, "the promotion of {} was not cancelled")
@@ -208,6 +216,7 @@ def rejoin(
     names: Annotated[list[str] | None, Argument(metavar="[NAME]...", help="The tables.")] = None,
     all_: Annotated[bool, Option("--all", help="All tables that can rejoin.")] = False,
     yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    dry_run: DryRun = False,
 ) -> None:
     """Turn existing tables into mirrors.
 
@@ -227,17 +236,32 @@ def rejoin(
     wanted = list(dict.fromkeys(names or sources))
     if not wanted:
         fail("no table can rejoin", Exit.CONDITION, "`flotta mirror` says why a table is not mirrored")
+    effects = {
+        name: f"{name}: its rows will be replaced with those of cluster {cluster_id} at {found[name]['source']}"
+        for name, cluster_id in sources.items()
+    }
+    if dry_run:
+        _print_dry_run(service, wanted, effects, "it cannot rejoin; see `flotta mirror`")
+        return
     risky = [name for name in wanted if name in sources]
     if risky and not yes:
         for name in risky:
-            text = f"{name}: its rows will be replaced with those of cluster {sources[name]} at {found[name]['source']}"
-            typer.echo(printable(text), err=True)
+            typer.echo(printable(effects[name]), err=True)
         word = risky[0] if len(risky) == 1 else count(len(risky), "table")
         confirm_by_typing(word, "This cannot be undone: rows that exist only in this cluster will be lost.")
     # Without a source that the user has seen, the admin service refuses and says why.
     followed = {name: one["cluster_id"] or "" for name, one in found.items()} | sources
     orders = [_request(service, name, "rejoin", cluster_id=followed.get(name, "")) for name in wanted]
     _print_outcomes(service, orders, "{} has not rejoined")
+
+
+def _print_dry_run(service: Service, names: list[str], effects: dict[str, str], refusal: str) -> None:
+    """`refusal` is the reason for each name that has no effect."""
+    refused = {"refused": refusal, "code": int(Exit.CONDITION)}
+    outcomes = [
+        {"name": name, "message": effects[name]} if name in effects else {"name": name, **refused} for name in names
+    ]
+    _print_outcomes(service, outcomes, "{} would not change")
 
 
 def _request(service: Service, name: str, action: str, **options: bool | str) -> dict[str, Any]:

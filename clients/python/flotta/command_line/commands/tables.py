@@ -14,6 +14,7 @@ from flotta_cluster.health.overview import shard_row
 from flotta_cluster.size_display import reclaimable_cell, size_cells, size_json
 from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_options import options_in_words
+from flotta_cluster.text_format import count
 from flotta_proto.flotta import tables_pb2 as pb
 from typer import Argument, Option
 
@@ -21,7 +22,7 @@ from flotta._core.plain_text import printable
 from flotta._sync import table_admin
 from flotta._sync.calls import Calls
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
-from flotta.command_line.commands.operations import Admin, KeyFile, Service
+from flotta.command_line.commands.operations import Admin, KeyFile, Service, Wait, admin_command, report_started
 from flotta.command_line.commands.undo import undo
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.help_pages import GroupWithHelp
@@ -166,6 +167,25 @@ def set_(
     print(json.dumps(_facts(done.table) | {"message": done.message}, indent=2) if json_ else printable(done.message))
 
 
+@group.command("replicas")
+@admin_command("10s")
+def set_replicas(
+    service: Service,
+    name: Name,
+    replicas: Annotated[int, Argument(metavar="REPLICAS", min=1, help="The new number of replicas per shard.")],
+    wait: Wait = False,
+) -> None:
+    """Change the replication factor of a table (preview).
+
+    The table stays online. With too few nodes, the operation waits for more. Cancelling it restores the old value.
+
+    Examples:
+        flotta table replicas orders 3 --wait
+    """
+    body = {"replication_factor": replicas}
+    report_started(service, service.ask("post", "tables", name, "replication-factor", body=body), wait)
+
+
 @group.command()
 def drop(
     name: Name,
@@ -176,6 +196,7 @@ def drop(
     lost: Annotated[bool, Option("--lost", help="Drop it although shards have permanently lost their quorum.")] = False,
     admin: Admin = None,
     key_file: KeyFile = None,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show what would be deleted. (preview)")] = False,
 ) -> None:
     """Delete a table and all its rows.
 
@@ -184,9 +205,16 @@ def drop(
 
     Examples:
         flotta table drop orders
-        flotta table drop orders --lost
+        flotta table drop orders --lost --dry-run
     """
     find(gateway=gateway, admin=admin)  # a bad address is an error even if it is not needed
+    if dry_run:
+        if lost:
+            message = _describe_loss(Service(admin, key_file, timeout), name)
+        else:
+            message = _describe_drop(name, gateway, timeout)
+        print(json.dumps({"name": name, "dropped": False, "message": message}) if json_ else printable(message))
+        return
     if not yes:
         if not is_terminal():
             fail("cannot confirm without a terminal, so nothing was done", Exit.USAGE, "add --yes to skip the prompt")
@@ -205,6 +233,23 @@ def drop(
     print(json.dumps({"name": name, "dropped": True}) if json_ else f"{printable(name)} is {outcome}")
 
 
+def _describe_drop(name: str, gateway: str | None, timeout: str) -> str:
+    with _calls(gateway, timeout) as calls:
+        found = table_admin.described(calls, name, None)
+    if found.lost_shards:
+        fail(f"shards of {name} have lost their quorum", Exit.CONDITION, "add --lost if that is permanent")
+    if name == DEFAULT_TABLE:
+        fail(f"the table {name} cannot be dropped", Exit.USAGE, LIST_HINT)
+    sizes = read_sizes(find(gateway=gateway), duration_ms(timeout, "--timeout"), table_id=found.table_id)
+    rows, size, *_ = size_cells(sizes.tables.get(found.table_id))
+    return f"would drop {name} with {count(found.num_shards, 'shard')} (rows: {rows}, size: {size})"
+
+
+def _describe_loss(service: Service, name: str) -> str:
+    message: str = service.ask("post", "tables", name, "drop-lost", body={"dry_run": True})["message"]
+    return message
+
+
 def _is_decommissioned(found: pb.Table, service: Service) -> bool:
     """Whether shards have lost their quorum, and an operator has asked to remove all their nodes."""
     nodes = {node for shard in found.shards if shard.shard_id in found.lost_shards for node in shard.replicas}
@@ -220,8 +265,7 @@ def _is_decommissioned(found: pb.Table, service: Service) -> bool:
 def _drop_lost(service: Service, name: str, *, yes: bool) -> None:
     warning = "Its transactions with other tables may be left incomplete; `flotta status` will report them."
     if not yes:
-        loss = service.ask("post", "tables", name, "drop-lost", body={"dry_run": True})["message"]
-        confirm_by_typing(name, f"{printable(loss)}. {warning}")
+        confirm_by_typing(name, f"{printable(_describe_loss(service, name))}. {warning}")
     loss = service.ask("post", "tables", name, "drop-lost", body={"confirm": name})["message"]
     if yes:
         print(f"{printable(loss)}. {warning}", file=sys.stderr)
