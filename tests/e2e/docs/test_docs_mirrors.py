@@ -1,26 +1,31 @@
 """The pages on mirrors work as they are written, on two clusters: their commands, and the settings that they show.
 
-`rome$` and `paris$` say on which cluster a command runs.
+`rome$` and `paris$` say on which cluster a command runs. Both clusters use TLS, and each command line has only the
+config file and the token that the guides create.
 """
 
 from __future__ import annotations
 
-import os
 import re
-import shlex
+import shutil
+import ssl
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import httpx
 import pytest
-from flotta import AsyncClient, TlsFiles
+from flotta import AsyncClient, PermissionDeniedError, TlsFiles
 from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.config.settings_load import load_settings
 
 from tests.harness.cluster.cheap_services import rare_timers, small_log_segments  # noqa: F401 - fixtures
-from tests.harness.cluster.whole_cluster import KEY, WholeCluster, running
+from tests.harness.cluster.whole_cluster import KEY, WholeCluster
 from tests.harness.docs.documented import check_output, in_a_shell
+from tests.harness.docs.guides import settings, steps
 from tests.harness.network.certificates import Authority
+from tests.harness.network.certificates import settings as tls_settings
 from tests.harness.processes import forks
 from tests.harness.waiting import until
 
@@ -55,53 +60,53 @@ def commands_of(page: str) -> list[Command]:
     return found
 
 
-def mirror_settings(page: str, folder: Path, site: str, source: str) -> dict[str, Any]:
-    """Those that the page shows for mirroring a site, with the addresses and files of this test."""
-    blocks = re.findall(r"^ *```sh\n(.*?)^ *```", page, re.MULTILINE | re.DOTALL)
-    (block,) = (block for block in blocks if ADDRESSES[site] in block)
-    shown = (
-        block.replace("\\\n", " ")
-        .replace("$all", "127.0.0.1:9001")
-        .replace(ADDRESSES[site], source)
-        .replace("/etc/flotta", str(folder))
+def mirror_settings(folder: Path, site: str, source: str) -> dict[str, Any]:
+    """Those that the guides show for mirroring a site, with the addresses and files of this test."""
+    (block,) = settings({"rome": "back-up/set-up-mirror", "paris": "recover/fail-back"}[site])
+    file = folder / "gateway.toml"
+    file.write_text(
+        re.sub(rf"{site}\d:7000", source, block.replace(f', "{site}2:7000"', "")).replace("/etc/flotta", str(folder))
     )
-    name, *words = shlex.split(shown)
-    assert name == "flotta-gateway"
-    settings = load_settings(GatewaySettings, words, {"FLOTTA_INTERNAL_TOKEN": "token"})
-    return {name: getattr(settings, name) for name in settings.model_fields_set if name.startswith("mirror_")}
+    loaded = load_settings(GatewaySettings, ["--config", str(file)], {"FLOTTA_INTERNAL_TOKEN": "token"})
+    return {name: getattr(loaded, name) for name in loaded.model_fields_set if name.startswith("mirror_")}
 
 
 class Site:
-    """`variables`: of the command line there."""
+    """Both sites run their commands in `folder`, which stands for copying files between them."""
 
-    def __init__(self, cluster: WholeCluster, folder: Path, variables: dict[str, str]) -> None:
+    def __init__(self, cluster: WholeCluster, folder: Path, home: Path) -> None:
         self.cluster = cluster
-        self.variables = variables
         self._folder = folder
+        self._home = home
+
+    async def set_up_command_line(self) -> None:
+        create, _check = steps("deploy/connect-command-line")
+        *_, use_tls = steps("secure/enable-tls")
+        operator, *_ = steps("secure/require-tokens")
+        script = re.sub(r', "db[23]:\d+"', "", create.script + use_tls.script + operator.script)
+        actual = {
+            "db1:7000": self.address,
+            "db1:9001": self.cluster.coordinator,
+            "db1:8089": f"127.0.0.1:{self.cluster.admin.port}",
+            "/etc/flotta": str(self._home),
+        }
+        for documented, replacement in actual.items():
+            script = script.replace(documented, replacement)
+        await self.run(script)
 
     @property
     def address(self) -> str:
         assert self.cluster.gateway is not None
-        return f"localhost:{self.cluster.gateway.port}"
+        return f"127.0.0.1:{self.cluster.gateway.port}"
 
     async def restart(self, **settings: Any) -> None:
-        """Restart the gateway with other settings."""
+        """Restart the gateway at its address, with other settings."""
         await self.cluster.stop_gateway()
         self.cluster.of_gateway = settings
-        await self.cluster.start_gateway()
+        await self.cluster.start_gateway(self.address)
 
     async def run(self, command: str) -> str:
-        clean = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
-        environ = clean | {
-            "PATH": forks.path(),
-            "FLOTTA_GATEWAY": self.address,
-            "FLOTTA_COORDINATORS": self.cluster.coordinator,
-            "FLOTTA_ADMIN": f"http://127.0.0.1:{self.cluster.admin.port}",
-            "FLOTTA_ADMIN_API_KEY": KEY,
-            "XDG_CONFIG_HOME": str(self._folder),
-            "COLUMNS": "200",
-            **self.variables,
-        }
+        environ = {"PATH": forks.path(), "HOME": str(self._home), "COLUMNS": "200"}
         ended = await in_a_shell(command, environ, self._folder)
         assert ended.code == 0, f"$ {command}\n{ended.output}{ended.errors}"
         return ended.output
@@ -123,34 +128,43 @@ class Site:
         await until(is_offered)
 
     def client(self) -> AsyncClient:
-        ca_file = self.variables.get("FLOTTA_TLS_CA_FILE")
-        return AsyncClient(
-            self.address, token=self.variables["FLOTTA_TOKEN"], tls=TlsFiles(ca_file=ca_file) if ca_file else None
+        token = (self._home / ".config/flotta/operator-token").read_text().strip()
+        return AsyncClient(self.address, token=token, tls=TlsFiles(ca_file=self._home / "ca.pem"))
+
+
+@asynccontextmanager
+async def running_site(folder: Path, name: str) -> AsyncIterator[Site]:
+    home = folder / name
+    authority = Authority(home / "ca")
+    shutil.copy(authority.cert, home / "ca.pem")
+    shutil.copy(authority.cert, folder / f"{name}-ca.pem")
+    (home / "admin-key").write_text(KEY)
+    cluster = WholeCluster(home, None)
+    cluster.shared |= tls_settings(authority.files(authority.sign(name)))
+    try:
+        await cluster.start(nodes=1)
+        await cluster.web.aclose()
+        cluster.web = httpx.AsyncClient(
+            base_url=f"https://127.0.0.1:{cluster.admin.port}",
+            headers={"X-Admin-Api-Key": KEY},
+            verify=ssl.create_default_context(cafile=authority.cert),
+            trust_env=False,
+            timeout=30,
         )
+        site = Site(cluster, folder, home)
+        await site.set_up_command_line()
+        yield site
+    finally:
+        await cluster.close()
 
 
 @pytest.fixture
 async def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[dict[str, Site]]:
     monkeypatch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 1_000)
     monkeypatch.setattr("flotta_gateway.other_gateways.PERIOD_MS", 500)
-    authority = Authority(tmp_path)
-    authority.cert.rename(tmp_path / "rome-ca.pem")
-    authority.cert.symlink_to(tmp_path / "rome-ca.pem")
-    pair = authority.sign("rome")
-    tls = {"tls_cert_file": pair.cert, "tls_key_file": pair.key}
-    trusted = {"FLOTTA_TLS_CA_FILE": str(authority.cert)}
-    async with (
-        running(tmp_path / "r", nodes=1, backup_dir=None, of_gateway=tls) as rome,
-        running(tmp_path / "p", nodes=1, backup_dir=None) as paris,
-    ):
-        await rome.create(2, 1)
-        yield {"rome": Site(rome, tmp_path, trusted), "paris": Site(paris, tmp_path, {})}
-
-
-async def operator_token(site: Site) -> str:
-    token = await site.run("flotta credential create operator")
-    await site.run("flotta credential grant operator admin --all-tables")
-    return token.strip()
+    async with running_site(tmp_path, "rome") as rome, running_site(tmp_path, "paris") as paris:
+        await rome.cluster.create(2, 1)
+        yield {"rome": rome, "paris": paris}
 
 
 class Reader:
@@ -159,14 +173,12 @@ class Reader:
     def __init__(self, sites: dict[str, Site], folder: Path) -> None:
         self.page = "".join((DOCS / page).read_text("utf-8") for page in PAGES)
         self._sites, self._folder = sites, folder
-        self._own = {name: site.cluster.of_gateway for name, site in sites.items()}
 
     async def mirror(self, source: str) -> None:
         """Restart the gateways of this site without a source, and those of the other one with it."""
         (other,) = self._sites.keys() - {source}
-        await self._sites[source].restart(**self._own[source])
-        settings = mirror_settings(self.page, self._folder, source, self._sites[source].address)
-        await self._sites[other].restart(**self._own[other], **settings)
+        await self._sites[source].restart()
+        await self._sites[other].restart(**mirror_settings(self._folder, source, self._sites[source].address))
 
     async def type(self, command: Command) -> None:
         output = await self._sites[command.site].run(command.text)
@@ -198,7 +210,6 @@ async def picture(site: Site) -> list[Any]:
 async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path: Path) -> None:
     rome, paris, reader = sites["rome"], sites["paris"], Reader(sites, tmp_path)
     await rome.run("flotta table create orders --replicas 1 && flotta put order:7 paid --table orders")
-    rome.variables["FLOTTA_TOKEN"] = await operator_token(rome)
     async with rome.client() as client:
         await client.put("lease", "held", ttl_ms=3_600_000)
     tokens = [await lock_token(rome)]
@@ -219,19 +230,21 @@ async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path:
     await rome.cluster.stop_gateway()
     for command in reader.commands("Fail over when a site is lost"):
         await reader.type(command)
-    assert "needs a token" in await paris.run("! flotta get order:7 --table orders 2>&1"), "the steps close Paris"
-    paris.variables["FLOTTA_TOKEN"] = (tmp_path / "shop-token").read_text().strip()
+    async with AsyncClient(paris.address, tls=TlsFiles(ca_file=tmp_path / "paris-ca.pem")) as anonymous:
+        with pytest.raises(PermissionDeniedError, match="needs a token"):
+            await anonymous.table("orders").get("order:7")
 
     for command in reader.commands("Fail back to the first site"):
-        if "rejoin" in command.text:
+        if command.text == "flotta mirror rejoin --all --dry-run":
             await reader.mirror("paris")
             await rome.follows("orders")
             await rome.may_rejoin("default", "ns/flotta-locks")
         if "promote" in command.text:
             await rome.follows(*TABLES)
+        if command.text == "flotta mirror":
+            await reader.mirror("rome")
+            await paris.follows(*TABLES)
         await reader.type(command)
-    await reader.mirror("rome")
-    await paris.follows(*TABLES)
 
     before, versions = [await picture(site) for site in (rome, paris)], []
     for command in 2 * reader.commands("A drill"):

@@ -79,11 +79,13 @@ class WholeCluster:
             )
         )
 
-    async def start_gateway(self) -> None:
+    async def start_gateway(self, address: str = "") -> None:
         """And a client of it."""
         settings = {**self.shared, **self.of_gateway}
         self.gateway = await start_gateway(
-            GatewaySettings(listen=free_address(), http_listen=ANY, coordinators=(self.coordinator,), **settings)
+            GatewaySettings(
+                listen=address or free_address(), http_listen=ANY, coordinators=(self.coordinator,), **settings
+            )
         )
         self.client = AsyncClient(f"127.0.0.1:{self.gateway.port}", timeout_ms=20_000)
 

@@ -105,11 +105,12 @@ def kill(process: subprocess.Popen[bytes]) -> int:
 
 def path(imported: tuple[str, ...] = COMMANDS) -> str:
     """A value for PATH with which Flotta's executables are forked, and `python3` is this Python."""
-    return os.pathsep.join([_executables(imported), str(Path(sys.executable).parent), os.environ["PATH"]])
+    return os.pathsep.join([executables(imported), str(Path(sys.executable).parent), os.environ["PATH"]])
 
 
 @functools.cache
-def _executables(imported: tuple[str, ...]) -> str:
+def executables(imported: tuple[str, ...]) -> str:
+    """A directory with Flotta's executables, which are forked."""
     folder = tempfile.mkdtemp(prefix="flotta-forks-")
     atexit.register(shutil.rmtree, folder)
     for name, program in EXECUTABLES.items():

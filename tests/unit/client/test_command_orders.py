@@ -396,7 +396,7 @@ def test_replicas_sets_the_replication_factor(flotta_cli: Run, admin: FakeAdmin)
 def test_dry_run_of_dropping_a_lost_table_confirms_nothing(flotta_cli: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/tables/orders/drop-lost": order(None)}
     ended = flotta_cli("table", "drop", "orders", "--lost", "--dry-run", "--yes", "--gateway", "127.0.0.1:1")
-    assert (ended.exit_code, ended.stdout) == (0, f"{order(None)['message']}\n")
+    assert (ended.exit_code, ended.stdout) == (0, f"would delete all rows of orders: {order(None)['message']}\n")
     assert [json.loads(body) for _, _, body in admin.asked] == [{"dry_run": True}]
 
 

@@ -1,7 +1,7 @@
 """The commands of docs/how-to/deploy/systemd.md install units that systemd accepts, and settings that the services
 accept.
 
-They run as written, on a private copy of /etc.
+They run as written, on a private copy of /etc and /usr/local/bin.
 """
 
 from __future__ import annotations
@@ -38,8 +38,10 @@ def test_documented_install_gives_valid_units_and_settings(tmp_path: Path) -> No
     script = f"""
         set -e
         mount -t tmpfs none {tmp_path}
-        mkdir {tmp_path}/upper {tmp_path}/work
-        mount -t overlay -o lowerdir=/etc,upperdir={tmp_path}/upper,workdir={tmp_path}/work none /etc
+        for dir in /etc /usr/local/bin; do
+            mkdir -p {tmp_path}/upper$dir {tmp_path}/work$dir
+            mount -t overlay -o lowerdir=$dir,upperdir={tmp_path}/upper$dir,workdir={tmp_path}/work$dir none $dir
+        done
         mount -t tmpfs none /opt
         ln -s {shlex.quote(sys.prefix)} /opt/flotta
         mkdir /etc/systemd/system/flotta-.service.d

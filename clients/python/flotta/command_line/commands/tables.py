@@ -210,7 +210,7 @@ def drop(
     find(gateway=gateway, admin=admin)  # a bad address is an error even if it is not needed
     if dry_run:
         if lost:
-            message = _describe_loss(Service(admin, key_file, timeout), name)
+            message = f"would delete all rows of {name}: {_describe_loss(Service(admin, key_file, timeout), name)}"
         else:
             message = _describe_drop(name, gateway, timeout)
         print(json.dumps({"name": name, "dropped": False, "message": message}) if json_ else printable(message))

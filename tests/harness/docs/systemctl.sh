@@ -1,0 +1,39 @@
+#!/bin/bash
+# Stands in for systemctl on a machine of machines.py, whose files are below $ROOT. It runs a unit's ExecStart, and
+# restarts it as the units ask. test_systemd_runs.py covers the real systemd.
+set -eu
+
+# The unit's processes hold its lock until they exit.
+start() {
+    local command
+    command=$(sed -n 's/^ExecStart=//p' "$ROOT/etc/systemd/system/$1.service")
+    mkdir -p "$ROOT/var/lib/$(sed -n 's/^StateDirectory=//p' "$ROOT/etc/systemd/system/$1.service")"
+    exec 9>"$ROOT/run/$1.lock"
+    if flock --nonblock 9; then
+        (
+            while true; do
+                $command &
+                echo $! >"$ROOT/run/$1.pid"
+                wait $! && break
+                [ $? != 2 ] && [ -e "$ROOT/run/$1.pid" ] || break
+                sleep 2
+            done
+        ) >>"$ROOT/var/log/$1.log" 2>&1 &
+    fi
+    exec 9>&-
+}
+
+stop() {
+    local pid
+    pid=$(cat "$ROOT/run/$1.pid")
+    rm "$ROOT/run/$1.pid"
+    kill "$pid"
+    flock "$ROOT/run/$1.lock" true
+}
+
+case "$*" in
+"enable --now "*) for unit in "${@:3}"; do start "$unit"; done ;;
+"disable --now "*) for unit in "${@:3}"; do stop "$unit"; done ;;
+"restart "*) for unit in "${@:2}"; do stop "$unit"; start "$unit"; done ;;
+*) echo "this stand-in does not know: systemctl $*" >&2; exit 64 ;;
+esac
