@@ -11,6 +11,6 @@ pytestmark = pytest.mark.slow
 
 
 def test_only_a_rollback_stops_a_mirror() -> None:
-    campaign = run_campaign(SIMULATOR, [*(seed for seed, _ in read_corpus(SIMULATOR.corpus)), 1, 2], print)
+    campaign = run_campaign(SIMULATOR, [*(seed for seed, _ in read_corpus(SIMULATOR.corpus)), 2, 3], print)
     assert not campaign.failures(), campaign.summary()
     assert not campaign.missing(), campaign.summary()

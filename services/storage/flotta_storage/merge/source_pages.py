@@ -27,11 +27,11 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamps: St
     """The page that the target asks for, from this node's replica; empty if it has none."""
     if replica is None:
         return pb.FollowResponse()
-    page = page_of(replica.machine.view(), CopyPhase(request.phase or CopyPhase.ROWS), request.cursor, request.token)
+    phase = CopyPhase(request.phase or CopyPhase.ROWS)
+    page = page_of(replica.machine.view(), phase, request.cursor, request.token)
     if page is None:
         return pb.FollowResponse()
     rows = [pb.FollowedRow(key=key, row=row or b"", gone=row is None) for key, row in page.rows]
-    is_copied = request.phase == CopyPhase.WHOLE
     return pb.FollowResponse(
         followed=True,
         token=page.token,
@@ -43,7 +43,7 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamps: St
         group_time_ms=page.group_time_ms,
         time_ms=stamps.of(replica),
         undrained=not replica.ledger().is_drained,
-        term_log=read_term_log(replica, stamps).SerializeToString() if is_copied else b"",
+        term_log=read_term_log(replica, stamps).SerializeToString() if phase is CopyPhase.WHOLE else b"",
     )
 
 

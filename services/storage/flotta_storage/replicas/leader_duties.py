@@ -42,7 +42,8 @@ from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
 from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX, expire_payload, held_sweep_payload, sweep_payload
 from flotta_storage.deletion.sweep_schedule import SweepSchedule
-from flotta_storage.merge.merge_leader import AskPage, MergeLeader
+from flotta_storage.merge.merge_leader import MergeLeader
+from flotta_storage.merge.merged_terms import AskPage
 from flotta_storage.mirrors.term_requests import due_term_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.queues.older_nodes import promotion_obstacle
