@@ -118,10 +118,10 @@ class Target(Source):
     async def _ask_page(self, source: MergeSource, drain: bool) -> SourcePage | None:
         return self.page
 
-    async def collect(self) -> MergedTerms | NoTerms:
+    async def collect(self, order: int = 1) -> MergedTerms | NoTerms:
         (replica,) = self.replicas
         source = MergeSource("shard-1", 2, 1, TOKEN, CopyPhase.WHOLE, revision=LAST_REVISION)
-        return await self._collector.collect(replica, OpenMerge(1, 1, (source,)))
+        return await self._collector.collect(replica, OpenMerge(order, 1, (source,)))
 
 
 async def test_target_takes_over_where_the_source_ends() -> None:
@@ -158,6 +158,14 @@ async def test_merge_waits_for_a_source_until_its_deadline(is_behind: bool) -> N
     assert await target.collect() is NoTerms.NOT_YET
     target.clock.advance(WAIT_MS)
     assert await target.collect() is NoTerms.NEVER
+
+
+async def test_merge_does_not_inherit_the_deadline_of_one_that_another_leader_finished() -> None:
+    target = Target()
+    target.page = None
+    assert await target.collect(order=1) is NoTerms.NOT_YET
+    target.clock.advance(WAIT_MS)
+    assert await target.collect(order=2) is NoTerms.NOT_YET
 
 
 async def test_merge_waits_until_the_current_term_is_recorded() -> None:

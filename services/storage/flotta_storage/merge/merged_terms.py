@@ -69,7 +69,7 @@ class TermCollector:
         self._parts = parts
         self._groups = groups
         self._page = page
-        self._deadlines_ms: dict[int, int] = {}  # by the target's group
+        self._deadlines_ms: dict[int, dict[int, int]] = {}  # by the target's group, then by the merge's order
 
     def forget(self, group: int) -> None:
         """The target's merge has ended."""
@@ -80,7 +80,9 @@ class TermCollector:
         if replica.machine.kept_row(TERMS_KEY) is None or not self._is_known_to_all(replica):
             return NoTerms.NEVER
         clock = self._parts.clock
-        deadline_ms = self._deadlines_ms.setdefault(replica.group, clock.monotonic_ms() + WAIT_MS)
+        # A merge that another leader has finished is not forgotten here, and its deadline must not apply to the next.
+        deadline_ms = self._deadlines_ms.get(replica.group, {}).get(open_merge.order, clock.monotonic_ms() + WAIT_MS)
+        self._deadlines_ms[replica.group] = {open_merge.order: deadline_ms}
         merged = await self._of_sources(replica, open_merge)
         if isinstance(merged, NoTerms):
             return merged if clock.monotonic_ms() < deadline_ms else NoTerms.NEVER
