@@ -139,7 +139,7 @@ class GatewayCore:
         """Also lets the dispatcher forward writes to their source."""
         settings = self._settings
         clock = self._clock
-        self.source_token = SourceToken(settings, clock)
+        self.source_token = SourceToken(settings)
         mirrors = Mirrors(
             settings,
             open_source(settings, dial, self.source_token, clock),
@@ -164,6 +164,8 @@ class GatewayCore:
         self._supervisor.spawn("map refresh", self.maps.refresh())
         if self.mirrors is not None:
             self._supervisor.spawn("mirrors", self.mirrors.run())
+        if self.source_token is not None:
+            self._supervisor.spawn("mirror token", self.source_token.follow())
 
     async def detect_partitions(self, publish: Callable[[str, str], None]) -> None:
         """Runs until cancelled. `publish` gets the name and value of each trailer for health checks."""

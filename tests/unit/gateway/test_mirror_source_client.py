@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
@@ -13,7 +14,7 @@ from flotta_cluster.errors import KvCode, OtherCluster, PermissionDenied, Servic
 from flotta_cluster.grpc_errors import grpc_code, trailers
 from flotta_gateway.mirrors.failures import SourceLost
 from flotta_gateway.mirrors.replication.source_client import SourceClient
-from flotta_gateway.mirrors.replication.table_sources import LOOK_MS, SourceToken
+from flotta_gateway.mirrors.replication.table_sources import SourceToken
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeResponse
 from flotta_proto.flotta.storage_pb2 import PUT, Operation, Reply
@@ -140,21 +141,30 @@ def settings(**given: Any) -> GatewaySettings:
     return GatewaySettings(internal_token=SecretStr("t"), **given)
 
 
-def test_replaced_token_is_loaded_unless_corrupt(tmp_path: Path) -> None:
-    file, clock = tmp_path / "token", ManualClock()
+async def test_replaced_token_is_loaded_unless_corrupt(tmp_path: Path) -> None:
+    file = tmp_path / "token"
     file.write_text("first\n")
-    token = SourceToken(settings(mirror_source="a:1", mirror_token_file=file), clock)
+    token = SourceToken(settings(mirror_source="a:1", mirror_token_file=file))
     file.write_text("second\n")
     assert token() == "first"
-    clock.advance(LOOK_MS)
+    await token.reload()
     assert token() == "second"
     file.write_text("")
-    clock.advance(LOOK_MS)
+    await token.reload()
     assert token() == "second"
     assert "mirror_token_file" in token.notices()["mirror-token-rejected"]
     file.write_text("third\n")
-    clock.advance(LOOK_MS)
+    await token.reload()
     assert (token(), token.notices()) == ("third", {})
+
+
+async def test_token_file_is_not_read_on_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = tmp_path / "token"
+    file.write_text("first")
+    token = SourceToken(settings(mirror_source="a:1", mirror_token_file=file))
+    monkeypatch.setattr("flotta_gateway.settings.secret_in", lambda path: threading.current_thread().name)
+    await token.reload()
+    assert token() not in ("first", threading.current_thread().name)
 
 
 @pytest.mark.parametrize(
@@ -193,7 +203,7 @@ def test_table_names_may_contain_wildcards() -> None:
 def test_token_without_encryption_causes_a_warning(
     address: str, is_warned: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    SourceToken(settings(mirror_source=address, mirror_token="secret"), ManualClock())
+    SourceToken(settings(mirror_source=address, mirror_token="secret"))
     assert ("mirror_token is sent unencrypted" in capsys.readouterr().err) == is_warned
 
 

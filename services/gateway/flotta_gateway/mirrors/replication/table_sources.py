@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Final, Protocol
 
@@ -14,6 +15,7 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import MIRROR_TOKEN_REJECTED, rejection_notices
 from flotta_runtime.rpc.server import Dial
 from flotta_runtime.security.loopback import is_loopback
+from flotta_runtime.threads import to_thread
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.armada.client import ArmadaClient
@@ -23,17 +25,15 @@ from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.mirrors.replication.source_shard import FollowedShard
 from flotta_gateway.settings import ARMADA, GatewaySettings
 
-LOOK_MS: Final = 1_000
+LOOK_S: Final = 1.0
 
 
 class SourceToken:
-    """Call it for the source's token. A replaced file is read within `LOOK_MS`; an unusable one changes nothing."""
+    """Call it for the source's token. `follow` reads a replaced file; an unusable one changes nothing."""
 
-    def __init__(self, settings: GatewaySettings, clock: Clock) -> None:
+    def __init__(self, settings: GatewaySettings) -> None:
         self._settings = settings
-        self._clock = clock
         self._token = settings.source_token()
-        self._looked_ms = clock.monotonic_ms()
         self._trouble = ""
         hosts = [split_address(address)[0] for address in settings.mirror_source]
         if self._token and settings.mirror_tls_ca_file is None and not all(map(is_loopback, hosts)):
@@ -41,18 +41,24 @@ class SourceToken:
             get_logger("gateway.mirrors").warning(text)
 
     def __call__(self) -> str:
-        now_ms = self._clock.monotonic_ms()
-        if self._settings.mirror_token_file is not None and now_ms - self._looked_ms >= LOOK_MS:
-            self._looked_ms = now_ms
-            try:
-                self._token = self._settings.source_token()
-                self._trouble = ""
-            except ValueError as error:
-                if str(error) != self._trouble:
-                    log = get_logger("gateway.mirrors")
-                    log.error("the replaced token cannot be used; the old one stays in force", reason=str(error))
-                self._trouble = str(error)
         return self._token
+
+    async def follow(self) -> None:
+        """Runs until cancelled, if the token may come from a file."""
+        while self._settings.mirror_token_file is not None:
+            await asyncio.sleep(LOOK_S)
+            await self.reload()
+
+    async def reload(self) -> None:
+        """A thread reads the file, because its disk may hang."""
+        try:
+            self._token = await to_thread(self._settings.source_token)
+            self._trouble = ""
+        except ValueError as error:
+            if str(error) != self._trouble:
+                log = get_logger("gateway.mirrors")
+                log.error("the replaced token cannot be used; the old one stays in force", reason=str(error))
+            self._trouble = str(error)
 
     def notices(self) -> dict[str, str]:
         """By kind of notice."""
