@@ -128,7 +128,7 @@ groups:
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: 'Pairs of hosts whose running processes cannot connect: {{ $value }}.'
+      summary: 'Groups of hosts whose running processes cannot connect: {{ $value }}.'
       runbook: docs/reference/failures.md#broken-links
       description: >-
         One more failure may stop shards. `flotta status` shows the processes and the direction. Check firewalls and routes.

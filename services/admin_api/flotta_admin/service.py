@@ -9,7 +9,7 @@ from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.store import FolderStore, Store
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_cluster.health.findings import BACKUP_INCOMPLETE
+from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_INCOMPLETE
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
@@ -207,6 +207,8 @@ class AdminService:
             found[ARCHIVE_FAILING] = self._keep_warning
         if notice := self._backup_times.notice():
             found[BACKUP_INCOMPLETE] = notice
+        if self._copier.refusal:
+            found[BACKUP_FAILED] = self._copier.refusal
         return found
 
     async def _watch_readiness(self) -> None:

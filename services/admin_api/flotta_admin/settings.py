@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import ipaddress
 from pathlib import PurePosixPath
+from socket import gethostname
 from typing import Annotated, ClassVar, Final, Self
 
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3_settings import S3Settings
 from flotta_cluster.text_format import duration
+from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import (
     AddressList,
@@ -21,7 +23,7 @@ from flotta_runtime.config.setting_types import (
     StringList,
     env,
 )
-from flotta_runtime.config.settings import COORDINATORS, TokenSettings
+from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TokenSettings
 from flotta_runtime.config.texts import header_value, read_text, trimmed
 from flotta_runtime.security.signed_tokens import SignedTokenSettings
 from pydantic import AfterValidator, Field, SecretStr, model_validator
@@ -159,6 +161,11 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
             raise ValueError(f"archive: {self.archive} is a folder below backup_dir, which is unset")
         return self
 
+    def process_identity(self) -> ProcessIdentity | None:
+        if "coordinators" not in self.model_fields_set or not split_address(self.listen)[1]:
+            return None
+        return ProcessIdentity("admin service", named(self.listen), self.listen, self.coordinators)
+
     def archive_keep_warning(self) -> str:
         """Why `archive_keep` is not applied; empty if it is."""
         if self.archive is None or self.archive_keep >= SHORT_KEEP_MS or self.archive_confirm_keep:
@@ -195,6 +202,12 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
 
     def networks(self) -> tuple[Network, ...]:
         return tuple(ipaddress.ip_network(value) for value in self.allowed_ips)
+
+
+def named(listen: str) -> str:
+    """The address in messages for people: the machine's name if the service listens on all interfaces."""
+    host, port = split_address(listen)
+    return join_address(gethostname() if host in ("0.0.0.0", "::") else host, port)
 
 
 def _for_header(key: str, name: str) -> str:

@@ -14,6 +14,7 @@ from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group_node import GroupNode, NodeOptions
 from flotta_replica.node.member_changes import MemberChanges
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
+from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
@@ -55,6 +56,7 @@ from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
 from flotta_coordinator.findings_metrics import Facts, FindingsMetrics
 from flotta_coordinator.group import GROUP
+from flotta_coordinator.leader_findings import leader_findings
 from flotta_coordinator.leadership import Leadership
 from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
@@ -278,6 +280,7 @@ class CoordinatorApp:
         disk.add_to(self.metrics, free="flotta_coordinator_disk_free_bytes", total="flotta_coordinator_disk_bytes")
         self.member.notices = lambda: self._own_notices(disk)
         self.member.unreachable = self.node.transport.unreachable_addresses
+        self.member.explain_failures = ConnectFailures(self._tls).explain
         tasks.spawn("disk", disk.run(host.sync_times))
         stats = CoordinatorStats(lambda: self.is_leader, self.node.group)
         self._recorder.watch(stats.measure)
@@ -325,7 +328,7 @@ class CoordinatorApp:
             notes += [finding_of_notice(notice.kind, address, notice.text) for address, notice in others]
             listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
             notes += outdated_admins([listed])
-            notes += session.findings(state, now_ms)
+            notes += leader_findings(self.member, session, state)
             notes += self.member.planner_loop.advise(state)
             notes += self.checker.findings()
         return self._map(), notes

@@ -142,10 +142,9 @@ class LeaderSession:
         return [(place.address, notice) for place in there for notice in place.notices]
 
     def findings(self, state: ClusterState, now_ms: int) -> list[ClusterFinding]:
-        """Blocked processes, broken links, and the archives, gateways and admin services that are missing."""
+        """Blocked processes, and the archives, gateways and admin services that are missing."""
         return [
             *self.blocked,
-            *self.links.findings(now_ms),
             *stopped_archives(state.archives, self.admins.running(now_ms)),
             *presence_findings(self.gateways, self.admins, now_ms, has_credentials=bool(state.credentials)),
         ]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial, wraps
 from typing import Any, TypeVar
 
@@ -25,6 +25,7 @@ from flotta_cluster.errors import (
 )
 from flotta_cluster.grpc_errors import LEADER_HINT
 from flotta_consensus.api import Rejected, Unknown
+from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure
 from flotta_replica.node.forwarding import Forwarder, is_forwarded
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
@@ -36,6 +37,7 @@ from google.protobuf.message_factory import GetMessageClass
 from flotta_coordinator.api import wire
 from flotta_coordinator.api.watch import Watchers
 from flotta_coordinator.core.failure_detector import ReportedNotice
+from flotta_coordinator.core.process_runs import ProcessRuns
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode, Reply, Result
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.group import Coordinators
@@ -104,6 +106,8 @@ class CoordinatorMember:
     level: Callable[[], int]  # the release level that all coordinators know
     notices: Callable[[], Iterable[ReportedNotice]] = tuple  # problems of this process
     unreachable: Callable[[], Iterable[str]] = tuple  # addresses of the peers that it cannot connect to
+    explain_failures: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: ()  # for `unreachable`
+    runs: ProcessRuns = field(default_factory=ProcessRuns)
     checker: SelfChecker | None = None  # the simulator has none
 
     async def at_leader(
@@ -208,9 +212,9 @@ _ERRORS = {
 }
 
 
-def require_text(field: str, value: str) -> None:
+def require_text(name: str, value: str) -> None:
     if not value:
-        raise InvalidArgument(f"{field} must not be empty")
+        raise InvalidArgument(f"{name} must not be empty")
 
 
 @contextlib.asynccontextmanager

@@ -28,9 +28,10 @@ async def poll_peers(member: CoordinatorMember) -> None:
 
 async def _poll(member: CoordinatorMember, peer: LinkEnd, links: BrokenLinks) -> None:
     if peer.name == member.coordinators.node_id:
-        links.report(peer, member.unreachable(), member.clock.monotonic_ms())
+        unreachable = list(member.unreachable())
+        links.report(peer, unreachable, member.clock.monotonic_ms(), member.explain_failures(unreachable))
         return
     with suppress(ServiceError):  # the leader's own report has the peers that it cannot reach
         request = GetCoordinatorLeaderRequest()
         reply = await member.forwarder.call(peer.address, METHOD, request, GetCoordinatorLeaderResponse, TIMEOUT_MS)
-        links.report(peer, reply.unreachable, member.clock.monotonic_ms())
+        links.report(peer, reply.unreachable, member.clock.monotonic_ms(), reply.connect_failures)

@@ -9,7 +9,7 @@ from typing import Annotated, Any, ClassVar, Self
 from flotta_cluster.cluster_limits import SHARDS_MAX
 from flotta_runtime.config.addresses import all_interfaces
 from flotta_runtime.config.setting_types import DURATION, DurationMs, ListenAddress, NodeId, PeerList, SizeBytes, env
-from flotta_runtime.config.settings import GrpcSettings
+from flotta_runtime.config.settings import GrpcSettings, ProcessIdentity
 from pydantic import Field, model_validator
 
 from flotta_coordinator.core.failure_detector import Timeouts
@@ -196,6 +196,12 @@ class CoordinatorSettings(GrpcSettings):
                 f"{self.election_timeout_ms}"
             )
         return self
+
+    def process_identity(self) -> ProcessIdentity | None:
+        if "peers" not in self.model_fields_set:
+            return None
+        addresses = dict(self.peers)
+        return ProcessIdentity("coordinator", addresses[self.node_id], self.listen, tuple(addresses.values()))
 
     def coordinators(self) -> Coordinators:
         return Coordinators(self.peers, self.node_id)

@@ -17,6 +17,7 @@ from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.links import hello_of, open_links
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
@@ -226,7 +227,9 @@ class Gateway:
         )
         self._server.report(ADDRESS, own_record.address)
         self._server.report(COORDINATORS, ",".join(self._settings.coordinators))
-        following = self.core.other_gateways.follow(own_record, self._notices, self.core.mirrors, self._unreachable)
+        following = self.core.other_gateways.follow(
+            own_record, self._notices, self.core.mirrors, self._unreachable, ConnectFailures(self._tls).explain
+        )
         self._supervisor.spawn("other gateways", following, critical=False)  # no request depends on it
 
     def _unreachable(self) -> list[str]:

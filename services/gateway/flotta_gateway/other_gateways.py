@@ -11,7 +11,7 @@ from typing import Final
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.gateways_pb2 import AnnounceRequest, Gateway, GatewayList, LeaveRequest
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
-from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure, NodeNotice
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
@@ -49,6 +49,7 @@ class OtherGateways:
         notices: Callable[[], Iterable[NodeNotice]] = tuple,
         mirrors: Mirrors | None = None,
         unreachable: Callable[[], Iterable[str]] = tuple,
+        explain: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: (),
     ) -> None:
         """Announce this gateway again and again, until cancelled. `notices` gives its present problems. No request
         waits for this, so a repeated failure is logged once, and the next announcement follows as usual."""
@@ -65,6 +66,7 @@ class OtherGateways:
                 own.mirrors.extend(mirrors.statuses())
             try:
                 request = AnnounceRequest(gateway=own, unreachable=unreachable())
+                request.connect_failures.extend(explain(request.unreachable))
                 self._remember(await self._coordinators.call(GatewaysStub, "Announce", request, next_ms))
                 refused = ""
             except ServiceError as error:

@@ -20,7 +20,7 @@ from flotta_runtime.config.setting_types import (
     SizeBytes,
     StringList,
 )
-from flotta_runtime.config.settings import COORDINATORS, TracedSettings
+from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.texts import secret_in, trimmed
 from flotta_runtime.errors import StartupError
 from flotta_runtime.security.signed_tokens import SignedTokenSettings
@@ -295,6 +295,12 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
                     "at which its health is checked"
                 )
         return self
+
+    def process_identity(self) -> ProcessIdentity | None:
+        _, port = split_address(self.listen)
+        if "coordinators" not in self.model_fields_set or not (port or self.advertise):
+            return None
+        return ProcessIdentity("gateway", self.advertised(port), self.listen, self.coordinators)
 
     def advertised(self, port: int) -> str:
         """The address by which clients reach the gateway. `port` is the one that its server got."""

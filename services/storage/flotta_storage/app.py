@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from flotta_cluster.health.findings import PLAINTEXT_ACCEPTED
+from flotta_cluster.health.health_call import PROBLEM
 from flotta_consensus import failpoints
 from flotta_consensus.api import Failpoints
 from flotta_consensus.group_host import GroupHost
@@ -23,6 +24,7 @@ from flotta_consensus.lost_files import watch_files
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.failpoints import FAILPOINTS as EMBEDDED_FAILPOINTS
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
+from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
@@ -227,6 +229,7 @@ class StorageNode:
             levels=network.transport.levels.least,
             disk_account=self._account,
             unreachable=network.unreachable,
+            explain_failures=ConnectFailures(network.tls).explain,
             reached_coordinators=lambda: network.coordinators.reached,
         )
 
@@ -257,6 +260,7 @@ class StorageNode:
         for kind in CERTIFICATE_KINDS:
             backend.notices.add(kind, partial(self._certificates.notice, kind))
         backend.notices.add(PLAINTEXT_ACCEPTED, lambda: "".join(exposure.plaintext_notices(self._network.tls).values()))
+        backend.heartbeats.on_failure = partial(self._server.report, PROBLEM)
         await backend.run(self._supervisor)
         assert isinstance(backend.engine, RocksEngine) and isinstance(backend.host, GroupHost)
         checks = (self.directory.find_lost_file, backend.host.find_lost_file, backend.engine.find_lost_file)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from flotta_consensus.api import Failpoints
 from flotta_consensus.identity import DataDirectory
+from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure
 from flotta_runtime.clock import Clock
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
@@ -36,3 +37,4 @@ class NodeParts:
     disk_account: DiskAccount = field(default_factory=DiskAccount)
     unreachable: Callable[[], Iterable[str]] = tuple  # addresses that this node cannot connect to
     reached_coordinators: Callable[[], Iterable[str]] = tuple
+    explain_failures: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: ()  # for `unreachable`

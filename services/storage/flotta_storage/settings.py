@@ -21,7 +21,7 @@ from flotta_runtime.config.setting_types import (
     SizeBytes,
     env,
 )
-from flotta_runtime.config.settings import COORDINATORS, TracedSettings
+from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.sizes import size_text
 from flotta_runtime.process.memory import available_bytes
 from pydantic import AfterValidator, Field, model_validator
@@ -219,6 +219,11 @@ class StorageSettings(TracedSettings):
     def _tls_fits(self) -> Self:
         self.check_tls_both_ways()
         return self
+
+    def process_identity(self) -> ProcessIdentity | None:
+        if "coordinators" not in self.model_fields_set:
+            return None
+        return ProcessIdentity("node", self.node_id, self.listen, self.coordinators)
 
     def advertised(self, port: int) -> str:
         """host:port under which others reach this node. `port`: the one that its server got."""

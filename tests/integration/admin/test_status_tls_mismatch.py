@@ -10,6 +10,7 @@ import pytest
 from flotta.command_line.overview import ADVICE, gather
 from flotta.command_line.process_health import ask_gateway
 from flotta_cluster.errors import Unavailable
+from flotta_cluster.health.health_call import PROBLEM
 from flotta_cluster.health.process_findings import collect_answers, findings_of
 from flotta_cluster.health.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
 from flotta_proto.flotta.storage_pb2_grpc import add_ShardsServicer_to_server
@@ -202,3 +203,14 @@ async def test_a_service_logs_that_its_coordinator_has_no_tls(files):
 
 def test_unresolvable_name_is_recognised():
     assert diagnose(None, "db1:9001", "the name db1 cannot be resolved: Name or service not known").state == UNRESOLVED
+
+
+async def test_dead_node_shows_why_its_heartbeats_fail():
+    server = build_server([], listen="127.0.0.1:0", token=TOKEN)
+    server.report(PROBLEM, "the token is wrong")
+    node = pb.NodeRecord(node_id="n", address=f"127.0.0.1:{await server.start()}", status=pb.DEAD)
+    try:
+        (finding,) = await of_silent_processes(pb.ClusterState(nodes={"n": node}), (), None, health_check())
+    finally:
+        await server.stop(0)
+    assert finding.text.endswith("answers: its heartbeats fail with: the token is wrong")

@@ -100,7 +100,7 @@ FIRES: Final = (
     Fires(
         "FlottaLinkBroken",
         {'flotta_coordinator_problems{kind="link-broken"}': "2"},
-        "Pairs of hosts whose running processes cannot connect: 2.",
+        "Groups of hosts whose running processes cannot connect: 2.",
     ),
     Fires(
         "FlottaReplicasDiffer",

@@ -470,6 +470,7 @@ async def _coordinator(cluster: MatrixCluster, method: str) -> Fields:
         "Cluster/NodeHeartbeat": itself,
         "Gateways/Announce": {"gateway": {"gateway_id": "gone"}, "leaving": True},
         "Gateways/AnnounceAdmin": {"admin": {"admin_id": "gone"}, "leaving": True},
+        "Gateways/ReportProcess": {"name": "gone", "stage": "STOPPED"},
         "Gateways/AddConsoleCode": {"code_id": "code"},
         "Operator/BeginCopy": {"directory": NOT_HERE},
         "Operator/BeginCompaction": {"steps": IDLE_STEPS},

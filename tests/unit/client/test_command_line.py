@@ -18,6 +18,7 @@ from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import Flags
 from flotta.command_line.overview import open_to_all
+from flotta_cluster.health.connection_failures import ConnectionFailure, Stage
 from flotta_cluster.health.health_call import CREDENTIALS, NOT_READY, REMARK
 from flotta_cluster.health.process_queries import COORDINATOR_SERVICE, GATEWAY_SERVICE
 from flotta_cluster.health.processes import Peer
@@ -220,6 +221,8 @@ async def test_status_of_a_cluster(flotta_cli: Run) -> None:
             "term": 7,
             "release": "unknown",  # it reports none
             "why": "",
+            "failure_stage": "",
+            "failure": "",
         }
         assert [node["shards_led"] for node in overview["nodes"]] == [1, 1, 1]
         assert overview["shards"][2]["leader"] == "node-3"
@@ -303,11 +306,12 @@ async def test_status_fits_problems_and_advice_on_one_screen(flotta_cli: Run) ->
         assert ended.exit_code == 1
         lines = ended.stdout.splitlines()
         assert [line.split()[0] for line in lines if line.startswith("shard-")] == ["shard-7", "shard-8"]
-        assert lines[-5:] == [
+        assert lines[-6:] == [
             "98 more shards: `flotta shards` lists them",
             f"{tolerance}table default (3 replicas, 2 available) and the coordinators (1 member)",
             "! coordinator-1: the disk fills up",
             "! node node-2 is DEAD and holds 100 replicas: check its log, then restart it with its data directory",
+            f"  - node-2 at 127.0.0.1:1, from here: {ConnectionFailure(Stage.REFUSED).text}",
             "! 2 shards have no leader, so writes are blocked; see `flotta why shard-7`",
         ]
     finally:

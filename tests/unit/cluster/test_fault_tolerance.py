@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from itertools import combinations, product
 
+from flotta_cluster.health.cluster_tolerance import cluster_tolerance
 from flotta_cluster.health.fault_tolerance import fault_tolerance, placement_of, weakest_placements
+from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.processes import CoordinatorAnswer, Peer
+from flotta_proto.flotta.cluster_pb2 import ListNotesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 ONE = placement_of(1, ["db1"])
@@ -63,3 +67,35 @@ def test_shared_machines_and_dead_nodes_use_up_the_tolerance():
     state.nodes["node-1"].status = pb.DEAD
     tolerance = fault_tolerance(weakest_placements(state), THREE)
     assert tolerance.machines == 0 and tolerance.text.endswith("(3 replicas, 2 available)")
+
+
+def tolerance_of(zones=("", "", ""), links=(), full=()):
+    """Of three hosts, each with a node and a coordinator."""
+    state = cluster()
+    for number, zone in enumerate(zones):
+        state.nodes[f"node-{number}"].MergeFrom(pb.NodeRecord(address=f"db{number}:8001", zone=zone))
+    notes = ListNotesResponse(broken_links=[{"source": source, "target": target} for source, target in links])
+    answers = [CoordinatorAnswer(Peer(f"db{number}:9001", "follower"), notes=notes) for number in range(3)]
+    return cluster_tolerance(state, answers, [ClusterFinding("disk-nearly-full", name, "") for name in full])
+
+
+def test_zones_count_where_two_are_declared():
+    assert [tolerance_of(zones).zones for zones in (["", "", ""], "xxx", "xyy", "xyz")] == [None, None, 0, 1]
+    assert tolerance_of("xyz").text.endswith("; 1 zone may fail")
+    assert tolerance_of("xyy").text.endswith(
+        "; but no zone may fail, because one zone has too many of the replicas of default, queues and of the "
+        "coordinators (node-1, node-2 share y)"
+    )
+
+
+def test_broken_links_and_full_disks_use_up_the_tolerance_but_claim_no_outage():
+    assert tolerance_of(links=[("db0:7000", "db1:8001"), ("db0:8001", "db1:9001")]).machines == 1
+    assert tolerance_of(links=[("db0:9001", "db1:9001")]).text.endswith("the coordinators (3 members, 2 available)")
+    every_link = list(combinations([f"db{number}:8001" for number in range(3)], 2))
+    for tolerance in (
+        tolerance_of(links=every_link[:1]),
+        tolerance_of(links=every_link),
+        tolerance_of(full=["node-0"]),
+        tolerance_of(full=["node-0", "node-1"]),
+    ):
+        assert tolerance.text.startswith("no machine may fail without an outage; limited by tables default, queues")

@@ -2,6 +2,7 @@
 
 import pytest
 from flotta_coordinator.core.broken_links import FINDINGS_MAX, BrokenLinks, LinkEnd
+from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure
 
 NODE_A, NODE_B = LinkEnd("node-1", "a:8001"), LinkEnd("node-2", "b:8001")
 GATEWAY_A, COORDINATOR_B = LinkEnd("gateway a:7000", "a:7000"), LinkEnd("coordinator-2", "b:9001")
@@ -56,5 +57,22 @@ def test_finding_ends_when_either_process_dies(failures, running):
 
 
 def test_findings_are_bounded():
-    failures = {LinkEnd(f"node-{number}", f"host-{number}:8001"): [NODE_B] for number in range(50)}
-    assert len(Reports().run(11, failures)) == FINDINGS_MAX
+    targets = [LinkEnd(f"target-{number}", f"other-{number}:8001") for number in range(50)]
+    failures = {LinkEnd(f"node-{number}", f"host-{number}:8001"): [end] for number, end in enumerate(targets)}
+    assert len(Reports().run(11, failures, targets)) == FINDINGS_MAX
+
+
+@pytest.mark.parametrize(("origin", "is_stale"), [("10.0.0.2", False), ("10.0.0.22", True)])
+def test_host_that_nobody_reaches_has_one_finding_with_the_cause(origin, is_stale):
+    links = BrokenLinks()
+    probe = ConnectFailure(address="b:8001", text="TCP does not connect", resolved="10.0.0.2")
+    for now_ms in range(0, 11_000, 1_000):
+        links.saw_running([NODE_B], now_ms)
+        for source in (NODE_A, LinkEnd("node-3", "c:8001"), LinkEnd("gateway b:7000", "b:7000")):
+            links.report(source, ["b:8001"], now_ms, [probe])
+    (finding,) = links.findings(now_ms, {"node-2": origin})
+    assert finding.text.startswith(
+        "connections fail from a, c to b: gateway b:7000, node-1, node-3 cannot reach node-2 (b:8001); these "
+        "processes are running, but TCP does not connect"
+    )
+    assert (f"b resolves to 10.0.0.2, but its processes connect from {origin}" in finding.text) == is_stale

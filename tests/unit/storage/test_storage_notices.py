@@ -104,7 +104,7 @@ async def test_every_heartbeat_carries_the_current_notices() -> None:
     )
     parts.directory, parts.disk_account = directory, DiskAccount()
     groups, duties = cast(Any, SimpleNamespace(led=lambda: ())), cast(Any, None)
-    parts.unreachable = parts.reached_coordinators = tuple
+    parts.unreachable = parts.reached_coordinators = parts.explain_failures = tuple
     heartbeats = Heartbeats(parts, groups, duties, notices.now, lambda version: None, map_version=lambda: 1)
     beating = asyncio.create_task(heartbeats.run())
     first = await link.taken.get()

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from flotta_cluster.health.fault_tolerance import fault_tolerance, weakest_placements
-from flotta_cluster.health.findings import ClusterFinding, stalled_processes
+from flotta_cluster.health.cluster_tolerance import cluster_tolerance
+from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.map_survey import in_order, quorum_of, survey
 from flotta_cluster.health.members import MEMBERS_MAX, ask_members
 from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
@@ -22,7 +22,6 @@ from flotta_cluster.health.process_findings import (
     CoordinatorAnswers,
     check_summary,
     collect_answers,
-    coordinator_placement,
     findings_of,
     gateway_peers,
     newest_map,
@@ -78,7 +77,6 @@ async def gather(
     )
     if state is None or shards is None or not state.map_version:
         return Overview(peers, replies.peers, findings=findings, admins=replies.admins)
-    placements = weakest_placements(state, stalled_processes(findings))
     records = (state.shards[shard_id] for shard_id in in_order(state.shards))
     return Overview(
         peers,
@@ -94,7 +92,7 @@ async def gather(
         admins=replies.admins,
         mirrors=tuple(mirrors_on_map(state)),
         checks=check_summary(replies.answers),
-        fault_tolerance=fault_tolerance(placements, coordinator_placement(replies.answers)),
+        fault_tolerance=cluster_tolerance(state, replies.answers, findings),
     )
 
 

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from flotta_cluster.health import process_queries
 from flotta_cluster.health.process_queries import Reason, RpcAnswer
-from flotta_cluster.health.processes import UNREACHABLE, CoordinatorAnswer, Diagnosis, GatewayAnswer
+from flotta_cluster.health.processes import NO_ANSWER, UNREACHABLE, CoordinatorAnswer, Diagnosis, GatewayAnswer
 from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import AsyncChannels
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.status import Code, RpcError
+from flotta.transport.targets import proxy_for, target_of
 
 
 async def ask_gateway(address: str, timeout_s: float, tls: Tls | None) -> GatewayAnswer:
@@ -43,13 +45,14 @@ async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[proces
             return RpcAnswer(code.name, error.details, b"", error.trailers)
         return RpcAnswer(Code.OK.name, "", done.reply or b"", done.trailers)
 
-    async def reason(details: str) -> Diagnosis:
+    async def reason(details: str, state: str) -> Diagnosis:
         failure = failures.get(details)
         if failure is not None and failure.certificate:
             return Diagnosis(UNREACHABLE, failure.certificate)
-        if failure is not None and failure.is_proxied:  # the probe connects directly
-            return Diagnosis(UNREACHABLE)
-        return await asyncio.to_thread(diagnose, tls, address, details)
+        is_proxied = failure is not None and failure.is_proxied
+        if is_proxied or (state == NO_ANSWER and proxy_for(target_of(address), os.environ)):
+            return Diagnosis(state)  # the probe connects directly
+        return await asyncio.to_thread(diagnose, tls, address, details, state)
 
     try:
         yield call, reason

@@ -1,20 +1,21 @@
 """How many machines may fail before a table or the coordinators lose their quorum. Pure.
 
 It is the worst case: any machines, at the same time, on top of those that are down or stalled now. A coordinator's
-machine is the host in its address.
+machine is the host in its address. With full disks or broken links, it is a lower bound.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import combinations
 from typing import Final, NamedTuple
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
-from flotta_cluster.machines import shared_machines
+from flotta_cluster.machines import MachineId, shared_machines
 from flotta_cluster.text_format import count, name_some
 
 GROUPS_NAMED_MAX: Final = 3
@@ -49,6 +50,28 @@ class FaultTolerance:
     limiting_tables: tuple[str, ...]
     limited_by_coordinators: bool
     text: str
+    zones: int | None = None
+    """How many may fail. None: the nodes declare fewer than two."""
+
+
+class Impairments(NamedTuple):
+    """Running members that a quorum cannot rely on."""
+
+    full: frozenset[str] = frozenset()  # nodes that refuse puts
+    broken_links: frozenset[frozenset[str]] = frozenset()  # pairs of node ids or coordinator addresses
+
+    def reliable(self, available: Iterable[str], members: int) -> set[str]:
+        """Leaves out full members, and one end of each broken link, but never so many that the quorum is lost: whether
+        it is depends on the leader, and has findings of its own."""
+        kept = set(available)
+        while any(self) and len(kept) > members // 2 + 1:
+            broken = (pair for pair in combinations(kept, 2) if frozenset(pair) in self.broken_links)
+            ends = Counter(end for pair in broken for end in pair)
+            if suspects := (kept & self.full) or set(ends):
+                kept.remove(max(sorted(suspects), key=ends.__getitem__))
+            else:
+                break
+        return kept
 
 
 def placement_of(members: int, machines: Iterable[Hashable]) -> Placement:
@@ -64,9 +87,18 @@ def placement_of(members: int, machines: Iterable[Hashable]) -> Placement:
     return Placement(may_fail, members, sum(sizes), len(sizes))
 
 
-def weakest_placements(state: pb.ClusterState, stalled: Collection[str] = ()) -> dict[str, Placement]:
-    """By the name of each table, that of its weakest shard. `stalled`: nodes that count as down even if ALIVE."""
-    shared = shared_machines(state.nodes.values())
+def weakest_placements(
+    state: pb.ClusterState,
+    stalled: Collection[str] = (),
+    impairments: Impairments | None = None,
+    *,
+    by_zone: bool = False,
+) -> dict[str, Placement]:
+    """By the name of each table, that of its weakest shard. `stalled`: nodes that count as down even if ALIVE.
+    `by_zone`: each zone counts as one machine."""
+    shared: dict[str, Hashable] = dict(shared_machines(state.nodes.values()))
+    if by_zone:
+        shared |= {name: MachineId(node.zone, "") for name, node in state.nodes.items() if node.zone}
     alive = (name for name, node in state.nodes.items() if node.status == pb.ALIVE)
     machines = {name: shared.get(name, name) for name in alive if name not in stalled}
     names = {DEFAULT_TABLE: DEFAULT_TABLE} | {one.table_id: one.name for one in state.tables if not one.dropping}
@@ -78,7 +110,10 @@ def weakest_placements(state: pb.ClusterState, stalled: Collection[str] = ()) ->
     weakest: dict[str, Placement] = {}
     for table_id, replicas in groups:
         if name := names.get(table_id):
-            placement = placement_of(len(replicas), (machines[node] for node in replicas if node in machines))
+            available: Iterable[str] = (node for node in replicas if node in machines)
+            if impairments is not None:
+                available = impairments.reliable(available, len(replicas))
+            placement = placement_of(len(replicas), (machines[node] for node in available))
             weakest[name] = min(placement, weakest.get(name, placement), key=lambda one: (one.spare, one))
     return weakest
 
@@ -102,6 +137,27 @@ def fault_tolerance(tables: Mapping[str, Placement], coordinators: Placement) ->
     else:
         text = f"{count(spare, 'machine') if spare else 'no machine'} may fail without an outage; limited by {named}"
     return FaultTolerance(max(spare, 0), tuple(limiting), by_coordinators, text)
+
+
+def with_zones(by_machine: FaultTolerance, by_zone: FaultTolerance, state: pb.ClusterState) -> FaultTolerance:
+    """If no machine may fail, the text need not mention zones."""
+    text = by_machine.text
+    if by_zone.machines:
+        text += f"; {count(by_zone.machines, 'zone')} may fail"
+    elif by_machine.machines:
+        groups = [f"the replicas of {name_some(by_zone.limiting_tables)}"] if by_zone.limiting_tables else []
+        groups += ["the coordinators"] if by_zone.limited_by_coordinators else []
+        text += f"; but no zone may fail, because one zone has too many of {' and of '.join(groups)}"
+        text += _describe_shared_zones(state)
+    return replace(by_machine, text=text, zones=by_zone.machines)
+
+
+def _describe_shared_zones(state: pb.ClusterState) -> str:
+    nodes: dict[str, list[str]] = {}
+    for name in sorted(state.nodes):
+        nodes.setdefault(state.nodes[name].zone, []).append(name)
+    shared = [f"{name_some(names)} share {zone}" for zone, names in sorted(nodes.items()) if zone and len(names) > 1]
+    return f" ({'; '.join(shared[:GROUPS_NAMED_MAX])})" if shared else ""
 
 
 def _describe_tables(names: Sequence[str], placement: Placement) -> str:

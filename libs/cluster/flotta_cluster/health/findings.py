@@ -26,6 +26,18 @@ NO_SHARDS: Final = "no-shards"
 NODE_DRAINED: Final = "node-drained"
 NODE_CUT_OFF: Final = "node-cut-off"
 """A node is DEAD for the coordinators, but its port answers."""
+NODE_NOT_REACHED: Final = "node-not-reached"
+"""The stage at which the caller's own connection to a DEAD node fails."""
+PROCESS_FAILING: Final = "process-failing"
+"""A process is in a crash loop."""
+PROCESS_EXITED: Final = "process-exited"
+"""A process has failed, and may be running again."""
+PROCESS_STOPPED: Final = "process-stopped"
+"""A member that is down was shut down cleanly."""
+PROCESS_SILENT: Final = "process-silent"
+"""A member that is down has reported no exit."""
+BACKUP_FAILED: Final = "backup-failed"
+DISK_NEARLY_FULL: Final = "disk-nearly-full"
 NODE_TLS_MISMATCH: Final = "node-tls-mismatch"
 """While TLS is being turned on or off, other processes cannot reach a node, now or in the next round."""
 DISK_HANGS: Final = "disk-hangs"
@@ -125,9 +137,10 @@ def judge(
     reported = {(one.kind, one.subject) for one in without}
     standing = [_weighed(note, thin_tables) for note in notes if (note.kind, note.subject) not in reported]
     explained = {note.subject for note in standing if note.kind == REPLICAS_MISSING}
+    restarting = {note.subject for note in standing if note.kind == PROCESS_FAILING}
     thin = [shard for shard in shards.thin if shards.table_name(shard.shard_id) not in explained]
     return (
-        *_of_nodes(state, shards.held, running),
+        *_of_nodes(state, shards.held, {*running, *restarting}),
         *([_no_shards(state)] if shards.is_empty else []),
         *without,
         *_leaderless(shards.without_leader),
@@ -214,11 +227,12 @@ def _no_shards(state: pb.ClusterState) -> ClusterFinding:
     return ClusterFinding(NO_SHARDS, "", f"{what} POST /admin/config/shard-init")
 
 
-def _of_nodes(state: pb.ClusterState, held: Mapping[str, int], running: Collection[str]) -> Iterator[ClusterFinding]:
+def _of_nodes(state: pb.ClusterState, held: Mapping[str, int], explained: Collection[str]) -> Iterator[ClusterFinding]:
+    """`explained`: nodes for which another finding has the advice."""
     nodes = [state.nodes[name] for name in sorted(state.nodes)]
     for node in nodes:
         if node.status != pb.ALIVE:
-            advice = "" if node.node_id in running else ": check its log, then restart it with its data directory"
+            advice = "" if node.node_id in explained else ": check its log, then restart it with its data directory"
             yield ClusterFinding("node-away", node.node_id, _away(node, held.get(node.node_id, 0)) + advice)
     for node in nodes:
         yield from (finding_of_notice(notice.kind, node.node_id, notice.text) for notice in node.detail.notices)

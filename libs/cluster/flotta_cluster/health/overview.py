@@ -56,7 +56,8 @@ class CheckSummary:
     def describe(self) -> str:
         age = duration(self.oldest_age_ms)
         if self.unchecked_shards:
-            return f"background checks: {count(self.unchecked_shards, 'shard')} not checked yet, longest wait {age}"
+            shards = count(self.unchecked_shards, "new shard")
+            return f"background checks: the first is scheduled for {shards}, longest wait {age}"
         return f"background checks: the oldest was {age} ago"
 
 
@@ -87,12 +88,12 @@ class Overview:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        return tuple(one.text for one in self.findings if one.is_problem)
+        return tuple(dict.fromkeys(one.text for one in self.findings if one.is_problem))
 
     @property
     def remarks(self) -> tuple[str, ...]:
         """Sentences about things that an operator should know, though nothing is wrong."""
-        return tuple(one.text for one in self.findings if not one.is_problem)
+        return tuple(dict.fromkeys(one.text for one in self.findings if not one.is_problem))
 
     @property
     def reachable(self) -> bool:

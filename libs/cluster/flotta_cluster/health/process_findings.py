@@ -6,7 +6,7 @@ are others.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -14,10 +14,15 @@ from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
-from flotta_cluster.health.fault_tolerance import Placement, placement_of
+from flotta_cluster.health.connection_failures import Stage
+from flotta_cluster.health.fault_tolerance import Impairments, Placement, placement_of
 from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
     GATEWAY_SILENT,
+    NODE_NOT_REACHED,
+    PROCESS_FAILING,
+    PROCESS_SILENT,
+    PROCESS_STOPPED,
     STALLED_KINDS,
     ClusterFinding,
     blocked_finding,
@@ -116,17 +121,21 @@ def findings_of(
 ) -> tuple[ClusterFinding, ...]:
     """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator returned it. With
     `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: no process
-    could be asked. `probed`: findings about certificates and TLS settings. The subject of each is running."""
+    could be asked. `probed`: what the ports of silent processes show."""
     blocked = [
         blocked_finding("coordinator", one.peer.address, one.blocked_by) for one in reported.answers if one.blocked_by
     ]
     observed = (*blocked, *probed)
     notes = [note for note in _notes(reported.answers, named) if note not in observed]
-    running = {one.subject for one in probed} | stalled_processes(notes)
+    running = {one.subject for one in probed if one.kind != NODE_NOT_REACHED} | stalled_processes(notes)
+    answering = running | {answer.peer.address for answer in reported.answers if answer.peer.up or answer.blocked_by}
+    absences = (PROCESS_SILENT, PROCESS_STOPPED)
+    notes = [note for note in notes if note.kind not in absences or note.subject not in answering]
+    explained = {note.subject for note in notes if note.kind == PROCESS_FAILING}
     return (
         *([ClusterFinding(CLUSTERS_MIXED, "", reported.mixed)] if reported.mixed else ()),
-        *_of_gateways(named),
-        *_of_coordinators(reported.answers, state, advice, is_served=is_served),
+        *_of_gateways(named, explained),
+        *_of_coordinators(reported.answers, state, advice, explained, is_served=is_served),
         *(notes if state is None else judge(state, notes, shards, running)),
         *observed,
         *outdated_admins([answer.gateways for answer in reported.answers if answer.gateways is not None]),
@@ -134,12 +143,17 @@ def findings_of(
     )
 
 
-def coordinator_placement(answers: Sequence[CoordinatorAnswer]) -> Placement:
+def coordinator_placement(
+    answers: Sequence[CoordinatorAnswer], impairments: Impairments | None = None, zones: Mapping[str, str] | None = None
+) -> Placement:
+    """With `zones`, by host, the hosts of a zone fail together."""
     members = _members(answers)
     working = (answer for answer in members if answer.peer.up and not answer.not_ready and not _is_stalled(answer))
     available = {answer.member or answer.peer.address for answer in working}
     total = len({answer.member or answer.peer.address for answer in members})
-    return placement_of(total, (address.rpartition(":")[0] for address in available))
+    reliable = available if impairments is None else impairments.reliable(available, total)
+    hosts = (address.rpartition(":")[0] for address in reliable)
+    return placement_of(total, ((zones or {}).get(host, host) for host in hosts))
 
 
 def _is_stalled(answer: CoordinatorAnswer) -> bool:
@@ -186,18 +200,24 @@ def check_summary(answers: Sequence[CoordinatorAnswer]) -> CheckSummary | None:
 def _notes(answers: Sequence[CoordinatorAnswer], gateways: Sequence[GatewayAnswer]) -> list[ClusterFinding]:
     """Problems that the coordinators have on record, and problems of gateways that are not on record yet."""
     reported = next((answer.notes for answer in answers if answer.notes is not None), None)
-    notes = [] if reported is None else findings_of_notes(reported)
+    notes = _peer_exits(answers) if reported is None else findings_of_notes(reported)
     texts = {note.text for note in notes}
     said = ((peer.address, health.problem) for peer, health in gateways if health.problem not in ("", *texts))
     return [*notes, *(finding_of_notice(CERTIFICATE_ENDS, address, text) for address, text in said)]
 
 
-def _of_gateways(answers: Sequence[GatewayAnswer]) -> Iterator[ClusterFinding]:
+def _peer_exits(answers: Sequence[CoordinatorAnswer]) -> list[ClusterFinding]:
+    """Without a leader there are no notes, but each coordinator knows why others have failed."""
+    exits = max((answer.peer_exits for answer in answers), key=len, default=())
+    return [ClusterFinding(notice.kind, "", notice.text, notice.kind == PROCESS_FAILING) for notice in exits]
+
+
+def _of_gateways(answers: Sequence[GatewayAnswer], explained: Collection[str]) -> Iterator[ClusterFinding]:
     for peer, health in answers:
         if not peer.up:
             why = f": {health.not_ready}" if health.not_ready else ""
             yield ClusterFinding(
-                "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}{why}{_advice(peer)}"
+                "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}{why}{_advice(peer, explained)}"
             )
 
 
@@ -205,6 +225,7 @@ def _of_coordinators(
     answers: Sequence[CoordinatorAnswer],
     state: pb.ClusterState | None,
     advice: AddressAdvice,
+    explained: Collection[str],
     *,
     is_served: bool | None,
 ) -> Iterator[ClusterFinding]:
@@ -225,7 +246,7 @@ def _of_coordinators(
         yield (found if are_some else found._replace(text=f"{found.text}; if there are others, {advice.add}"))
     for peer in silent:
         if state is not None or not peer.seems_down:
-            text = f"coordinator {peer.address}: {peer.state}{_advice(peer)}"
+            text = f"coordinator {peer.address}: {peer.state}{_advice(peer, explained)}"
             yield ClusterFinding("coordinator-down", peer.address, text)
     for answer in answers:
         address = answer.peer.address
@@ -283,8 +304,9 @@ def _remarks(
             text = f"gateway {peer.address}: {peer.state}{_advice(peer)}"
             yield ClusterFinding("gateway-down", peer.address, text)
         elif not peer.answers:
+            cause = f" ({peer.failure})" if peer.failure else ""
             text = (
-                f"gateway {peer.address} reports to the coordinators but is unreachable from here: if clients "
+                f"gateway {peer.address} reports to the coordinators but is unreachable from here{cause}: if clients "
                 "cannot reach it either, start it with an address that they can reach (--advertise HOST:PORT)"
             )
             yield ClusterFinding("gateway-not-reached", peer.address, text, False)
@@ -297,11 +319,14 @@ def _remarks(
         yield ClusterFinding(GATEWAY_SILENT, address, text, False)
 
 
-def _advice(peer: Peer) -> str:
+def _advice(peer: Peer, explained: Collection[str] = ()) -> str:
+    """`explained`: processes for which another finding has the advice."""
     if peer.state == OTHER_TLS:
         return f": it {peer.why}; {TLS_ADVICE}"
     if peer.state == UNRESOLVED:
         return "; correct the address or the DNS record, which on Kubernetes exists only while the pod does"
     if peer.why:
         return f": {peer.why}; replace it (no restart is needed)"
-    return "; restart it, or check its log" if peer.seems_down else ""
+    failure = f": {peer.failure}" if peer.failure else ""
+    needs_restart = peer.failure_stage in ("", Stage.REFUSED, Stage.STALLED) and peer.address not in explained
+    return failure + ("; restart it, or check its log" if peer.seems_down and needs_restart else "")

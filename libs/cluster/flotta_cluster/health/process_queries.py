@@ -60,14 +60,14 @@ class RpcAnswer(NamedTuple):
 
 Call = Callable[[str, bytes, float], Awaitable[RpcAnswer]]
 """(method path, request, timeout in seconds) → the outcome. A failed RPC does not raise."""
-Reason = Callable[[str], Awaitable[Diagnosis]]
-"""(the details of an RPC that failed as UNAVAILABLE) → why it failed."""
+Reason = Callable[[str, str], Awaitable[Diagnosis]]
+"""(the details of a failed RPC, UNREACHABLE or NO_ANSWER) → why it failed."""
 
 
 async def ask_gateway(call: Call, address: str, timeout_s: float, reason: Reason) -> GatewayAnswer:
     health = await _health(call, GATEWAY_SERVICE, timeout_s)
-    state, why = await _diagnose(health.state, health.details, reason)
-    return GatewayAnswer(Peer(address, state, release=health.release, why=why), health)
+    diagnosis = await _diagnose(health.state, health.details, reason)
+    return GatewayAnswer(diagnosis.peer(address, health.release), health)
 
 
 async def ask_coordinator(
@@ -93,8 +93,8 @@ async def ask_coordinator(
             return CoordinatorAnswer(Peer(address, BLOCKED_LOOP), blocked_by=health.blocked_by)
         if answer.code in ("OK", "UNIMPLEMENTED"):
             return CoordinatorAnswer(Peer(address, OTHER_SERVICE))
-        state, why = await _diagnose(_state_after(answer), answer.details, reason)
-        return CoordinatorAnswer(Peer(address, state, why=why))
+        diagnosis = await _diagnose(_state_after(answer), answer.details, reason)
+        return CoordinatorAnswer(diagnosis.peer(address))
     state, node_id = ("leader", leader.leader_id) if leader.is_leader else ("follower", "")
     shard_map, nodes, notes, gateways = await asyncio.gather(
         fetch(f"/{COORDINATOR_SERVICE}/GetShardMap", pb.GetShardMapResponse, wanted.SerializeToString()),
@@ -117,11 +117,12 @@ async def ask_coordinator(
         leader.peers,
         leader.unreachable,
         member,
+        peer_exits=leader.peer_exits,
     )
 
 
 async def _diagnose(state: str, details: str, reason: Reason) -> Diagnosis:
-    return await reason(details) if state == UNREACHABLE else Diagnosis(state)
+    return await reason(details, state) if state in (UNREACHABLE, NO_ANSWER) else Diagnosis(state)
 
 
 def _decoded(answer: RpcAnswer, response: type[M]) -> M | None:

@@ -15,6 +15,8 @@ from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
+from flotta_cluster.health.connection_failures import ConnectionFailure
+
 UNREACHABLE = "unreachable"
 NO_ANSWER = "no answer"
 OTHER_TLS = "other TLS settings"
@@ -43,6 +45,8 @@ class Peer:
     term: int = 0
     release: str = ""  # empty if the process did not answer, or answered with an error
     why: str = ""  # as in `Diagnosis`
+    failure_stage: str = ""  # at which a connection from here fails, as a `Stage`; empty: none, or unknown
+    failure: str = ""  # the same for people
 
     @property
     def up(self) -> bool:
@@ -65,6 +69,12 @@ class Diagnosis(NamedTuple):
 
     state: str
     why: str = ""  # with UNREACHABLE: the certificate whose dates are the reason, if any; with OTHER_TLS: what differs
+    failure: ConnectionFailure | None = None
+
+    def peer(self, address: str, release: str = "") -> Peer:
+        stage = "" if self.failure is None else self.failure.stage.value
+        text = "" if self.failure is None else self.failure.describe(address)
+        return Peer(address, self.state, release=release, why=self.why, failure_stage=stage, failure=text)
 
 
 class Health(NamedTuple):
@@ -73,7 +83,7 @@ class Health(NamedTuple):
     state: str  # "serving", or why not
     not_ready: str = ""  # why the process cannot do its work
     remark: str | None = None  # something that an operator should know; None: no answer, or a release without remarks
-    problem: str = ""  # what is wrong with the process though it serves: its certificate ends soon
+    problem: str = ""  # what is wrong with the process though it serves: its certificate or heartbeats
     release: str = ""
     details: str = ""  # grpc's error; empty if the process reported its health
     checks_tokens: bool = True  # False: no credential exists yet; True also if the process does not report it
@@ -100,3 +110,4 @@ class CoordinatorAnswer(NamedTuple):
     unreachable: Sequence[str] = ()  # the members that it cannot connect to
     member: str = ""  # the member at the address that was asked; empty: unknown
     blocked_by: str = ""  # as in `Health`
+    peer_exits: Sequence[pb.NodeNotice] = ()  # why members among `unreachable` are down

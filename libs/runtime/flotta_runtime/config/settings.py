@@ -8,7 +8,7 @@ package, and `docs/reference/configuration.md` lists all.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, NamedTuple, Self
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator, model_validator
 
@@ -36,6 +36,15 @@ COORDINATORS: Any = Field(
     json_schema_extra=env("KVDB_COORDINATOR_GRPC_ADDRESS"),
 )
 """The field `coordinators` of every service that is not one itself."""
+
+
+class ProcessIdentity(NamedTuple):
+    """How a process introduces itself in reports to the coordinators."""
+
+    role: str
+    name: str
+    listen: str
+    coordinators: tuple[str, ...]
 
 
 class Settings(BaseModel):
@@ -161,6 +170,10 @@ class TokenSettings(TlsSettings):
             "the secret that all services of the cluster share",
         )  # fmt: skip
         return for_metadata(token, "internal_token")
+
+    def process_identity(self) -> ProcessIdentity | None:
+        """None: the process does not report, because it has no lasting name, or its coordinators are only defaults."""
+        return None
 
 
 class GrpcSettings(TokenSettings):

@@ -13,9 +13,10 @@ import difflib
 import io
 import json
 import os
+import re
 import sys
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, get_args
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
     from flotta_runtime.config.settings import Settings
 
 MASK = "**********"
+_ESSENTIAL = ("node_id", "advertise", "listen", "coordinators", "peers", "tls_", "internal_token")
+_FLAG = re.compile(r"--[a-z-]{1,40}")  # any other word may be a secret
 
 
 class SettingsError(Exception):
@@ -76,9 +79,12 @@ def variables(cls: type[Settings], name: str) -> tuple[str, ...]:
     return (f"FLOTTA_{cls.service.upper()}_{name.upper()}", *(str(v) for v in (more if isinstance(more, list) else [])))
 
 
-def gather(cls: type[Settings], argv: Sequence[str], environ: Mapping[str, str]) -> Sources:
+def gather(
+    cls: type[Settings], argv: Sequence[str], environ: Mapping[str, str], *, skips_unknown: bool = False
+) -> Sources:
     """Reads flags, environment, and the file that `--config` or FLOTTA_<SERVICE>_CONFIG names."""
-    parsed = vars(_parser(cls).parse_args(list(argv)))
+    parser = _parser(cls)
+    parsed = vars(parser.parse_known_args(list(argv))[0] if skips_unknown else parser.parse_args(list(argv)))
     config = parsed.pop("config") or environ.get(f"FLOTTA_{cls.service.upper()}_CONFIG")
     sources = Sources(print_config=parsed.pop("print_config"))
     sources.flags = {name: value for name, value in parsed.items() if value is not None}
@@ -222,18 +228,50 @@ def load_settings(cls: type[S], argv: Sequence[str], environ: Mapping[str, str] 
     return _load(cls, argv, os.environ if environ is None else environ)[0]
 
 
-def parse_args(cls: type[S], argv: Sequence[str] | None = None) -> S:
+def parse_args(
+    cls: type[S], argv: Sequence[str] | None = None, on_invalid: Callable[[S, list[str]], None] | None = None
+) -> S:
     """Like `load_settings`, for a main program: an invalid setting ends it with code 2 and a sentence on stderr.
-    `--help`, `--version` and `--print-config` print and end it with code 0."""
+    `--help`, `--version` and `--print-config` print and end it with code 0. If the process would be valid without some
+    settings, `on_invalid` gets the others, and the names of those."""
+    argv = sys.argv[1:] if argv is None else argv
     try:
-        settings, sources = _load(cls, sys.argv[1:] if argv is None else argv, os.environ)
+        settings, sources = _load(cls, argv, os.environ)
     except SettingsError as error:
         sys.stderr.write(f"flotta-{cls.service}: {error}\n")
+        if on_invalid is not None and (salvaged := _salvage(cls, argv, os.environ)) is not None:
+            on_invalid(*salvaged)
         raise SystemExit(2) from error
     if sources.print_config:
         _write_utf8(render_config(settings, sources))
         raise SystemExit(0)
     return settings
+
+
+def _salvage(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> tuple[S, list[str]] | None:
+    """The settings without unknown flags and invalid values, and the names of those. None if that does not help, or if
+    the process could no longer identify itself or connect as configured."""
+    try:
+        _, unknown = _parser(cls).parse_known_args(list(argv))
+        sources = gather(cls, argv, environ, skips_unknown=True)
+    except SettingsError:
+        return None
+    flags = [word for word in (word.partition("=")[0] for word in unknown) if _FLAG.fullmatch(word)]
+    essential = [flag(name) for name in cls.model_fields if name.startswith(_ESSENTIAL)]
+    if any(difflib.get_close_matches(word, essential, cutoff=0.7) for word in flags):
+        return None
+    values = cls.host_defaults() | sources.merged()
+    invalid: list[str] = []
+    while not sources.print_config:
+        try:
+            return cls(**values), [*invalid, *flags]
+        except ValidationError as error:
+            name = "".join(map(str, error.errors()[0]["loc"][:1]))
+        if name not in values or name.startswith(_ESSENTIAL):
+            break
+        invalid.append(name)
+        del values[name]
+    return None
 
 
 def _write_utf8(text: str) -> None:

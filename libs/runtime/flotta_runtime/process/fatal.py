@@ -21,6 +21,9 @@ _AGAIN_S = 10  # a failure that returns sooner is not cured by restarts
 
 OnFatal = Callable[[BaseException], object]
 
+exit_hooks: list[OnFatal] = []
+"""Get the reason before the process exits or restarts. Each must return within a fraction of a second."""
+
 
 def end_process(reason: BaseException) -> NoReturn:
     """Logs `reason` with its traceback and exits with code 70."""
@@ -29,6 +32,7 @@ def end_process(reason: BaseException) -> NoReturn:
             "the process is exiting: " + (str(reason) or type(reason).__name__),
             exception="".join(traceback.format_exception(reason)),
         )
+        run_hooks(reason)
         drain_stderr()
     finally:
         os._exit(EXIT_INVARIANT)
@@ -42,8 +46,23 @@ def restart_process(reason: BaseException) -> NoReturn:
         end_process(reason)
     try:
         get_logger("fatal").critical("the process is restarting: " + (str(reason) or type(reason).__name__))
+        run_hooks(reason)
         drain_stderr()
         os.environ[_RESTARTED_AT] = str(now_s)
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
     finally:
         os._exit(EXIT_INVARIANT)
+
+
+def exit_at_once(code: int, reason: BaseException) -> NoReturn:
+    """For a reason that has been logged already."""
+    try:
+        run_hooks(reason)
+        drain_stderr()
+    finally:
+        os._exit(code)
+
+
+def run_hooks(reason: BaseException) -> None:
+    for hook in exit_hooks:
+        hook(reason)

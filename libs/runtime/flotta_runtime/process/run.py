@@ -5,6 +5,8 @@ stderr), or failed while it stopped; 2 invalid settings; 70 an invariant broke o
 longer be trusted, so nothing is flushed); 75 the stop took more than twice `stop_timeout_ms` and was cut off; 128 + N a
 second signal, with number N, ended the process at once. If a task fails with a RestartNeeded, the process runs the
 program again at once, without a stop. If it has done so within the last 10 seconds, it exits with 70.
+
+The start and every exit are reported to the coordinators (`reporter.py`).
 """
 
 from __future__ import annotations
@@ -15,16 +17,19 @@ import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
 
 import uvloop
 
-from flotta_runtime.config.settings import Settings
+from flotta_runtime.config.settings import Settings, TokenSettings
 from flotta_runtime.config.settings_load import parse_args
 from flotta_runtime.errors import InvariantError, RestartNeeded, StartupError
-from flotta_runtime.logging import buffer_stderr, configure, drain_stderr, get_logger
+from flotta_runtime.logging import buffer_stderr, configure, get_logger
 from flotta_runtime.process import descriptors, fatal
 from flotta_runtime.release import release
+
+if TYPE_CHECKING:
+    from flotta_runtime.process.reporter import ProcessReporter
 
 EXIT_OK = 0
 EXIT_START = 1
@@ -62,21 +67,50 @@ def main(
     """
     if not os.isatty(0):
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the event loop handles it
-    settings = parse_args(cls, argv)
+    settings = parse_args(cls, argv, _report_invalid)
     os.umask(0o077)  # only the service's own user may read its files
     buffer_stderr()
     configure(settings.log_format, settings.log_level)
     descriptors.raise_soft_limit()
+    reporter = _reporter_for(settings)
+    if reporter is not None:
+        fatal.exit_hooks.append(reporter.failed)
+
+    async def start_reported(settings: S) -> RunningService:
+        if reporter is None:
+            return await start(settings)
+        await asyncio.to_thread(reporter.starting)
+        service = await start(settings)
+        reporter.running()
+        return service
 
     async def run_watched() -> int:
         async with asyncio.TaskGroup() as tasks:
             watching = None if watchdog is None else tasks.create_task(watchdog())
-            code = await _run(settings, start)
+            code = await _run(settings, start_reported)
             if watching is not None:
                 watching.cancel()
         return code
 
-    return uvloop.run(run_watched())
+    code = uvloop.run(run_watched())
+    if reporter is not None:
+        reporter.stopped()
+    return code
+
+
+def _reporter_for(settings: Settings) -> ProcessReporter | None:
+    if not isinstance(settings, TokenSettings) or (identity := settings.process_identity()) is None:
+        return None
+    from flotta_runtime.process.reporter import ProcessReporter  # it imports grpc
+
+    return ProcessReporter(settings, identity)
+
+
+def _report_invalid(settings: Settings, names: list[str]) -> None:
+    """Reports only the names, because a value may be a misplaced secret."""
+    configure(settings.log_format, "error")
+    if (reporter := _reporter_for(settings)) is not None:
+        reporter.failed(StartupError(f"invalid or unknown settings: {', '.join(names) or 'see its log'}"))
 
 
 async def _run(settings: S, start: Callable[[S], Awaitable[RunningService]]) -> int:
@@ -99,12 +133,14 @@ async def _run(settings: S, start: Callable[[S], Awaitable[RunningService]]) -> 
         service = starting.result()
     except StartupError as error:
         sys.stderr.write(f"flotta-{settings.service}: {error}\n")
+        fatal.run_hooks(error)
         return EXIT_START
     except InvariantError as error:
         fatal.end_process(error)
     except Exception as error:
         log.error("could not start", exc_info=error)
         sys.stderr.write(f"flotta-{settings.service}: could not start: {type(error).__name__}: {error}\n")
+        fatal.run_hooks(error)
         return EXIT_START
     finally:
         waiting.cancel()
@@ -126,8 +162,7 @@ async def _serve(settings: Settings, service: RunningService, stop_asked: asynci
         refusal = next((one for one in (reason, reason and reason.__cause__) if isinstance(one, StartupError)), None)
         if refusal is not None:  # the process was refused or has lost its files, so there is nothing to save
             sys.stderr.write(f"flotta-{settings.service}: {refusal}\n")
-            drain_stderr()
-            os._exit(EXIT_START)
+            fatal.exit_at_once(EXIT_START, refusal)
         if reason is not None and isinstance(reason.__cause__, RestartNeeded):
             fatal.restart_process(reason)
         if reason is not None:
@@ -143,6 +178,7 @@ async def _serve(settings: Settings, service: RunningService, stop_asked: asynci
         _cut_off(settings)
     except Exception as error:
         log.error("an error while stopping", exc_info=error)
+        fatal.run_hooks(error)
         return EXIT_START
     await _end_threads(settings)
     log.info("stopped")
@@ -161,8 +197,7 @@ def _cut_off(settings: Settings) -> NoReturn:
     get_logger("run", service=settings.service).error(
         "shutdown took too long and was aborted", stop_timeout_ms=settings.stop_timeout_ms
     )
-    drain_stderr()
-    os._exit(EXIT_STOP_TIMEOUT)
+    fatal.exit_at_once(EXIT_STOP_TIMEOUT, StartupError("its shutdown took too long and was aborted"))
 
 
 def _watch_signals(stop_asked: asyncio.Event) -> None:

@@ -24,12 +24,12 @@ from flotta_proto.flotta import pipeline_pb2
 
 from flotta_runtime.errors import StartupError
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.process import descriptors, fatal
+from flotta_runtime.process import descriptors, fatal, resources
 from flotta_runtime.rpc.call_metrics import CallMetrics
 from flotta_runtime.rpc.handlers import log_unexpected, stream_is_gone
 from flotta_runtime.rpc.native_answers import CODE_NUMBERS, Answers
 from flotta_runtime.rpc.native_calls import CallContext, HandledMethod, Pairs, StreamContext
-from flotta_runtime.rpc.native_stats import AttackLog, NativePortMetrics
+from flotta_runtime.rpc.native_stats import AttackLog, NativePortMetrics, port_usage
 from flotta_runtime.rpc.native_turns import TurnServices, Unary
 from flotta_runtime.rpc.turn_service import PARK, TurnService
 from flotta_runtime.rpc.turns import Turns
@@ -85,6 +85,7 @@ class NativePort:
         self._running: dict[int, tuple[CallContext, asyncio.Task[None]]] = {}
         self._lasting: set[int] = set()
         self._server: flotta_native.RpcServer | None = None
+        self._port = 0
         self._stopping = False
         self._answers: Answers
         self._looking: asyncio.TimerHandle | None = None
@@ -104,10 +105,11 @@ class NativePort:
         methods += [(route.path, route.streams) for route in self._handled]
         if self._has_pipeline:
             methods.append((f"/{PIPELINE}/Open", True))
+        connections_max = descriptors.connections_max(CONNECTIONS_MAX)
         self._server = server = flotta_native.RpcServer(
             methods,
             **self._limits,
-            connections_max=descriptors.connections_max(CONNECTIONS_MAX),
+            connections_max=connections_max,
             tls=server_tls(self._tls),
             links=self._links,
             fast_path=self._fast_path,
@@ -125,6 +127,8 @@ class NativePort:
         if self._metrics is not None:
             self._metrics.only(NativePortMetrics).add(server)
         self._looking = loop.call_later(_LOOK_MS / 1000, self._poll_notices)
+        self._port = port
+        resources.open_ports[port] = partial(port_usage, server, connections_max)
         return port
 
     async def share(self, listen: str) -> None:
@@ -143,6 +147,7 @@ class NativePort:
         if server is None or self._stopping:
             return
         self._stopping = True
+        resources.open_ports.pop(self._port, None)
         if self._looking is not None:
             self._looking.cancel()
         server.drain()

@@ -11,6 +11,7 @@ from prometheus_client.registry import Collector
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import buckets_of
+from flotta_runtime.process.limit_findings import PortUsage, Usage
 from flotta_runtime.throttle import Throttle
 
 _GAUGES = {
@@ -108,6 +109,11 @@ class NativePortMetrics(Collector):
         for path, (counts, total_ns) in times.items():
             took.add_metric((path,), buckets_of(TIME_BOUNDS_S, counts), total_ns / 1e9)
         yield took
+
+
+def port_usage(server: flotta_native.RpcServer, connections_max: int) -> PortUsage:
+    stats = server.stats()
+    return PortUsage(Usage(stats.connections, connections_max), stats.refused_connections)
 
 
 class AttackLog:

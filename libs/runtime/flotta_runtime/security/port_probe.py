@@ -10,13 +10,13 @@ import socket
 import ssl
 from typing import Final, NamedTuple
 
-from flotta_cluster.health.processes import OTHER_TLS, UNREACHABLE, UNRESOLVED, Diagnosis
+from flotta_cluster.health.processes import NO_ANSWER, OTHER_TLS, UNREACHABLE, UNRESOLVED, Diagnosis
 
+from flotta_runtime.security.connection_probe import PREFACE, SETTINGS, probe_connection
 from flotta_runtime.tls.certificate_problems import LOOK_S, certificate_problem, peer_certificate
 from flotta_runtime.tls.process_tls import Tls
 
-_SETTINGS: Final = b"\x04"  # the type of the first frame that an HTTP/2 server sends (RFC 9113, section 3.4)
-_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0" + _SETTINGS + b"\0\0\0\0\0"
+PROBE_S: Final = 0.5  # for each stage; short, because the caller has waited for its call already
 _UNRESOLVED: Final = ("cannot be resolved", "errors resolving", "DNS resolution failed")  # the SDK's, and grpcio's
 
 
@@ -26,14 +26,18 @@ class PortProbe(NamedTuple):
     refuses_us: bool = False  # we trust the port, but it ends the connection
 
 
-def diagnose(tls: Tls | None, address: str, details: str) -> Diagnosis:
-    """Why a call failed as UNAVAILABLE with these `details`. May block for some seconds."""
+def diagnose(tls: Tls | None, address: str, details: str, state: str = UNREACHABLE) -> Diagnosis:
+    """Why a call failed with these `details`. `state`: UNREACHABLE or NO_ANSWER. May block for some seconds."""
+    if state == NO_ANSWER:
+        return Diagnosis(state, failure=probe_connection(tls, address, PROBE_S))
     if any(words in details for words in _UNRESOLVED):
         return Diagnosis(UNRESOLVED)
     if tls is not None and (certificate := certificate_problem(tls, address, details)):
         return Diagnosis(UNREACHABLE, certificate)
-    mismatch = probe_port(tls, address).mismatch
-    return Diagnosis(OTHER_TLS if mismatch else UNREACHABLE, mismatch)
+    failure = probe_connection(tls, address, PROBE_S)
+    if failure is not None and failure.has_connected and (mismatch := probe_port(tls, address).mismatch):
+        return Diagnosis(OTHER_TLS, mismatch)
+    return Diagnosis(UNREACHABLE, failure=failure)
 
 
 def probe_port(tls: Tls | None, address: str) -> PortProbe:
@@ -82,8 +86,8 @@ def _answers_plaintext(place: tuple[str, int]) -> bool:
 def _greets(connection: socket.socket) -> bool:
     """Whether an HTTP/2 server answers. Raises TimeoutError if the other side stays silent."""
     try:
-        connection.sendall(_PREFACE)
+        connection.sendall(PREFACE)
         with connection.makefile("rb") as stream:
-            return stream.read(4)[3:] == _SETTINGS
+            return stream.read(4)[3:] == SETTINGS
     except (ssl.SSLError, ConnectionError):
         return False

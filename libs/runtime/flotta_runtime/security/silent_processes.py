@@ -7,9 +7,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
 from flotta_cluster import older_peers
+from flotta_cluster.health.connection_failures import ConnectionFailure, Stage
 from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
     NODE_CUT_OFF,
+    NODE_NOT_REACHED,
     NODE_TLS_MISMATCH,
     PLAINTEXT_ACCEPTED,
     ClusterFinding,
@@ -18,11 +20,13 @@ from flotta_cluster.health.findings import (
 from flotta_cluster.health.processes import NO_ANSWER, GatewayAnswer, Health
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
+from flotta_runtime.security.connection_probe import probe_connection
 from flotta_runtime.security.port_probe import probe_port
 from flotta_runtime.threads import to_thread
-from flotta_runtime.tls.certificate_problems import outdated_certificate_at
+from flotta_runtime.tls.certificate_problems import LOOK_S, outdated_certificate_at
 from flotta_runtime.tls.process_tls import Tls
 
+PROBLEM_CHARS_MAX = 500
 ASKED_MAX = 32
 """Limit for the number of silent processes that are probed, and for that of nodes in a TLS rollout."""
 CheckHealth = Callable[[str], Awaitable[GatewayAnswer]]
@@ -33,8 +37,8 @@ async def of_silent_processes(
     state: pb.ClusterState | None, others: Iterable[str], tls: Tls | None, check_health: CheckHealth
 ) -> list[ClusterFinding]:
     """Silent nodes, and silent processes at the addresses `others`, whose certificate has expired or is not valid yet;
-    DEAD nodes whose port answers; and nodes whose TLS settings do not fit a rollout. The subject of each
-    finding is a process that runs."""
+    what the ports of DEAD nodes show; and nodes whose TLS settings do not fit a rollout. Except for
+    NODE_NOT_REACHED, the subject of each finding is a process that runs."""
     nodes = [] if state is None else [state.nodes[name] for name in sorted(state.nodes)]
     dead = {node.node_id for node in nodes if node.status == pb.DEAD}
     taken = {node.address for node in nodes if node.status == pb.ALIVE}  # what answers there is another node
@@ -43,22 +47,19 @@ async def of_silent_processes(
     uses_tls = tls is not None and tls.dials
 
     async def examine(address: str, name: str) -> ClusterFinding | None:
+        failure = await to_thread(probe_connection, tls, address, LOOK_S) if name in dead else None
+        if failure is not None and (not failure.has_connected or failure.stage is Stage.STALLED):
+            return _not_reached(name, address, failure)
         if uses_tls and (reason := await to_thread(outdated_certificate_at, address)):
             return ClusterFinding(CERTIFICATE_ENDS, name, f"{name} is silent: {reason}; replace its tls_cert_file")
-        if name not in dead or not (probe := await to_thread(probe_port, tls, address)).answers:
+        if name not in dead:
             return None
+        if not (probe := await to_thread(probe_port, tls, address)).answers:
+            return None if failure is None else _not_reached(name, address, failure)
         health = Health("") if probe.mismatch else (await check_health(address)).health
         if health.blocked_by:
             return blocked_finding("node", name, health.blocked_by)
-        if health.state == NO_ANSWER:  # earlier releases do not report a blocked event loop
-            cause = (
-                "accepts connections and serves no request: check its disk, which may hang or be frozen, and its log"
-            )
-        else:
-            cause = (
-                f"{probe.mismatch or 'answers'}: check the node's log and the network between it and the "
-                "coordinators, and compare their TLS settings and internal tokens"
-            )
+        cause = _describe_cut_off(health, probe.mismatch)
         return ClusterFinding(
             NODE_CUT_OFF, name, f"{name} is DEAD for the coordinators, but a process at {address} {cause}"
         )
@@ -70,6 +71,21 @@ async def of_silent_processes(
         *(to_thread(_tls_mismatch, *check) for check in checks[:ASKED_MAX]),
     )
     return list(filter(None, findings))
+
+
+def _not_reached(name: str, address: str, failure: ConnectionFailure) -> ClusterFinding:
+    return ClusterFinding(NODE_NOT_REACHED, name, f"{name} at {address}, from here: {failure.describe(address)}", False)
+
+
+def _describe_cut_off(health: Health, mismatch: str) -> str:
+    if health.state == NO_ANSWER:  # earlier releases do not report a blocked event loop
+        return "accepts connections and serves no request: check its disk, which may hang or be frozen, and its log"
+    if health.problem:
+        return f"answers: its heartbeats fail with: {health.problem[:PROBLEM_CHARS_MAX]}"
+    return (
+        f"{mismatch or 'answers'}: check the node's log and the network between it and the coordinators, and compare "
+        "their TLS settings and internal tokens"
+    )
 
 
 def _rollout_checks(nodes: Sequence[pb.NodeRecord], tls: Tls | None) -> Iterator[tuple[pb.NodeRecord, Tls | None, str]]:

@@ -9,6 +9,7 @@ that it has failed or was cancelled. If their answer is lost, they may have reco
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -61,6 +62,7 @@ STOPPED: Final = "the admin service that copied was stopped"
 T = TypeVar("T")
 LISTED_TRIES: Final = 12
 LISTED_PAUSE_S: Final = 0.4
+MISTYPED_PATH: Final = (errno.ENAMETOOLONG, errno.ENOTDIR, errno.ELOOP)
 FILE_NAME_BYTES_MAX: Final = 255  # of a file name on Linux
 
 
@@ -115,6 +117,7 @@ class Copier:
         self._on_corruption = on_corruption
         self._tasks: set[asyncio.Task[None]] = set()
         self._log = get_logger("admin.copies")
+        self.refusal = ""  # why the system refused the directory of the newest backup, which so has no operation
 
     async def begin_backup(
         self,
@@ -131,7 +134,13 @@ class Copier:
             raise InvalidArgument(
                 "keep_ms: a backup in the armada format has no TTLs or versions, so it cannot replace older backups"
             )
-        path = await self._new_path(directory)
+        try:
+            path = await self._new_path(directory)
+        except InvalidArgument as error:
+            if isinstance(error.__cause__, OSError) and error.__cause__.errno not in MISTYPED_PATH:
+                self.refusal = f"the newest backup could not begin: {error.message}; fix that, and take another"
+            raise
+        self.refusal = ""
         if tables is not None:
             chosen_tables(await self._coordinators.state(all_tables=True), tables)
         copy = Backup(

@@ -6,15 +6,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from flotta_cluster.health.fault_tolerance import fault_tolerance, weakest_placements
-from flotta_cluster.health.findings import ClusterFinding, stalled_processes
+from flotta_cluster.health.cluster_tolerance import cluster_tolerance
+from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.health.overview import Overview, node_rows
 from flotta_cluster.health.process_findings import (
     AddressAdvice,
     CoordinatorAnswers,
     add_notices,
-    coordinator_placement,
     findings_of,
     gateway_peers,
 )
@@ -76,9 +75,7 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
         findings = with_mirrors(findings, mirrors)
     tolerance = None
     if answers.has_leader and state.map_version:
-        stalled = stalled_processes(findings)
-        placements = weakest_placements(view.state, stalled) if stalled else view.placements
-        tolerance = fault_tolerance(placements, coordinator_placement(answers.coordinators.answers))
+        tolerance = cluster_tolerance(view.state, answers.coordinators.answers, findings, view.placements)
     return Overview(
         gateway_peers(answers.coordinators, (), answers.gateways, answers.unasked),
         answers.coordinators.peers,

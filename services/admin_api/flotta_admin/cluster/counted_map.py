@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.health.fault_tolerance import weakest_placements
+from flotta_cluster.health.cluster_tolerance import table_placements
 from flotta_cluster.health.map_survey import survey
 from flotta_cluster.health.mirror_reports import MirrorReport, mirrors_on_map
 from flotta_cluster.health.table_health import TableHealth, health_of_tables
@@ -24,7 +24,7 @@ class CountedMap:
     def __init__(self, state: pb.ClusterState) -> None:
         self.state = state
         self.survey = survey(state)
-        self.placements = weakest_placements(state)
+        self.placements = table_placements(state)
         self.tables: Sequence[pb.TableRecord] = sorted(tables_of(state), key=lambda table: table.name)
         """All tables by name, without those that are being dropped; `default` once it has shards."""
         self.mirrors: Sequence[MirrorReport] = tuple(mirrors_on_map(state))

@@ -6,27 +6,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from socket import gethostname
 from typing import Final
 from uuid import uuid4
 
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.gateways_pb2 import AdminService
-from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.logging import get_logger
 from flotta_runtime.release import release
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.settings import named
 
 PERIOD_S: Final = 5.0
 LEAVE_S: Final = 0.3
 PLACE_CHARS_MAX: Final = 1_000  # the coordinators refuse more
-
-
-def named(listen: str) -> str:
-    """The address in messages for people: the machine's name if the service listens on all interfaces."""
-    host, port = split_address(listen)
-    return join_address(gethostname() if host in ("0.0.0.0", "::") else host, port)
 
 
 class AdminPresence:

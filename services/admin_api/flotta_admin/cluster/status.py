@@ -174,8 +174,8 @@ class StatusReader:
         except ServiceError:
             return None
 
-    async def _reason(self, address: str, details: str) -> Diagnosis:
-        return await asyncio.to_thread(diagnose, self._tls, address, details)
+    async def _reason(self, address: str, details: str, state: str) -> Diagnosis:
+        return await asyncio.to_thread(diagnose, self._tls, address, details, state)
 
 
 async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_s: float) -> questions.RpcAnswer:

@@ -9,6 +9,7 @@ from urllib.parse import quote
 from flotta_cluster.hashing import table_of
 from flotta_cluster.health.findings import (
     ARCHIVE_STOPPED,
+    BACKUP_FAILED,
     BACKUP_INCOMPLETE,
     GROWTH_BLOCKED,
     GROWTH_WAITS,
@@ -53,7 +54,7 @@ _TABLES = Place("tables", "Tables")
 _WAITING_QUEUES = Place("queues?having=ready", "Queues with ready jobs")
 _PROCESSES = Place("#processes", "Processes")
 PLACES_BY_KIND = {
-    **dict.fromkeys((*RESTORE_KINDS, ARCHIVE_FAILING, ARCHIVE_STOPPED, BACKUP_INCOMPLETE), _BACKUPS),
+    **dict.fromkeys((*RESTORE_KINDS, ARCHIVE_FAILING, ARCHIVE_STOPPED, BACKUP_FAILED, BACKUP_INCOMPLETE), _BACKUPS),
     **dict.fromkeys((LINK_BROKEN, "majority-on-one-machine", "nodes-unheard"), _NODES),
     "limit-near": _TABLES,
     "queue-stalled": _WAITING_QUEUES,

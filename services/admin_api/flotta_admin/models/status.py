@@ -21,6 +21,11 @@ class Process(Answer):
     term: int = Field(description="Term of a coordinator; 0 for all others.")
     release: str = Field(description="The release that it runs; empty or unknown if it did not report one.")
     why: str = Field(description="The certificate that makes it unreachable; empty if none is known to.")
+    failure_stage: str = Field(
+        description="Where a connection to it fails: unresolved, not-connected, refused, closed, stalled, tls-failed, "
+        "other-protocol or large-packets-lost; empty if it works, or if that is unknown."
+    )
+    failure: str = Field(description="The same, as a sentence.")
 
 
 class StatusNode(Answer):
@@ -44,6 +49,7 @@ class FaultTolerance(Answer):
     limiting_tables: list[str] = Field(description="Names of the tables that survive no more failures than that.")
     limited_by_coordinators: bool = Field(description="Whether the coordinators survive no more either.")
     text: str = Field(description="The same, as a sentence.")
+    zones: int | None = Field(description="How many zones may fail at once; null if the nodes declare fewer than two.")
 
 
 class Status(Answer):

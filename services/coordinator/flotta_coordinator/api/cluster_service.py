@@ -23,6 +23,7 @@ from flotta_coordinator.core.commands import node_commands, shard_commands
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.shard_transitions import shard_after_report
 from flotta_coordinator.core.state import ClusterState, Node, Shard
+from flotta_coordinator.leader_findings import leader_findings
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, refuse_bad_argument, require_text
 from flotta_coordinator.node_starts import NodeStarts
 
@@ -31,6 +32,8 @@ ID_CHARS_SHOWN = 128
 DECISIONS_MAX = 1_000
 RELEASE_CHARS_MAX = 100
 COORDINATORS_MAX = 16  # addresses that are taken from a heartbeat
+BROKEN_LINKS_MAX = 1_000
+NOT_ABOUT_NODES = ("queue-", "schedules-")  # kinds of advice that the node only happens to notice
 
 
 def _check_heartbeat(request: pb.NodeHeartbeatRequest) -> None:
@@ -156,14 +159,17 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         notices = session.notices_of_others(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in notices]
         advice = [note for note in notes if note.kind in ADVICE_KINDS]
-        for finding in session.findings(state, self._member.clock.monotonic_ms()):
+        for finding in leader_findings(self._member, session, state):
             section = notes if finding.is_problem else advice
             section.append(pb.Note(kind=finding.kind, subject=finding.subject, text=finding.text))
         capacity = self._member.planner_loop.advise(state)
         advice += [pb.Note(kind=note.kind, subject=note.subject, text=note.text) for note in capacity]
         for notice, node_ids in session.nodes_by_advice(state).items():
-            advice.append(pb.Note(kind=notice.kind, subject=node_ids[0], text=f"{name_some(node_ids)}: {notice.text}"))
+            nodes = "" if notice.kind.startswith(NOT_ABOUT_NODES) else f"{name_some(node_ids)}: "
+            advice.append(pb.Note(kind=notice.kind, subject=node_ids[0], text=nodes + notice.text))
         listed = pb.ListNotesResponse(notes=[note for note in notes if note.kind not in ADVICE_KINDS], advice=advice)
+        for source, target in session.links.broken(self._member.clock.monotonic_ms())[:BROKEN_LINKS_MAX]:
+            listed.broken_links.add(source=source.address, target=target.address)
         self._add_checks(listed)
         return listed
 
@@ -201,7 +207,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         links.saw_running(
             [node, *(LinkEnd(names.get(address, "a coordinator"), address) for address in reached)], now_ms
         )
-        links.report(node, request.unreachable, now_ms)
+        links.report(node, request.unreachable, now_ms, request.connect_failures)
 
     async def _take_reports(self, node: Node, reports: Sequence[pb.ShardReport]) -> None:
         """Log the reports that have something new; most have not. The progress of moves is kept only in memory."""

@@ -1,11 +1,17 @@
 """`flotta.cluster.v1.Gateways`: which gateways and admin services the leading coordinator has seen recently, and
-which have fallen silent. The leader also keeps the ids of unused sign-in codes for the admin services."""
+which have fallen silent. The leader also keeps the ids of unused sign-in codes for the admin services.
+Every coordinator keeps what processes report about their starts, exits and limits."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
+from urllib.parse import unquote
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
 from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta import gateways_pb2_grpc
+from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from google.protobuf.message import Message
 
 from flotta_coordinator.api import wire
 from flotta_coordinator.core.archives.archive_writers import without_writer
@@ -26,7 +32,7 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         session = self._member.leadership.require()
         self._take(session.gateways, gateway.gateway_id, gateway, leaving=request.leaving)
         source = LinkEnd(f"gateway {gateway.address}", gateway.address)
-        session.links.report(source, request.unreachable, self._member.clock.monotonic_ms())
+        session.links.report(source, request.unreachable, self._member.clock.monotonic_ms(), request.connect_failures)
         return self._there()
 
     @at_leader()
@@ -39,6 +45,16 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         admin = request.admin
         self._take(self._member.leadership.require().admins, admin.admin_id, admin, leaving=request.leaving)
         return pb.AnnounceAdminResponse()
+
+    async def ReportProcess(self, request: pb.ProcessReport, context: Context) -> pb.ReportProcessResponse:
+        _check(request, "name", "role", "instance", "run_id", "error", "memory_limits")
+        _check_notices("advice", request.advice)
+        if request.stage not in pb.ProcessReport.Stage.values():
+            raise InvalidArgument(f"stage must be one of {', '.join(pb.ProcessReport.Stage.keys())}")
+        request.DiscardUnknownFields()
+        _, _, origin = context.peer().rpartition(":")[0].partition(":")  # of ipv4:HOST:PORT
+        self._member.runs.take(request, unquote(origin).strip("[]"), self._member.clock.monotonic_ms())
+        return pb.ReportProcessResponse()
 
     @at_leader()
     async def EndArchives(self, request: pb.EndArchivesRequest, context: Context) -> pb.EndArchivesResponse:
@@ -112,7 +128,7 @@ def _check_gateway(said: pb.Gateway) -> None:
             raise InvalidArgument(f"mirrors must have texts of at most {TEXT_CHARS_MAX} characters")
 
 
-def _check_texts(said: pb.Gateway | pb.AdminService | pb.ConsoleCode, identity: str, *texts: str) -> None:
+def _check_texts(said: Message, identity: str, *texts: str) -> None:
     """The message is kept in memory, so its size is limited."""
     require_text(identity, getattr(said, identity))
     for field in (identity, *texts):
@@ -120,7 +136,11 @@ def _check_texts(said: pb.Gateway | pb.AdminService | pb.ConsoleCode, identity: 
             raise InvalidArgument(f"{field} must be at most {TEXT_CHARS_MAX} characters")
 
 
-def _check(said: pb.Gateway | pb.AdminService, identity: str, *texts: str) -> None:
+def _check(said: pb.Gateway | pb.AdminService | pb.ProcessReport, identity: str, *texts: str) -> None:
     _check_texts(said, identity, *texts)
-    if len(said.notices) > NOTICES_MAX or any(len(one.kind + one.text) > TEXT_CHARS_MAX for one in said.notices):
-        raise InvalidArgument(f"notices must be at most {NOTICES_MAX}, of at most {TEXT_CHARS_MAX} characters")
+    _check_notices("notices", said.notices)
+
+
+def _check_notices(field: str, notices: Sequence[NodeNotice]) -> None:
+    if len(notices) > NOTICES_MAX or any(len(one.kind + one.text) > TEXT_CHARS_MAX for one in notices):
+        raise InvalidArgument(f"{field} must be at most {NOTICES_MAX}, of at most {TEXT_CHARS_MAX} characters")

@@ -54,6 +54,8 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
         self, request: pb.GetCoordinatorLeaderRequest, context: Context
     ) -> pb.GetCoordinatorLeaderResponse:
         role = self._member.role
+        unreachable = list(self._member.unreachable())
+        exits = self._member.runs.exits_of(unreachable, self._member.clock.monotonic_ms())
         return pb.GetCoordinatorLeaderResponse(
             is_leader=role.is_leader,
             leader_id=role.leader_id,
@@ -62,7 +64,9 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
             notices=wire.notice_messages(self._member.notices()),
             cluster_id=self._member.store.state().cluster_id,
             peers=[address for _, address in self._member.coordinators.members],
-            unreachable=self._member.unreachable(),
+            unreachable=unreachable,
+            connect_failures=self._member.explain_failures(unreachable),
+            peer_exits=[pb.NodeNotice(kind=finding.kind, text=finding.text) for finding in exits],
             address=dict(self._member.coordinators.members)[self._member.coordinators.node_id],
             release=release(),
         )

@@ -23,6 +23,7 @@ from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.logging import get_logger
+from flotta_runtime.notice_kinds import REASON_CHARS_MAX
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.release import release
 
@@ -154,6 +155,7 @@ class Heartbeats:
         self._rules = parts.model.rules
         self._log = get_logger("storage.heartbeat", node=parts.directory.identity.node_id)
         self._logged_failure = ""
+        self.on_failure: Callable[[str], None] = lambda reason: None  # gets an empty reason once heartbeats work again
         self.accepted = 0  # number of heartbeats that the coordinators have accepted
         self.removed = ""  # why the node no longer gets requests; empty: it is on the map, as far as is known
 
@@ -228,6 +230,7 @@ class Heartbeats:
             tls_mode=self._parts.settings.tls_mode,
             planned_restart=self._parts.directory.start.follows_clean_stop and not self.accepted,
         )
+        request.connect_failures.extend(self._parts.explain_failures(request.unreachable))
         try:
             answer = await self._parts.link.call(
                 ClusterStub, lambda stub: stub.NodeHeartbeat, request, hedge_ms=self._heartbeat_ms
@@ -248,6 +251,7 @@ class Heartbeats:
         if answer.accepted:
             self._book.accepted(due, self._clock.monotonic_ms())
             self._logged_failure = ""
+            self.on_failure("")
             self.accepted += 1
         else:
             self._log_failure(answer.message)
@@ -301,6 +305,7 @@ class Heartbeats:
         if reason != self._logged_failure:
             self._logged_failure = reason
             self._log.warning("heartbeat failed", reason=reason)
+            self.on_failure(reason[:REASON_CHARS_MAX])
 
 
 def disk_report(account: DiskAccount) -> pb.DiskReport:

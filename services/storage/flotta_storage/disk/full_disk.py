@@ -22,6 +22,7 @@ from flotta_runtime.process.disk_watch import DiskWatch, disk_space_of
 
 from flotta_storage.cluster.notices import Notices
 
+NO_SPACE_BYTES: Final = 1 << 20
 DOWN_MS: Final = 2_000  # a follower that is silent for longer counts as down
 
 
@@ -71,6 +72,8 @@ def stalled_groups(statuses: Mapping[int, flotta_native.GroupStatus], refused: s
 def add_notices(notices: Notices, disk: DiskWatch) -> None:
     def full() -> str:
         text = refusal(disk)
+        if text and disk.room.free_bytes < NO_SPACE_BYTES:
+            text = f"the disk is full ({free_space_text(disk.room)}): this node refuses puts until space is freed"
         if disk.room.is_full:
             return (
                 f"{text}; replicas here get no writes while their shards can do without them: enlarge it, or free space"

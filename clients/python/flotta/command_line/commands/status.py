@@ -10,10 +10,11 @@ from typing import Annotated
 
 import typer
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.health.grouping import group_findings
 from flotta_cluster.health.mirror_reports import summary
 from flotta_cluster.health.overview import Overview
 from flotta_cluster.health.process_findings import CLUSTERS_MIXED
-from flotta_cluster.health.processes import OTHER_TLS, Peer
+from flotta_cluster.health.processes import OTHER_TLS, REPORTING, Peer
 from flotta_cluster.size_display import size_json
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from rich.console import Console
@@ -220,7 +221,8 @@ def _print(overview: Overview, out: Console) -> None:
     groups = {"coordinator": overview.coordinators, "gateway": overview.gateways, "admin": overview.admins}
     for kind, group in groups.items():
         for peer in group:
-            peers.add_row(kind, peer.address, coloured(peer.state), peer.node_id, str(peer.term or ""), peer.release)
+            state = coloured("seen recently", "green") if peer.state == REPORTING else coloured(peer.state)
+            peers.add_row(kind, peer.address, state, peer.node_id, str(peer.term or ""), peer.release)
     out.print(peers)
     if overview.nodes:
         out.print(node_table(overview.nodes))
@@ -237,7 +239,7 @@ def _print(overview: Overview, out: Console) -> None:
 def _print_findings(overview: Overview, out: Console) -> None:
     if overview.fault_tolerance is not None:
         out.print("note:", overview.fault_tolerance.text, soft_wrap=True)
-    for remark in overview.remarks:
-        out.print("note:", remark)
-    for problem in overview.problems:
-        out.print(coloured("!", "yellow"), problem)
+    for head, details in group_findings(overview.findings):
+        out.print(coloured("!", "yellow") if head.is_problem else "note:", head.text)
+        for detail in details:
+            out.print(" ", coloured("!", "yellow") if detail.is_problem else "-", detail.text)

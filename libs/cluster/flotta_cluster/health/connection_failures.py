@@ -1,0 +1,55 @@
+"""The stages at which a connection can fail, and what each says about the cause. Pure."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+
+class Stage(StrEnum):
+    """The values never change: programs compare them."""
+
+    UNRESOLVED = "unresolved"
+    NOT_CONNECTED = "not-connected"
+    REFUSED = "refused"
+    CLOSED = "closed"
+    STALLED = "stalled"
+    TLS_FAILED = "tls-failed"
+    OTHER_PROTOCOL = "other-protocol"
+    LARGE_PACKETS_LOST = "large-packets-lost"
+
+
+_TEXTS: Final = {
+    Stage.UNRESOLVED: "the name does not resolve ({})",
+    Stage.NOT_CONNECTED: "TCP does not connect ({}), so a firewall drops packets, or no machine is up at that address",
+    Stage.REFUSED: "connections are refused, so the machine is up, but nothing listens, or a firewall rejects them",
+    Stage.CLOSED: "connections are accepted and closed at once, as by a process at its connection limit",
+    Stage.STALLED: "connections are accepted but never answered, so the process is frozen or starved",
+    Stage.TLS_FAILED: "the TLS handshake fails ({})",
+    Stage.OTHER_PROTOCOL: "another program answers, which does not speak gRPC",
+    Stage.LARGE_PACKETS_LOST: "large packets are lost while small ones pass, so compare the MTUs along the path",
+}
+
+
+class ConnectionFailure(NamedTuple):
+    stage: Stage
+    resolved: str = ""  # the IP address that was tried
+    error: str = ""  # of the system or the TLS library
+
+    @property
+    def has_connected(self) -> bool:
+        return self.stage not in (Stage.UNRESOLVED, Stage.NOT_CONNECTED, Stage.REFUSED)
+
+    @property
+    def text(self) -> str:
+        return _TEXTS[self.stage].format(self.error)
+
+    def describe(self, address: str) -> str:
+        """`text`, after the IP address if `address` has a name."""
+        resolution = describe_resolution(address, self.resolved)
+        return f"{resolution}, where {self.text}" if resolution else self.text
+
+
+def describe_resolution(address: str, resolved: str) -> str:
+    host = address.rpartition(":")[0].strip("[]")
+    return f"{host} resolves to {resolved}" if resolved and host not in (resolved, "localhost") else ""

@@ -1,0 +1,120 @@
+"""Decides whether a process is at or near a limit of its machine or container. Pure.
+
+A limit is a problem only if requests suffer for certain. A busy machine or container gets at most advice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from flotta_cluster.text_format import byte_size
+
+NEAR: Final = 0.9  # of a limit
+THROTTLED_SHARE: Final = 0.5  # of the periods of a CPU quota
+SMALL_QUOTA_CORES: Final = 0.5  # with less, a throttled process waits for longer than it runs
+STARVED_SHARE: Final = 0.6  # of the time, in which the event loop waits for a core
+STARVED_RATIO: Final = 10  # of that wait to the time in which it runs
+
+
+class Usage(NamedTuple):
+    used: int
+    limit: int
+
+    @property
+    def is_near_limit(self) -> bool:
+        return self.used >= NEAR * self.limit
+
+
+class PortUsage(NamedTuple):
+    connections: Usage
+    refused: int  # since the start
+
+
+class CpuQuota(NamedTuple):
+    cores: float
+    throttled_s: float  # the total length of the periods in which the quota ran out
+
+
+@dataclass(frozen=True, slots=True)
+class ResourceSample:
+    """What the system does not report is missing."""
+
+    time_s: float
+    ports: Mapping[int, PortUsage] = field(default_factory=dict)
+    files: Usage | None = None
+    memory: Mapping[str, Usage] = field(default_factory=dict)  # by the name of the limit
+    quotas: Mapping[str, CpuQuota] = field(default_factory=dict)  # by control group
+    loop_running_s: float = 0.0
+    loop_waiting_s: float = 0.0
+
+
+class LimitFinding(NamedTuple):
+    kind: str
+    text: str  # continues the name of the process
+    is_problem: bool
+
+
+def limit_findings(samples: Sequence[ResourceSample]) -> list[LimitFinding]:
+    """`samples`: oldest first. Rates are averages over all, and need more than two. At most one finding per kind."""
+    findings = [*_of_descriptors(samples[0], samples[-1]), *_of_memory(samples[-1])]
+    if len(samples) > 2:
+        findings += list(_of_cpu(samples[0], samples[-1]))[:1]
+    return list({finding.kind: finding for finding in findings}.values())
+
+
+def describe_memory_limits(sample: ResourceSample) -> str:
+    return ", ".join(f"{byte_size(usage.limit)} ({name})" for name, usage in sample.memory.items())
+
+
+def _of_descriptors(first: ResourceSample, last: ResourceSample) -> Iterator[LimitFinding]:
+    remedy = "raise its limit on open files (LimitNOFILE, --ulimit nofile)"
+    for port, (connections, refused) in last.ports.items():
+        if not connections.is_near_limit:
+            continue
+        text = f"{connections.used} of at most {connections.limit} connections on port {port}"
+        text += ": look for a client that leaks connections (ss -tn)"
+        if last.files is not None and connections.limit == last.files.limit // 2:
+            text += f", or {remedy}, which is {last.files.limit}"
+        has_refused = port in first.ports and refused > first.ports[port].refused
+        if has_refused or connections.used >= connections.limit:
+            yield LimitFinding("connections-exhausted", f"refuses new connections, because it has {text}", True)
+        else:
+            yield LimitFinding("connections-near-limit", f"has {text}", False)
+    if last.files is not None and last.files.is_near_limit:
+        text = f"has {last.files.used} of at most {last.files.limit} files open, and exits if they run out: {remedy}"
+        yield LimitFinding("files-near-limit", text, True)
+
+
+def _of_memory(sample: ResourceSample) -> Iterator[LimitFinding]:
+    for name, usage in sample.memory.items():
+        if usage.is_near_limit:
+            text = (
+                f"uses {byte_size(usage.used)} of its memory limit of {byte_size(usage.limit)} ({name}), so it may "
+                "be slowed down or killed: raise the limit, or lower its memory settings"
+            )
+            yield LimitFinding("memory-near-limit", text, False)
+
+
+def _of_cpu(first: ResourceSample, last: ResourceSample) -> Iterator[LimitFinding]:
+    """The most specific cause comes first."""
+    elapsed_s = last.time_s - first.time_s
+    for group, quota in sorted(last.quotas.items(), key=lambda item: item[1].cores):
+        before_s = first.quotas[group].throttled_s if group in first.quotas else 0.0
+        share = min(1.0, (quota.throttled_s - before_s) / elapsed_s)
+        if share >= THROTTLED_SHARE:
+            is_small = quota.cores < SMALL_QUOTA_CORES
+            text = (
+                f"is throttled {share:.0%} of the time by a CPU quota of {quota.cores:.2g} cores, so its requests "
+                "are slower: raise the CPU limit of its container or unit"
+            )
+            yield LimitFinding("cpu-throttled" if is_small else "cpu-quota-reached", text, is_small)
+    waiting_s = last.loop_waiting_s - first.loop_waiting_s
+    running_s = last.loop_running_s - first.loop_running_s
+    if waiting_s >= max(STARVED_SHARE * elapsed_s, STARVED_RATIO * running_s):
+        text = (
+            f"waits for a CPU core {min(1.0, waiting_s / elapsed_s):.0%} of the time, so its requests are slower: "
+            "check what else runs on its machine (top)"
+        )
+        yield LimitFinding("cpu-starved", text, False)

@@ -1,0 +1,144 @@
+"""Reports the start, the exit and the exhausted limits of this process to all coordinators, for `flotta status`.
+
+Reports are best effort, and each has a deadline. They use a thread and connections of their own, so they also work
+before the service has started, after it has failed, and while its event loop is starved.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Sequence
+from contextlib import ExitStack
+from typing import Any, Final
+from uuid import uuid4
+
+import grpc
+from flotta_proto.flotta.gateways_pb2 import ProcessReport
+from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
+from pydantic import SecretStr
+
+from flotta_runtime.config.settings import ProcessIdentity, TokenSettings
+from flotta_runtime.errors import StartupError
+from flotta_runtime.logging import get_logger
+from flotta_runtime.process.exit_reasons import exit_reason
+from flotta_runtime.process.limit_findings import LimitFinding, describe_memory_limits, limit_findings
+from flotta_runtime.process.resources import oom_kills, sample_resources
+from flotta_runtime.rpc.grpcio_tls import open_blocking_channel
+from flotta_runtime.rpc.server import client_options
+from flotta_runtime.security.method_access import token_metadata
+
+DELAY_S_MAX: Final = 0.5  # of a start or an exit
+TIMEOUT_S: Final = 5.0  # of the other reports
+SAMPLE_EVERY_S: Final = 5.0
+SAMPLES: Final = 3
+REFRESH_S: Final = 300.0  # a coordinator that restarts forgets all reports
+
+
+class ProcessReporter:
+    """Call `starting`, then `running`, then `stopped` or `failed`. Only the first exit is reported."""
+
+    def __init__(self, settings: TokenSettings, identity: ProcessIdentity) -> None:
+        self._settings = settings
+        self._coordinators = identity.coordinators
+        self._token = settings.token()
+        self._run = ProcessReport(
+            role=identity.role,
+            name=identity.name,
+            instance=f"{socket.gethostname()} {identity.listen}",
+            run_id=uuid4().hex,
+            oom_kills=oom_kills(),
+        )
+        self._announced = threading.Event()
+        self._is_running = threading.Event()
+        self._has_ended = threading.Event()
+        self._thread = threading.Thread(target=self._report_run, name="reporter", daemon=True)
+        self._calls: list[Any] = []  # of the newest report
+        self._log = get_logger("reporter")
+
+    def starting(self) -> None:
+        """Blocks briefly: a process that then crashes must have been seen."""
+        self._thread.start()
+        self._announced.wait(DELAY_S_MAX)
+
+    def running(self) -> None:
+        self._is_running.set()
+
+    def stopped(self) -> None:
+        self._end(ProcessReport(stage=ProcessReport.STOPPED))
+
+    def failed(self, error: BaseException) -> None:
+        values = (getattr(self._settings, name) for name in type(self._settings).model_fields)
+        secrets = [self._token, *(value.get_secret_value() for value in values if isinstance(value, SecretStr))]
+        self._end(ProcessReport(stage=ProcessReport.FAILED, error=exit_reason(error, secrets)))
+
+    def _end(self, report: ProcessReport) -> None:
+        if self._has_ended.is_set():
+            return
+        deadline_s = time.monotonic() + DELAY_S_MAX
+        self._has_ended.set()
+        self._is_running.set()
+        for call in self._calls:
+            call.cancel()
+        self._send_once(report, DELAY_S_MAX)
+        if self._thread.is_alive():  # it should not be inside grpc when the interpreter exits
+            self._thread.join(max(0.0, deadline_s - time.monotonic()))
+
+    def _report_run(self) -> None:
+        self._send_once(ProcessReport(stage=ProcessReport.STARTING), TIMEOUT_S)
+        self._announced.set()
+        self._is_running.wait()
+        samples = deque([sample_resources()], maxlen=SAMPLES)
+        reported: list[LimitFinding] = []
+        refresh_s = 0.0
+        stubs: list[Any] = []
+        with ExitStack() as channels:
+            while not self._has_ended.is_set():
+                findings = limit_findings(samples)
+                if findings or reported or time.monotonic() >= refresh_s:
+                    stubs = stubs or self._connect(channels)
+                    self._send(stubs, _running_report(findings), TIMEOUT_S)
+                    refresh_s = time.monotonic() + REFRESH_S
+                if not findings:  # otherwise keep them: the process may lack the CPU or descriptors for new ones
+                    channels.close()
+                    stubs = []
+                reported = findings
+                self._has_ended.wait(SAMPLE_EVERY_S)
+                samples.append(sample_resources())
+
+    def _send_once(self, report: ProcessReport, timeout_s: float) -> None:
+        with ExitStack() as channels:
+            self._send(self._connect(channels), report, timeout_s)
+
+    def _connect(self, channels: ExitStack) -> list[Any]:
+        try:
+            tls = self._settings.tls()
+        except StartupError as error:  # the files were replaced, which the service itself reports
+            self._log.debug("cannot report to the coordinators", reason=str(error))
+            return []
+        opened = (open_blocking_channel(tls, address, client_options()) for address in self._coordinators)
+        return [GatewaysStub(channels.enter_context(channel)) for channel in opened]
+
+    def _send(self, stubs: Sequence[Any], report: ProcessReport, timeout_s: float) -> None:
+        report.MergeFrom(self._run)
+        report.memory_limits = describe_memory_limits(sample_resources())
+        metadata = token_metadata(self._token)
+        try:
+            calls = [stub.ReportProcess.future(report, timeout=timeout_s, metadata=metadata) for stub in stubs]
+        except RuntimeError as error:  # no thread can be started
+            self._log.debug("cannot report to the coordinators", reason=str(error))
+            return
+        self._calls = calls
+        for call in calls:
+            if call.code() is not grpc.StatusCode.OK:
+                self._log.debug("a coordinator did not take a report", reason=call.details())
+
+
+def _running_report(findings: Sequence[LimitFinding]) -> ProcessReport:
+    report = ProcessReport(stage=ProcessReport.RUNNING)
+    for finding in findings:
+        section = report.notices if finding.is_problem else report.advice
+        section.add(kind=finding.kind, text=finding.text)
+    return report

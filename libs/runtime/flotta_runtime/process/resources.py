@@ -1,0 +1,86 @@
+"""Measures what this process uses of its limits. Except for connections, that needs Linux."""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final
+
+from flotta_runtime.process.control_groups import group_folders, read_or_empty
+from flotta_runtime.process.limit_findings import CpuQuota, PortUsage, ResourceSample, Usage
+from flotta_runtime.process.memory import available_bytes, machine_bytes
+
+_OWN: Final = Path("/proc/self")
+_KIB: Final = 1024
+
+open_ports: dict[int, Callable[[], PortUsage]] = {}
+"""The native gRPC ports of this process, by number. They are measured in another thread."""
+
+
+def sample_resources() -> ResourceSample:
+    # The file is about the main thread, which runs the event loop.
+    running_ns, waiting_ns, *_ = (*read_or_empty(_OWN / "schedstat").split(), "0", "0")
+    return ResourceSample(
+        time.monotonic(),
+        {port: measure() for port, measure in open_ports.copy().items()},
+        _open_files(),
+        _memory(),
+        cpu_quotas(group_folders("cpu")),
+        int(running_ns) / 1e9,
+        int(waiting_ns) / 1e9,
+    )
+
+
+def oom_kills() -> int:
+    """On the whole machine since its boot. A control group would forget its own when its service restarts."""
+    return _counters(Path("/proc/vmstat")).get("oom_kill", 0)
+
+
+def cpu_quotas(folders: Iterable[Path]) -> dict[str, CpuQuota]:
+    quotas = {}
+    for folder in folders:
+        words = read_or_empty(folder / "cpu.max").split()
+        if not words:  # version 1
+            words = [read_or_empty(folder / name).strip() for name in ("cpu.cfs_quota_us", "cpu.cfs_period_us")]
+        if all(word.isdigit() for word in words):  # without a quota, the first is `max` or -1
+            quota_us, period_us = map(int, words)
+            periods = _counters(folder / "cpu.stat").get("nr_throttled", 0)
+            quotas[str(folder)] = CpuQuota(quota_us / period_us, periods * period_us / 1e6)
+    return quotas
+
+
+def _open_files() -> Usage | None:
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit == resource.RLIM_INFINITY:
+        return None
+    if not (slots := Usage(_counters(_OWN / "status").get("FDSize", 0), limit)).is_near_limit:
+        return slots  # an upper bound: counting thousands of files would compete with the event loop
+    try:
+        return Usage(len(os.listdir(_OWN / "fd")), limit)
+    except OSError as error:
+        return Usage(limit, limit) if error.errno == errno.EMFILE else None
+
+
+def _memory() -> dict[str, Usage]:
+    sizes_kib = _counters(_OWN / "status")
+    memory = {}
+    if (limit := available_bytes(unthrottled=True)) < machine_bytes():  # the page cache can be reclaimed
+        memory["its container or unit"] = Usage(sizes_kib.get("RssAnon", 0) * _KIB, limit)
+    for name, number, counter in (
+        ("RLIMIT_DATA", resource.RLIMIT_DATA, "VmData"),
+        ("RLIMIT_AS", resource.RLIMIT_AS, "VmSize"),
+    ):
+        limit, _ = resource.getrlimit(number)
+        if limit != resource.RLIM_INFINITY:
+            memory[name] = Usage(sizes_kib.get(counter, 0) * _KIB, limit)
+    return memory
+
+
+def _counters(path: Path) -> dict[str, int]:
+    """The lines that start with a name and a number."""
+    rows = (line.split() for line in read_or_empty(path).splitlines())
+    return {row[0].removesuffix(":"): int(row[1]) for row in rows if len(row) > 1 and row[1].isdigit()}

@@ -1,0 +1,123 @@
+"""Finds the stage at which connections to a gRPC port fail: the name, TCP, TLS, HTTP/2, or only large packets.
+
+The probe makes connections of its own, and sends no request or token.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from contextlib import ExitStack
+from typing import Any, Final
+
+from flotta_cluster.health.connection_failures import ConnectionFailure, Stage
+
+from flotta_runtime.tls.process_tls import Tls
+
+ADDRESSES_MAX: Final = 3  # of one name
+SETTINGS: Final = b"\x04"  # the type of the first frame that an HTTP/2 server sends (RFC 9113, section 3.4)
+_PING: Final = b"\x06"
+_UNKNOWN_TYPE: Final = b"\xf7"  # a server must ignore such a frame (section 5.5)
+_HEADER_BYTES: Final = 9
+_FRAMES_MAX: Final = 8  # that are read before the answer to a ping
+_LARGE_BYTES: Final = 10_000  # more than a jumbo frame holds
+
+
+def _frame(kind: bytes, payload: bytes = b"") -> bytes:
+    return len(payload).to_bytes(3, "big") + kind + bytes(5) + payload
+
+
+PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(SETTINGS)
+
+
+def probe_connection(tls: Tls | None, address: str, timeout_s: float) -> ConnectionFailure | None:
+    """None if a connection works, or if the address is not host:port. Blocks for the name server, and for up to
+    `timeout_s` at each stage."""
+    host, _, port = address.rpartition(":")
+    if not port.isdecimal() or "/" in host:  # a target of gRPC, such as unix:/path
+        return None
+    host = host.strip("[]")
+    try:
+        places = socket.getaddrinfo(host, int(port), type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError, OverflowError) as error:
+        return ConnectionFailure(Stage.UNRESOLVED, error=_reason(error))
+    failures = []
+    for *_, place in places[:ADDRESSES_MAX]:
+        failure = _probe_place(tls, host, place[:2], timeout_s)
+        if failure is None or failure.has_connected:
+            return failure
+        failures.append(failure)
+    return failures[0]
+
+
+def _probe_place(tls: Tls | None, host: str, place: tuple[Any, ...], timeout_s: float) -> ConnectionFailure | None:
+    resolved = str(place[0])
+    with ExitStack() as stack:
+        try:
+            connection = stack.enter_context(socket.create_connection(place, timeout_s))
+        except ConnectionRefusedError:
+            return ConnectionFailure(Stage.REFUSED, resolved)
+        except OSError as error:
+            return ConnectionFailure(Stage.NOT_CONNECTED, resolved, _reason(error))
+        if tls is not None and tls.dials:
+            name = (tls.files.server_name or host).removesuffix(".")
+            try:
+                connection = stack.enter_context(tls.client_context().wrap_socket(connection, server_hostname=name))
+            except TimeoutError:
+                is_running = _reacts_to_small_packet(place, timeout_s)
+                return ConnectionFailure(Stage.LARGE_PACKETS_LOST if is_running else Stage.STALLED, resolved)
+            except (OSError, ValueError) as error:
+                return _ended(resolved, error)
+        return _exchange_frames(connection, resolved)
+
+
+def _exchange_frames(connection: socket.socket, resolved: str) -> ConnectionFailure | None:
+    """Sends a small ping, and then one behind a large frame."""
+    ping = _frame(_PING, bytes(8))
+    steps = (
+        (PREFACE + ping, Stage.STALLED),
+        (_frame(_UNKNOWN_TYPE, bytes(_LARGE_BYTES)) + ping, Stage.LARGE_PACKETS_LOST),
+    )
+    with connection.makefile("rb") as stream:
+        for frames, stage in steps:
+            try:
+                connection.sendall(frames)
+                for _ in range(_FRAMES_MAX):
+                    header = stream.read(_HEADER_BYTES)
+                    if len(header) < _HEADER_BYTES:
+                        return ConnectionFailure(Stage.CLOSED, resolved)
+                    if header[0]:  # no first frame of HTTP/2 has 64 KiB
+                        return ConnectionFailure(Stage.OTHER_PROTOCOL, resolved)
+                    stream.read(int.from_bytes(header[:3], "big"))
+                    if header[3:4] == _PING:
+                        break
+            except TimeoutError:
+                return ConnectionFailure(stage, resolved)
+            except OSError as error:
+                return _ended(resolved, error)
+    return None
+
+
+def _reacts_to_small_packet(place: tuple[Any, ...], timeout_s: float) -> bool:
+    """A running TLS server answers plaintext or closes the connection. Its certificates need larger packets."""
+    try:
+        with socket.create_connection(place, timeout_s) as plain:
+            plain.sendall(PREFACE)
+            plain.recv(1)
+    except OSError as error:
+        return isinstance(error, ConnectionResetError)
+    return True
+
+
+def _ended(resolved: str, error: Exception) -> ConnectionFailure:
+    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionError):
+        return ConnectionFailure(Stage.CLOSED, resolved)
+    return ConnectionFailure(Stage.TLS_FAILED, resolved, _reason(error))
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return str(error.verify_message)
+    if isinstance(error, ssl.SSLError):
+        return str(error.reason)
+    return str(getattr(error, "strerror", None) or error)

@@ -1,0 +1,25 @@
+"""The finding that the newest backup has failed. Backups run unattended, so the error may go unseen. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from flotta_cluster.health.findings import BACKUP_FAILED, ClusterFinding
+
+from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
+
+SHOWN_MS: Final = 7 * 86_400_000  # the cluster may take no more backups
+
+
+def failed_backups(operations: Iterable[Operation], now_ms: int) -> Iterator[ClusterFinding]:
+    """A backup that is running or was cancelled changes nothing. `now_ms`: group time."""
+    outcomes = (OperationStatus.DONE, OperationStatus.FAILED)
+    ended = (one for one in operations if one.kind is OperationKind.BACKUP and one.status in outcomes)
+    newest = max(ended, key=lambda operation: operation.number, default=None)
+    if newest is not None and newest.status is OperationStatus.FAILED and now_ms - newest.ended_ms < SHOWN_MS:
+        text = (
+            f"the newest backup, to {newest.subject} (operation {newest.number}), failed: {newest.outcome}; fix the "
+            "cause, and take another backup"
+        )
+        yield ClusterFinding(BACKUP_FAILED, str(newest.number), text)

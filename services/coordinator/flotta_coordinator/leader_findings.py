@@ -1,0 +1,29 @@
+"""The findings of the leading coordinator that come from reports of processes, and from failed backups."""
+
+from __future__ import annotations
+
+from flotta_cluster.health.findings import ClusterFinding
+
+from flotta_coordinator.core.operations.failed_backups import failed_backups
+from flotta_coordinator.core.state import ClusterState, NodeStatus
+from flotta_coordinator.leadership import LeaderSession
+from flotta_coordinator.member import CoordinatorMember
+
+
+def leader_findings(member: CoordinatorMember, session: LeaderSession, state: ClusterState) -> list[ClusterFinding]:
+    now_ms = member.clock.monotonic_ms()
+    away = (node for node in state.nodes.values() if node.status is not NodeStatus.ALIVE)
+    down = {node.node_id: session.failure_detector.silent_ms(node, now_ms) for node in away}
+    down |= dict.fromkeys(member.unreachable())
+    running = {
+        *state.nodes,
+        *(address for _, address in member.coordinators.members),
+        *(gateway.address for gateway in session.gateways.there(now_ms)),
+        *(admin.address for admin in session.admins.there(now_ms)),
+    }
+    return [
+        *session.links.findings(now_ms, member.runs.origins()),
+        *member.runs.findings(running - down.keys(), down, now_ms),
+        *session.findings(state, now_ms),
+        *failed_backups(state.operations.values(), member.pipeline.now_ms()),
+    ]

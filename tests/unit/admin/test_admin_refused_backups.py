@@ -1,0 +1,18 @@
+"""A backup that the system refuses before it has an operation is still reported."""
+
+import errno
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from flotta_admin.backups.copier import Copier
+from flotta_cluster.errors import InvalidArgument
+from flotta_runtime.clock import SYSTEM_CLOCK
+
+
+@pytest.mark.parametrize(("number", "is_reported"), [(errno.EACCES, True), (errno.EIO, True), (errno.ENOTDIR, False)])
+async def test_unusable_directory_is_reported_unless_it_is_mistyped(tmp_path, number, is_reported):
+    copier = Copier(mock.Mock(), mock.Mock(), SYSTEM_CLOCK, tmp_path)
+    with mock.patch.object(Path, "stat", side_effect=OSError(number, "the reason")), pytest.raises(InvalidArgument):
+        await copier.begin_backup("daily")
+    assert ("the reason" in copier.refusal) == is_reported

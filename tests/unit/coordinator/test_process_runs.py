@@ -1,0 +1,107 @@
+"""What the coordinators conclude from the starts, exits and limits that processes report, and from failed backups."""
+
+from flotta_coordinator.core import process_runs
+from flotta_coordinator.core.operations.failed_backups import SHOWN_MS, failed_backups
+from flotta_coordinator.core.process_runs import ProcessRuns
+from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
+from flotta_proto.flotta.gateways_pb2 import ProcessReport
+
+DOWN = {"n": 30_000}
+
+
+class Reports:
+    def __init__(self):
+        self.runs = ProcessRuns()
+        self.now_ms = 0
+        self.run_id = 0
+
+    def send(self, *stages, **fields):
+        for stage in stages:
+            self.run_id += stage == "STARTING"
+            self.now_ms += 1_000
+            defaults = {"role": "node", "name": "n", "run_id": str(self.run_id), "stage": stage}
+            self.runs.take(ProcessReport(**defaults | fields), "10.0.0.1", self.now_ms)
+        return self
+
+    def findings(self, down=None, running=(), after_ms=0):
+        return self.runs.findings(running, down or {}, self.now_ms + after_ms)
+
+    def kinds(self, *args, **options):
+        return [(finding.kind, finding.is_problem) for finding in self.findings(*args, **options)]
+
+
+def test_clean_restarts_and_scaling_down_leave_no_finding():
+    reports = Reports().send(*["STARTING", "RUNNING", "STOPPED"] * 5)
+    assert reports.kinds() == []
+    assert reports.kinds(DOWN) == [("process-stopped", False)]
+    assert reports.send("STARTING", "RUNNING").kinds() == []
+
+
+def test_processes_that_share_a_name_are_no_crash():
+    reports = Reports()
+    for host in "abab":
+        reports.send("STARTING", "RUNNING", instance=host)
+    assert reports.kinds() == []
+
+
+def test_crash_loop_is_a_problem_only_while_it_lasts():
+    reports = Reports().send("STARTING", "FAILED", error="read-only")
+    assert reports.kinds() == [("process-exited", False)]
+    reports.send(*["STARTING", "FAILED"] * 2, error="read-only")
+    (finding,) = reports.findings(DOWN)
+    assert finding.is_problem
+    assert (
+        finding.text == "node n keeps failing and restarting: 3 failures in 10 min; 0 s ago, it exited with: read-only"
+    )
+    assert reports.kinds(after_ms=process_runs.LOOP_PAUSE_MS) == [("process-exited", False)]
+    assert reports.kinds(running=["n"], after_ms=process_runs.NOTICED_MS) == [("process-exited", False)]
+    assert reports.kinds(after_ms=process_runs.RECENT_MS) == []
+    assert reports.kinds(DOWN, after_ms=process_runs.RECENT_MS) == [("process-exited", False)]
+    assert reports.runs.exits_of(["n", "other"], reports.now_ms) == [finding]
+    assert reports.send("STARTING", "RUNNING").kinds() == [("process-exited", False)]
+    assert reports.runs.exits_of(["n"], reports.now_ms) == []
+
+
+def test_run_without_an_end_is_a_crash_at_the_next_start():
+    reports = Reports().send("STARTING", "RUNNING", oom_kills=4)
+    assert "no heartbeat for 30 s, and has reported neither" in reports.findings(DOWN)[0].text
+    (finding,) = reports.send("STARTING", oom_kills=5, memory_limits="1 GiB").findings(DOWN)
+    assert "killed while it was running" in finding.text
+    assert "OOM killer" in finding.text
+    assert "limited to 1 GiB" in finding.text
+    (finding,) = reports.send("STARTING", oom_kills=5).findings(DOWN)
+    assert finding.text.endswith("killed while it was starting, without reporting an error")
+
+
+def test_late_report_does_not_undo_an_exit():
+    reports = Reports().send("STARTING", "STOPPED", "RUNNING", "FAILED")
+    assert reports.kinds(DOWN) == [("process-stopped", False)]
+
+
+def test_limits_end_with_the_next_report_or_expire():
+    limits = {"notices": [{"kind": "full", "text": "is full"}], "advice": [{"kind": "near", "text": "is nearly full"}]}
+    reports = Reports().send("RUNNING", **limits)
+    assert reports.kinds() == reports.kinds(DOWN) == [("full", True), ("near", False)]
+    assert reports.kinds(after_ms=process_runs.LIMITS_TTL_MS) == []
+    assert reports.send("RUNNING").kinds() == []
+
+
+def test_memory_and_findings_are_bounded():
+    reports = Reports()
+    for number in range(process_runs.PROCESSES_MAX + 1):
+        reports.send("FAILED", name=str(number))
+    assert len(reports.runs.origins()) == process_runs.PROCESSES_MAX
+    assert "0" not in reports.runs.origins()
+    assert len(reports.findings()) == process_runs.FINDINGS_MAX
+
+
+def test_failed_backup_is_a_problem_until_another_succeeds():
+    def subjects(*statuses, now_ms=0):
+        operations = [
+            Operation(number, OperationKind.BACKUP, "/b", "", 0, 0, OperationStatus[status])
+            for number, status in enumerate(statuses, 1)
+        ]
+        return [finding.subject for finding in failed_backups(operations, now_ms) if finding.is_problem]
+
+    assert subjects("DONE", "FAILED", "CANCELLED", "RUNNING") == ["2"]
+    assert subjects("FAILED", "DONE") == subjects("CANCELLED") == subjects("FAILED", now_ms=SHOWN_MS) == []

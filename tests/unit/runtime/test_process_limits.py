@@ -1,0 +1,77 @@
+"""What a process says about its limits and its exit, and what it keeps to itself."""
+
+import pytest
+from flotta_runtime.config.settings_load import parse_args
+from flotta_runtime.errors import InvariantError, StartupError
+from flotta_runtime.process.exit_reasons import REASON_CHARS_MAX, exit_reason
+from flotta_runtime.process.limit_findings import CpuQuota, PortUsage, ResourceSample, Usage, limit_findings
+from flotta_runtime.process.resources import cpu_quotas
+from flotta_runtime.process.tasks import TaskFailed
+from flotta_storage.settings import StorageSettings
+
+
+@pytest.mark.parametrize(
+    ("usage", "expected"),
+    [
+        ({"ports": {1: PortUsage(Usage(400, 512), 9)}}, []),
+        ({"ports": {1: PortUsage(Usage(500, 512), 0)}}, [("connections-near-limit", False)]),
+        ({"ports": {1: PortUsage(Usage(500, 512), 1)}}, [("connections-exhausted", True)]),
+        ({"ports": {1: PortUsage(Usage(512, 512), 0)}}, [("connections-exhausted", True)]),
+        ({"files": Usage(800, 1024), "memory": {"RLIMIT_AS": Usage(80, 100)}}, []),
+        ({"files": Usage(1000, 1024)}, [("files-near-limit", True)]),
+        ({"memory": {"RLIMIT_AS": Usage(95, 100)}}, [("memory-near-limit", False)]),
+        ({"quotas": {"unit": CpuQuota(0.1, 1)}}, []),
+        ({"quotas": {"unit": CpuQuota(2, 10)}}, [("cpu-quota-reached", False)]),
+        ({"quotas": {"unit": CpuQuota(0.1, 9)}, "loop_waiting_s": 9}, [("cpu-throttled", True)]),
+        ({"loop_running_s": 2, "loop_waiting_s": 8}, []),
+        ({"loop_running_s": 0.2, "loop_waiting_s": 8}, [("cpu-starved", False)]),
+    ],
+)
+def test_limits(usage, expected):
+    first = ResourceSample(0, ports={1: PortUsage(Usage(0, 512), 0)})
+    findings = limit_findings([first, ResourceSample(5), ResourceSample(10, **usage)])
+    assert [(finding.kind, finding.is_problem) for finding in findings] == expected
+
+
+def test_cpu_quotas_of_both_versions(tmp_path):
+    files = {
+        "v2/cpu.max": "50000 100000\n",
+        "v2/cpu.stat": "nr_periods 40\nnr_throttled 30\n",
+        "v2-free/cpu.max": "max 100000\n",
+        "v1/cpu.cfs_quota_us": "1000\n",
+        "v1/cpu.cfs_period_us": "100000\n",
+        "v1-free/cpu.cfs_quota_us": "-1\n",
+        "v1-free/cpu.cfs_period_us": "100000\n",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert cpu_quotas([tmp_path, *tmp_path.iterdir()]) == {
+        str(tmp_path / "v2"): CpuQuota(0.5, 3),
+        str(tmp_path / "v1"): CpuQuota(0.01, 0),
+    }
+
+
+def test_exit_reason_has_no_user_data_or_secret():
+    disk_error = TaskFailed("raft", RuntimeError("put b'card-4711': IO error: Read-only file system"))
+    assert exit_reason(disk_error) == "RuntimeError (Read-only file system); its log has the details"
+    assert exit_reason(InvariantError("row b'card-4711' is missing")) == "InvariantError; its log has the details"
+    assert exit_reason(TaskFailed("hello", StartupError("hunter2 is refused")), ["", "hunter2"]) == "*** is refused"
+    assert exit_reason(StartupError("\udcff" * 5_000)) == "?" * REASON_CHARS_MAX
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        (["--memory-bytes", "lots", "--tokn=hunter2", "hunter2"], [["memory_bytes", "--tokn"]]),
+        (["--memory-bytes", "lots", "--print-config"], []),
+        (["--tls-mode", "maybe"], []),  # the token must not be sent with other TLS settings
+        (["--tsl-ca-file", "ca.pem"], []),
+        (["--node-id", "no name"], []),
+    ],
+)
+def test_invalid_settings_are_named_if_the_process_can_still_report(flags, expected):
+    reported = []
+    with pytest.raises(SystemExit, match="2"):
+        parse_args(StorageSettings, ["--internal-token", "t", *flags], lambda _, names: reported.append(names))
+    assert reported == expected
