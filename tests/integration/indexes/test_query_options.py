@@ -154,6 +154,13 @@ def test_small_offset_gives_the_pages_of_a_skip(table, monkeypatch, bytes_max):
             assert pages == [(page.entries, page.token) for page in scan.pages()]
 
 
+def test_rows_before_an_offset_take_no_room_from_a_long_page(client):
+    table = client.table(client.create_table("wide_rows").name)
+    table.put_many({f"{number:03}": bytes(4_000) for number in range(300)})  # a page has room for about 250
+    page = next(table.scan(offset=100, page_size=200).pages())
+    assert [entry.key for entry in page.entries] == [b"%03d" % number for number in range(100, 300)]
+
+
 def test_token_resumes_after_an_offset_and_fits_only_its_query(table):
     index = table.index("tags")
     scan = index.scan(AnyOf(TAGS), offset=4, limit=2)

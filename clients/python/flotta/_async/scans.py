@@ -18,7 +18,7 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.caller_warnings import warn
 from flotta._core.messages import checked_offset, raise_unless_read
-from flotta._core.offsets import can_replace_skip, including_offset, is_small
+from flotta._core.offsets import can_replace_skip, including_offset, is_worth_fetching
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import Duration, Entry, Page, V
@@ -59,7 +59,7 @@ class AsyncPager:
 
     async def ask_at(self, scan: ScanRequest, offset: int) -> ScanReply:
         """The first page of a scan with an offset. It may be empty although others follow."""
-        if is_small(offset):
+        if is_worth_fetching(scan, offset):
             reply = await self.ask(including_offset(scan, offset), dropped=offset)
             if can_replace_skip(reply, scan):
                 return reply

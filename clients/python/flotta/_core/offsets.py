@@ -18,8 +18,9 @@ SHORT_PAGE_ROWS_MAX: Final = 100
 SHORT_PAGE_BYTES_MAX: Final = 256 << 10  # with the dropped rows; larger rows are cheaper to skip than to fetch
 
 
-def is_small(offset: int) -> bool:
-    return offset <= SMALL_OFFSET_MAX
+def is_worth_fetching(scan: ScanRequest, offset: int) -> bool:
+    """Not before a long page: the skip is a small part of its cost, and the dropped rows could displace its own."""
+    return offset <= SMALL_OFFSET_MAX and scan.limit <= SHORT_PAGE_ROWS_MAX
 
 
 def including_offset(scan: ScanRequest, offset: int) -> ScanRequest:
@@ -27,7 +28,7 @@ def including_offset(scan: ScanRequest, offset: int) -> ScanRequest:
     request = ScanRequest()
     request.CopyFrom(scan)
     request.limit = offset + (scan.limit or PAGE_ROWS)
-    if _is_short(scan):
+    if scan.limit:
         request.limit_bytes = SHORT_PAGE_BYTES_MAX
     return request
 
@@ -35,14 +36,9 @@ def including_offset(scan: ScanRequest, offset: int) -> ScanRequest:
 def can_replace_skip(reply: ScanReply, scan: ScanRequest) -> bool:
     """Whether the reply to `including_offset` is the first page of `scan`, or its error.
 
-    Programs show a short page as it is, so the dropped rows must not have displaced any of its own.
+    Programs show a page of the size that they chose as it is, so the dropped rows must not have displaced its own.
     """
     if reply.status.code != Status.OK:
         return reply.status.code != Status.INVALID_ARGUMENT  # a gateway's limits may allow only the page itself
     kept = len(reply.columns.entries.key) - reply.dropped
-    rows_min = scan.limit if _is_short(scan) else 1
-    return kept >= rows_min or not reply.columns.next_page_token
-
-
-def _is_short(scan: ScanRequest) -> bool:
-    return 0 < scan.limit <= SHORT_PAGE_ROWS_MAX
+    return kept >= (scan.limit or 1) or not reply.columns.next_page_token
