@@ -1,7 +1,7 @@
 //! Admission control at a gateway: which waiting request starts next, and which is refused. The gRPC server uses it for
 //! scans and queries, and Python for the pages, snapshots and commits that it runs. It uses no clock.
 //!
-//! Each client has a lane for each table. Lanes take turns, and one lane cannot take all of the capacity. A lane runs
+//! Each client has lanes for each table. Lanes take turns, and one lane cannot take all of the capacity. A lane runs
 //! fewer requests at once while they queue at the nodes.
 //!
 //! A lane starts its requests in order. But once one is late, or a later page of a scan has waited for half of its
@@ -26,7 +26,7 @@ const SLOW_PARTS: u64 = 8;
 /// One of so many starts is in order, so that long scans cannot starve new ones.
 const IN_ORDER_EVERY: u64 = 16;
 
-/// A client and a table.
+/// A client, and a table or the counts of one.
 pub type LaneKey = (u64, u64);
 
 #[derive(Debug, Clone, Copy)]

@@ -9,7 +9,7 @@ use super::inbox::Unary;
 use super::server::Server;
 use crate::admission::{Request, LANE_RUNNING_MAX};
 use crate::fast_path::job::CallAttempts;
-use crate::fast_path::scan_call::{has_page_token, table_hash};
+use crate::fast_path::scan_call::{has_page_token, lane_hash};
 use crate::locks::lock;
 use bytes::Bytes;
 use std::mem::take;
@@ -71,7 +71,7 @@ impl UnaryRequest {
             Some(method) => {
                 let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
                 let request = Request {
-                    lane: (self.conn.number, table_hash(method, &unary.message)),
+                    lane: (self.conn.number, lane_hash(method, &unary.message)),
                     running_max: LANE_RUNNING_MAX,
                     cost: 0,
                     timeout_us: left.and_then(|left| left.as_micros().try_into().ok()).unwrap_or(u64::MAX),
