@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from flotta_consensus.api import replica_id
 from flotta_embedded.testing import SimEngine
 from flotta_storage.core.replica_decisions import Create, LocalReplica, LocalState, MappedShard, MapView, Origin, decide
@@ -19,7 +20,7 @@ CHILDREN = (Child("shard-1", CHILD, 1, 50), Child("shard-2", OTHER, 2, 51))
 OPEN_SPLIT = OpenSplit(3, 77, 1_000, VOTERS, CHILDREN)
 BEFORE = ShardState("shard-0", "t", 4, 0, 1, 2)
 AFTER = replace(BEFORE, epoch=5, shard_count=3)
-SPLITTING = ParentReplica(PARENT, AFTER, OPEN_SPLIT)
+SPLITTING = ParentReplica(PARENT, AFTER, OPEN_SPLIT, 77)
 
 
 def node(number: int, *replicas: LocalReplica, tombstones: frozenset[int] = frozenset()) -> LocalState:
@@ -58,9 +59,9 @@ def test_each_local_initial_voter_is_created_once_with_full_metadata() -> None:
 def test_rows_being_pruned_create_no_replica() -> None:
     for parent in (
         replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"dx")),
-        ParentReplica(PARENT, AFTER, None),
-        ParentReplica(PARENT, BEFORE, None),
-        ParentReplica(PARENT, None, None),
+        ParentReplica(PARENT, AFTER, None, 90),
+        ParentReplica(PARENT, BEFORE, None, 70),
+        ParentReplica(PARENT, None, None, 0),
     ):
         assert child_replicas.due([parent], node(2)) == DueReplicas({})
 
@@ -68,11 +69,11 @@ def test_rows_being_pruned_create_no_replica() -> None:
 def test_replica_starts_empty_only_once_copying_is_certainly_impossible() -> None:
     begun = made(2, CHILD, 50, is_made=False)
     empty = replace(begun, origin=Origin.EMPTY, voters=(), parent=0)
-    waits = ParentReplica(PARENT, BEFORE, None)  # a power cut took the split back; the log will bring it again
+    waits = ParentReplica(PARENT, BEFORE, None, 70)  # a power cut took the split back; the log will bring it again
     assert child_replicas.due([waits], node(2, begun)) == DueReplicas({})
     for parents in (
         [],
-        [ParentReplica(PARENT, AFTER, None)],
+        [ParentReplica(PARENT, AFTER, None, 90)],
         [replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"d"))],
     ):
         assert child_replicas.due(parents, node(2, begun)) == DueReplicas({}, (empty,))
@@ -84,7 +85,7 @@ def view(**fields: object) -> MapView:
     child = MappedShard("shard-1", CHILD, False, 1, 3, "t", parent="shard-0", sequence=50, members=members)
     child = replace(child, **fields)  # type: ignore[arg-type]
     parent = MappedShard(
-        "shard-0", PARENT, False, 0, 1, "t", members={voter: f"node-{voter >> 32}" for voter in VOTERS}
+        "shard-0", PARENT, False, 0, 1, "t", epoch=4, members={voter: f"node-{voter >> 32}" for voter in VOTERS}
     )
     return MapView("c", 5, {PARENT: parent, CHILD: child}, {f"node-{one}": "h:1" for one in (1, 2, 3, 4)})
 
@@ -100,23 +101,33 @@ def actions(parent: ParentReplica, number: int, found: MapView) -> list[object]:
 
 def test_awaited_child_is_not_created_from_the_map() -> None:
     awaited = view(awaited=True)
-    assert actions(ParentReplica(PARENT, BEFORE, None), 2, awaited) == []
+    assert actions(ParentReplica(PARENT, BEFORE, None, 70), 2, awaited) == []
     assert list(decide(awaited, node(2, kept_parent(2), made(2, CHILD, 50)))) == []
 
 
 def test_initial_voter_waits_for_possible_rows_or_else_starts_empty() -> None:
-    for parent in (ParentReplica(PARENT, BEFORE, None), SPLITTING):
+    for parent in (ParentReplica(PARENT, BEFORE, None, 70), SPLITTING):
         assert actions(parent, 2, view()) == []
-    for parent in (ParentReplica(PARENT, AFTER, None), replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"d")),
-                   ParentReplica(PARENT, None, None)):  # fmt: skip
+    for parent in (
+        ParentReplica(PARENT, AFTER, None, 90),
+        replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"d")),
+        ParentReplica(PARENT, None, None, 0),
+    ):
         (action,) = actions(parent, 2, view())
         assert isinstance(action, Create)
         assert (action.replica.origin, action.replica.replica) == (Origin.EMPTY, replica_id(2, 50))
 
 
+@pytest.mark.parametrize("shard_count", [3, 6])
+def test_children_wait_for_a_parent_that_has_not_replayed_an_earlier_merge(shard_count: int) -> None:
+    parent = ParentReplica(PARENT, replace(BEFORE, epoch=3, shard_count=shard_count), None, 40)
+    assert child_replicas.due([parent], node(2, made(2, CHILD, 50, is_made=False))) == DueReplicas({})
+    assert actions(parent, 2, view()) == []
+
+
 def test_only_initial_voters_wait() -> None:
     later = view(targets={replica_id(1, 50): "node-1", replica_id(4, 60): "node-4"})
-    (action,) = actions(ParentReplica(PARENT, BEFORE, None), 4, later)
+    (action,) = actions(ParentReplica(PARENT, BEFORE, None, 70), 4, later)
     assert isinstance(action, Create) and action.replica.origin is Origin.EMPTY
     assert child_replicas.expected(view(parent=""), [SPLITTING], "node-2") == frozenset()
 

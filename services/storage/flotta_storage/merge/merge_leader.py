@@ -87,6 +87,8 @@ class MergeLeader:
         return order if open_merge is not None and open_merge.order == order else 0
 
     async def work(self, replica: Replica) -> None:
+        if not replica.has_applied_term(self._groups):
+            return
         step = self._step(replica)
         state = replica.state()
         open_merge = replica.open_merge()

@@ -29,7 +29,7 @@ def due_term_payload(
         first_revision = starts[-1] if starts_log and starts else 0
     else:
         first_revision = _unrecorded_start(replica, row)
-    if not first_revision or not _has_applied_term(replica, groups):
+    if not first_revision or not replica.has_applied_term(groups):
         return None
     if replica.open_split() is not None or replica.level(levels) < Feature.TERM_LOGS.level:
         return None
@@ -39,12 +39,7 @@ def due_term_payload(
 def has_recorded_term(replica: Replica, groups: Groups) -> bool:
     """Whether the shard has a term log, and the current term is in it."""
     row = replica.machine.kept_row(TERMS_KEY)
-    return row is not None and _has_applied_term(replica, groups) and not _unrecorded_start(replica, row)
-
-
-def _has_applied_term(replica: Replica, groups: Groups) -> bool:
-    role = groups.role(replica.group)
-    return role is not None and replica.machine.applied_term() >= role.term
+    return row is not None and replica.has_applied_term(groups) and not _unrecorded_start(replica, row)
 
 
 def _unrecorded_start(replica: Replica, row: bytes) -> int:

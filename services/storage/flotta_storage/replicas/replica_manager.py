@@ -206,7 +206,8 @@ class ReplicaManager:
         splitting = (self._replicas.of_group(group) for group in self._splitting)
         found = {one.group: one for one in (*named, *begun, *splitting) if one is not None}
         return [
-            child_replicas.ParentReplica(group, one.state(), one.open_split()) for group, one in sorted(found.items())
+            child_replicas.ParentReplica(group, one.state(), one.open_split(), one.applied_revision())
+            for group, one in sorted(found.items())
         ]
 
     async def _make_children(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 
+from flotta_consensus.groups import Groups
 from flotta_replica.group_time import GroupTime
 from flotta_replica.machine import Machine
 
@@ -108,6 +109,12 @@ class Replica:
 
     def applied_revision(self) -> int:
         return self.machine.revision(self.machine.applied_index())
+
+    def has_applied_term(self, groups: Groups) -> bool:
+        """Whether an entry of the current term is applied. Until then even a leader's state may be far behind its log,
+        and an entry that it proposes would be applied to a state that it has not seen."""
+        role = groups.role(self.group)
+        return role is not None and self.machine.applied_term() >= role.term
 
     def level(self, levels: Levels, others: Iterable[int] = ()) -> int:
         """The level of log entries that all replicas of the shard know. A replica stops at an entry that it does not

@@ -6,6 +6,8 @@ Invariants:
   voters, and only before pruning has begun to delete the rows.
 - A recorded replica that can no longer be made from rows begins empty and without a vote, under the same id, which has
   never voted.
+- A parent may be anywhere in its log, as after a crash. Merges lower its shard count, so only its revision or its epoch
+  shows that it has passed a split.
 """
 
 from __future__ import annotations
@@ -15,18 +17,19 @@ from dataclasses import dataclass, replace
 
 from flotta_consensus.api import node_of, sequence_of
 
-from flotta_storage.core.replica_decisions import LocalReplica, LocalState, MapView, Origin
+from flotta_storage.core.replica_decisions import LocalReplica, LocalState, MappedShard, MapView, Origin
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.split.open_splits import OpenSplit
 
 
 @dataclass(frozen=True, slots=True)
 class ParentReplica:
-    """A running replica, with its shard's record as applied here (None: it is empty) and its open split."""
+    """A running replica, with its shard's record (None: it is empty), open split and revision as applied here."""
 
     group: int
     state: ShardState | None
     open_split: OpenSplit | None
+    revision: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +49,7 @@ def due(parents: Iterable[ParentReplica], local: LocalState) -> DueReplicas:
         if wanted:
             made_of[parent.group] = wanted
     begun = (one for one in local.replicas.values() if one.origin is Origin.SPLIT and not one.made)
-    lost = [one for one in begun if not _may_come(by_group.get(one.parent), one.group, one.shard_count)]
+    lost = [one for one in begun if not _may_be_finished(one, by_group.get(one.parent))]
     return DueReplicas(made_of, tuple(replace(one, origin=Origin.EMPTY, voters=(), parent=0) for one in lost))
 
 
@@ -57,20 +60,33 @@ def expected(view: MapView, parents: Iterable[ParentReplica], node_id: str) -> f
     if not children:
         return frozenset()
     by_group = {parent.group: parent for parent in parents}
-    groups = {shard.shard_id: shard.group for shard in view.shards.values()}
+    by_id = {shard.shard_id: shard for shard in view.shards.values()}
     return frozenset(
         shard.group
         for shard in children
         if any(node == node_id and sequence_of(one) == shard.sequence for one, node in shard.members.items())
-        and _may_come(by_group.get(groups.get(shard.parent, 0)), shard.group, shard.shard_count)
+        and (mapped := by_id.get(shard.parent)) is not None
+        and _may_be_begun(shard, by_group.get(mapped.group), mapped.epoch)
     )
 
 
-def _may_come(parent: ParentReplica | None, group: int, shard_count: int) -> bool:
-    """Whether the parent's replica here may still have the rows for a replica of the child."""
+def _may_be_finished(child: LocalReplica, parent: ParentReplica | None) -> bool:
+    """The child's revisions begin at the entry that split its parent."""
     if parent is None or parent.state is None:
         return False
-    if parent.state.shard_count < shard_count:
+    return parent.revision < child.revision_base or _may_have_rows(parent, child.group, child.shard_count)
+
+
+def _may_be_begun(child: MappedShard, parent: ParentReplica | None, mapped_epoch: int) -> bool:
+    """The parent's epoch on the map is at least that of its last merge."""
+    if parent is None or parent.state is None:
+        return False
+    return parent.state.epoch < mapped_epoch or _may_have_rows(parent, child.group, child.shard_count)
+
+
+def _may_have_rows(parent: ParentReplica, group: int, shard_count: int) -> bool:
+    """Whether a parent that has applied all earlier merges may still have the rows for a replica of the child."""
+    if parent.state is not None and parent.state.shard_count < shard_count:
         return True
     open_split = parent.open_split
     return open_split is not None and not open_split.cursor and open_split.child_of(group) is not None

@@ -89,12 +89,13 @@ class SplitLeader:
 
     def holds_members(self, replica: Replica) -> bool:
         """Whether the shard must keep its voters for now."""
-        role = self._groups.role(replica.group)
-        if role is None or replica.machine.applied_term() != role.term:
+        if not replica.has_applied_term(self._groups):
             return True  # an entry of an earlier term may still split the shard
         return replica.is_held_by_split() or self._wanted_count(replica) > 0
 
     async def work(self, replica: Replica) -> None:
+        if not replica.has_applied_term(self._groups):
+            return  # a prune that is meant for an earlier split would delete the rows of a later one's children
         open_split = replica.open_split()
         if open_split is not None:
             await self._finish_split(replica, open_split)
@@ -150,8 +151,7 @@ class SplitLeader:
     async def _split(self, replica: Replica) -> None:
         members = replica.machine.members()
         state = replica.state()
-        role = self._groups.role(replica.group)
-        if state is None or members.outgoing or role is None or replica.machine.applied_term() != role.term:
+        if state is None or members.outgoing:
             return
         self._replicas.hold(replica, RESHAPING, self._clock.monotonic_ms())
         if replica.ledger().parts:
