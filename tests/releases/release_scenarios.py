@@ -274,9 +274,12 @@ def merge(random: Random, folder: Path) -> Recorded:
 
 
 def merged_terms(random: Random, folder: Path) -> Recorded:
-    """Four shards merge in two steps. Each stores term logs, but not while it is too early, or a second time."""
+    """Four shards of a mirror merge in two steps. Each stores witnesses, and the first also term logs, but not while it
+    is too early, or a second time."""
     clock = Clock()
     target = Shard(random, clock, start_of(0, 4, VOTERS, 0), folder / "target")
+    target.do(wire.mirror(0, 1, b""))
+    _take(target, [], Progress(copy=2), Progress(copy=2, whole=True, revision=7, changed=6, changed_ms=9), [])
     clients = Clients(random, 60)
     for order, index, count in ((3, 2, 4), (8, 1, 2)):
         source = Shard(random, clock, start_of(index, count, VOTERS, 9_000 * order), folder / f"{index}")
@@ -296,8 +299,10 @@ def merged_terms(random: Random, folder: Path) -> Recorded:
 
 
 def _merge_with_terms(target: Shard, order: int) -> bytes:
-    """The shard stores the terms unread."""
-    return wire.command("kv.merge", target.stamp(), encode_value([order, target.random.randbytes(20)]), version=2)
+    """The shard stores the terms and the witnesses unread."""
+    terms = target.random.randbytes(20) if order < 8 else b""
+    witnesses = [target.random.randbytes(12) for _ in range(2)]
+    return wire.command("kv.merge", target.stamp(), encode_value([order, terms, witnesses]), version=2)
 
 
 def _begin(target: Shard, sources: list[Shard], order: int) -> list[wire.Source]:

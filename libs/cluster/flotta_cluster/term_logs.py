@@ -7,18 +7,19 @@ from __future__ import annotations
 
 from math import gcd
 
-from flotta_proto.flotta.mirror_pb2 import MergedTerms, Term, TermLog
+from flotta_proto.flotta.mirror_pb2 import MergedTerms, Term, TermLog, Witness
 
 
-def had_all_keys(earlier: Term | MergedTerms, log: TermLog) -> bool:
+def had_all_keys(earlier: Term | MergedTerms | Witness, log: TermLog) -> bool:
     """Whether the shard had all of its present keys back then."""
     count = earlier.shard_count
     return count > 0 and log.shard_count % count == 0 and log.shard_index % count == earlier.shard_index
 
 
-def had_some_keys(term: Term, shard_index: int, shard_count: int) -> bool:
-    """Whether the term's shard had any key of this one."""
-    return term.shard_count > 0 and (term.shard_index - shard_index) % gcd(term.shard_count, shard_count) == 0
+def had_some_keys(earlier: Term | Witness, shard_index: int, shard_count: int) -> bool:
+    """Whether the earlier shard had any key of this one."""
+    count = earlier.shard_count
+    return count > 0 and (earlier.shard_index - shard_index) % gcd(count, shard_count) == 0
 
 
 def all_terms(log: TermLog) -> list[Term]:

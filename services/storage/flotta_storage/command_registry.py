@@ -44,7 +44,7 @@ from flotta_storage.merge.merge_target import (
     cancel_merge,
     copy,
     merge,
-    merge_with_terms,
+    merge_with_proofs,
     start_merge,
 )
 from flotta_storage.mirrors.mirror_command import MIRROR, REOPEN, apply_steps, record_split, reopen
@@ -128,7 +128,7 @@ COMMANDS: Final = (
     LogCommand(START_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(start_merge)),
     LogCommand(COPY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(copy)),
     LogCommand(MERGE, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(merge)),
-    LogCommand(MERGE, 2, Feature.MERGED_TERMS, _COPY_EFFECTS, one_by_one(merge_with_terms)),
+    LogCommand(MERGE, 2, Feature.MERGED_TERMS, _COPY_EFFECTS, one_by_one(merge_with_proofs)),
     LogCommand(CANCEL_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(cancel_merge)),
 )
 

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
+from flotta_gateway.mirrors.failures import MirrorFailure
+from flotta_gateway.mirrors.replication import shard_copier
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.core.keys import MERGED_TERMS_KEY
 from flotta_storage.merge import merged_terms
+from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.cluster.features import withhold_feature
 from tests.simulation.mirrors.mirrored_sites import (
@@ -68,7 +73,7 @@ def test_rollback_of_an_absorbed_shard_stops_the_mirror(sites: Sites, lost: str)
     assert sites.rows() == rows
 
 
-def test_rows_expose_the_rollback_of_an_absorbed_shard_without_a_known_change(sites: Sites) -> None:
+def test_rollback_of_an_absorbed_shard_stops_a_mirror_without_a_known_change(sites: Sites) -> None:
     sites.put_all(b"monday")
     sites.begin()
     disks = sites.disks()
@@ -82,6 +87,82 @@ def test_rows_expose_the_rollback_of_an_absorbed_shard_without_a_known_change(si
     overwrite_and_reshard(sites, 1)
     sites.until_problem(UNPROVEN)
     sites.until(lambda: sites.rows() == rows)
+
+
+def delete_after_copying_disks(sites: Sites) -> dict[Any, Any]:
+    disks = sites.disks()
+    sites.rome.call(KvGatewayStub, "Delete", kv.DeleteRequest(key=ABSORBED[0]))
+    sites.until_equal()
+    return disks
+
+
+def mirror_shards(sites: Sites) -> list[Replica]:
+    return list(sites.paris.world.storages[0].table)
+
+
+def reshard_without_a_step(sites: Sites, count: int, patch: pytest.MonkeyPatch) -> None:
+    """The mirror gets the source's shard count, but does not begin its new copy until `patch` is undone."""
+
+    async def fail(*_: object) -> None:
+        raise MirrorFailure("not yet")
+
+    patch.setattr(shard_copier, "prove_rows", fail)
+    sites.reshard(count)
+    sites.until(lambda: [replica.state().shard_count for replica in mirror_shards(sites)] == [count] * count)
+    sites.rome.wait(2_000)
+
+
+def assert_stops_with_deletion(sites: Sites) -> None:
+    sites.until_problem(UNPROVEN)
+    sites.rome.wait(6_000)
+    assert sites.rows().keys() == set(KEYS) - {ABSORBED[0]}
+
+
+def test_lost_deletion_stops_a_mirror_that_has_just_merged(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
+    begin(sites)
+    disks = delete_after_copying_disks(sites)
+    with monkeypatch.context() as patch:
+        reshard_without_a_step(sites, 1, patch)
+        sites.cut()
+    sites.restart(disks)
+    overwrite_and_reshard(sites, 1)
+    assert_stops_with_deletion(sites)
+
+
+@pytest.mark.parametrize("has_witness", [True, False], ids=["witness", "copied by an earlier release"])
+def test_lost_deletion_stops_a_mirror_that_knows_no_change(
+    sites: Sites, has_witness: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def observe_nothing(*_: object) -> int:
+        return 0
+
+    if not has_witness:
+        monkeypatch.setattr(shard_copier, "observe_revision", observe_nothing)
+    begin(sites)
+    disks = delete_after_copying_disks(sites)
+    sites.reshard(1)
+    sites.until(lambda: [replica.mirror_progress()[:2] for replica in mirror_shards(sites)] == [(2, True)])
+    assert not mirror_shards(sites)[0].mirror_progress().changed
+    sites.cut()
+    sites.restart(disks)
+    for _ in range(3):
+        sites.put_all(b"tuesday")
+    overwrite_and_reshard(sites, 1)
+    assert_stops_with_deletion(sites)
+
+
+def test_mirror_that_knows_no_change_continues_after_restarts_and_a_merge(sites: Sites) -> None:
+    """It follows the first restart, which advances its revision."""
+    sites.put_all(b"monday")
+    sites.forget_changes()
+    sites.begin()
+    sites.restart()
+    sites.until_equal()
+    assert not any(replica.mirror_progress().changed for replica in mirror_shards(sites))
+    sites.cut()
+    sites.restart()
+    overwrite_and_reshard(sites, 1)
+    sites.until_equal()
 
 
 def test_merge_beside_an_older_node_keeps_no_terms_and_proves_nothing(

@@ -19,11 +19,11 @@ from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorShard
-from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, Witness, lineage_of
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, lineage_of
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
-from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog
+from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog, Witness
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.flotta.watch_pb2 import Row
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
@@ -347,13 +347,13 @@ def term(first_revision: int, started_ms: int, index: int = 0, count: int = 1) -
     ],
 )
 def test_term_log_determines_the_lineage(terms: list[Term], lineage: Lineage) -> None:
-    assert lineage_of(Witness(30, 300), TermLog(terms=terms, shard_index=1, shard_count=2)) is lineage
+    assert lineage_of(Witness(revision=30, time_ms=300), TermLog(terms=terms, shard_index=1, shard_count=2)) is lineage
 
 
 @pytest.mark.parametrize(("time_ms", "lineage"), [(299, Lineage.BRANCHED), (300, Lineage.PROVEN)])
 def test_source_whose_time_precedes_a_change_never_had_it(time_ms: int, lineage: Lineage) -> None:
     log = TermLog(terms=[Term(first_revision=1, leader_started_ms=100, shard_count=1)], shard_count=1, time_ms=time_ms)
-    assert lineage_of(Witness(30, 300), log) is lineage
+    assert lineage_of(Witness(revision=30, time_ms=300), log) is lineage
 
 
 async def leave_until_all_is_overwritten(site: Site) -> dict[bytes, Row]:

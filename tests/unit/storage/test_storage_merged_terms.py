@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 from flotta_cluster.features import Feature
 from flotta_cluster.term_logs import complete_since_ms
-from flotta_gateway.mirrors.replication.source_checks import Lineage, Witness, lineage_of, restarts_before_merges
-from flotta_proto.flotta.mirror_pb2 import MergedTerms, Term, TermLog
+from flotta_gateway.mirrors.replication.source_checks import Lineage, lineage_of, lineage_of_row
+from flotta_proto.flotta.mirror_pb2 import MergedTerms, Term, TermLog, Witness
+from flotta_proto.flotta.watch_pb2 import Row
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
 from flotta_storage.merge.merge_target import MergeSource, OpenMerge
 from flotta_storage.merge.merged_terms import MERGED_TERMS_MAX, WAIT_MS, NoTerms, TermCollector, add_log
@@ -24,6 +25,10 @@ LAST_REVISION = 50  # of the source
 
 def term(first_revision: int, started_ms: int, index: int, count: int) -> Term:
     return Term(first_revision=first_revision, leader_started_ms=started_ms, shard_index=index, shard_count=count)
+
+
+def witness(revision: int, time_ms: int, keys: tuple[int, int]) -> Witness:
+    return Witness(revision=revision, time_ms=time_ms, shard_index=keys[0], shard_count=keys[1])
 
 
 def log_of(index: int, count: int, *terms: tuple[int, int]) -> TermLog:
@@ -42,25 +47,40 @@ RESTARTED = merge(log_of(0, 2, (2, 100), (10, 400)), log_of(1, 2, (2, 120), (31,
 
 
 @pytest.mark.parametrize(
-    ("witness", "lineage"),
+    ("change", "lineage"),
     [
-        (Witness(30, 300, (1, 2)), Lineage.PROVEN),
-        (Witness(31, 300, (1, 2)), Lineage.BRANCHED),
-        (Witness(31, 300, (3, 4)), Lineage.BRANCHED),
-        (Witness(9, 300, (0, 2)), Lineage.PROVEN),
-        (Witness(10, 300, (0, 2)), Lineage.BRANCHED),
-        (Witness(10, 300, (1, 3)), Lineage.BRANCHED),  # its keys went to both shards
-        (Witness(9, 110, (1, 2)), Lineage.UNKNOWN),  # the absorbed shard's log does not reach back
+        (witness(30, 300, (1, 2)), Lineage.PROVEN),
+        (witness(31, 300, (1, 2)), Lineage.BRANCHED),
+        (witness(31, 300, (3, 4)), Lineage.BRANCHED),
+        (witness(9, 300, (0, 2)), Lineage.PROVEN),
+        (witness(10, 300, (0, 2)), Lineage.BRANCHED),
+        (witness(10, 300, (1, 3)), Lineage.BRANCHED),  # its keys went to both shards
+        (witness(9, 110, (1, 2)), Lineage.UNKNOWN),  # the absorbed shard's log does not reach back
     ],
 )
-def test_change_is_judged_by_the_shards_that_had_its_keys(witness: Witness, lineage: Lineage) -> None:
-    assert lineage_of(witness, RESTARTED) is lineage
+def test_change_is_judged_by_the_shards_that_had_its_keys(change: Witness, lineage: Lineage) -> None:
+    assert lineage_of(change, RESTARTED) is lineage
 
 
-def test_rows_are_judged_by_the_first_restart_of_their_shard() -> None:
-    log = merge(log_of(0, 2, (2, 100), (10, 400), (20, 500)), log_of(1, 2, (2, 100), (31, 400)))
-    assert restarts_before_merges(log, 300) == {(0, 2): 10, (1, 2): 31}
-    assert restarts_before_merges(log, 400) == {(0, 2): 20}
+def test_logs_of_merged_shards_prove_no_row() -> None:
+    """Deletions may have followed it."""
+    assert lineage_of_row(Row(version=5, update_time_ms=300), RESTARTED) is Lineage.UNKNOWN
+
+
+def test_witness_of_a_merged_shard_needs_its_log() -> None:
+    log = log_of(0, 2, (2, 100))
+    log.shard_count = 1
+    assert lineage_of(witness(9, 300, (1, 2)), log) is Lineage.UNKNOWN
+
+
+def test_witness_says_nothing_about_a_shard_with_other_keys() -> None:
+    assert lineage_of(witness(30, 300, (1, 2)), log_of(0, 2, (2, 100), (10, 400))) is Lineage.UNKNOWN
+
+
+def test_clock_that_was_ahead_in_an_answer_is_no_rollback() -> None:
+    log = log_of(0, 1, (2, 100))
+    log.time_ms = 299
+    assert lineage_of(Witness(revision=9, time_ms=300, shard_count=1, observed=True), log) is Lineage.UNKNOWN
 
 
 def test_second_merge_keeps_the_terms_of_the_first() -> None:
@@ -68,8 +88,8 @@ def test_second_merge_keeps_the_terms_of_the_first() -> None:
         merge(log_of(index, 4, (2, 100), (10, 400)), log_of(index + 2, 4, (2, 100), (20, 400))) for index in (0, 1)
     )
     log = merge(even, odd, revision=200)
-    assert lineage_of(Witness(19, 300, (3, 4)), log) is Lineage.PROVEN
-    assert lineage_of(Witness(20, 300, (3, 4)), log) is Lineage.BRANCHED
+    assert lineage_of(witness(19, 300, (3, 4)), log) is Lineage.PROVEN
+    assert lineage_of(witness(20, 300, (3, 4)), log) is Lineage.BRANCHED
 
 
 def test_merge_without_terms_ends_the_proof() -> None:

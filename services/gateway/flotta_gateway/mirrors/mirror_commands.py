@@ -263,7 +263,7 @@ class MirrorCommands:
     async def _check_source(self, mirror: LocalMirror, positions: Sequence[Progress], there: int) -> None:
         """Raise SourceDoubtful if the source's shards, of which it has `there` now, have gone back or were recovered
         unsafely since they were copied. Splits and merges keep the source's revisions, but they erase the `positions`
-        of the shards here. After that only rows are left as evidence, and those cannot show a lost deletion."""
+        of the shards here. Only their witnesses are left then, and an older storage node keeps none."""
         source_of = partial(self._parts.source.shard, mirror.of.cluster_id, mirror.of.table_id, mirror.name)
         sources = [source_of((index, there)) for index in range(there)]
         revisions = await asyncio.gather(*(source.revision() for source in sources))

@@ -43,10 +43,11 @@ from flotta_storage.merge.merge_target import (
     cancel_merge_payload,
     copy_payload,
     merge_payload,
-    merge_with_terms_payload,
+    merge_with_proofs_payload,
     start_merge_payload,
 )
 from flotta_storage.merge.merged_terms import AskPage, NoTerms, TermCollector
+from flotta_storage.merge.merged_witnesses import collect_witnesses
 from flotta_storage.mirrors.mirror_command import begin_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
@@ -226,14 +227,16 @@ class MergeLeader:
         gap = open_merge.revision - replica.applied_revision()
         if gap >= 0:
             await self._propose(replica, raise_revisions(gap + 1))
+        witnesses = await collect_witnesses(replica, open_merge, self._page)
         terms = await self._terms.collect(replica, open_merge)
         if terms is NoTerms.NOT_YET:
             return
         stamp_ms = self._upkeep_stamp_ms(replica)
-        if terms is NoTerms.NEVER:
-            payload = merge_payload(stamp_ms, open_merge.order)
+        term_logs = b"" if terms is NoTerms.NEVER else terms.SerializeToString()
+        if (term_logs or witnesses) and self._terms.is_known_to_all(replica):
+            payload = merge_with_proofs_payload(stamp_ms, open_merge.order, term_logs, witnesses)
         else:
-            payload = merge_with_terms_payload(stamp_ms, open_merge.order, terms.SerializeToString())
+            payload = merge_payload(stamp_ms, open_merge.order)
         if await self._propose(replica, payload) is MergeKind.MERGED:
             self._terms.forget(replica.group)
             self._caught_up.pop(replica.group, None)

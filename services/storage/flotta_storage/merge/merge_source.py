@@ -66,6 +66,7 @@ class SourcePage:
     time_ms: int = 0
     undrained: bool = False  # the source cannot be sealed yet
     term_log: bytes = b""  # only after the last page (`merged_terms.py`)
+    witnesses: tuple[bytes, ...] = ()  # likewise (`merged_witnesses.py`)
 
 
 def _without_arguments(name: str, version: int = VERSION) -> Callable[[int], bytes]:

@@ -20,6 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import enum
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
@@ -31,6 +32,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
+from flotta_storage.mirrors.mirror_progress import row_after_merge
 from flotta_storage.split.open_splits import DATA, DEDUP, OpenSplit, encode_open_split
 
 START_MERGE: Final = "kv.absorb"
@@ -43,7 +45,7 @@ FORMAT: Final = 1
 _encode_start_merge = command_encoder(START_MERGE, VERSION)
 _encode_copy = command_encoder(COPY, VERSION)
 _encode_merge = command_encoder(MERGE, VERSION)
-_encode_merge_with_terms = command_encoder(MERGE, 2)
+_encode_merge_with_proofs = command_encoder(MERGE, 2)
 _encode_cancel_merge = command_encoder(CANCEL_MERGE, VERSION)
 
 
@@ -137,9 +139,10 @@ def merge_payload(stamp_ms: int, order: int) -> bytes:
     return _encode_merge(stamp_ms, encode_value(order))
 
 
-def merge_with_terms_payload(stamp_ms: int, order: int, terms: bytes) -> bytes:
-    """`terms`: a serialised `MergedTerms` (`merged_terms.py`)."""
-    return _encode_merge_with_terms(stamp_ms, encode_value([order, terms]))
+def merge_with_proofs_payload(stamp_ms: int, order: int, terms: bytes, witnesses: Sequence[bytes]) -> bytes:
+    """`terms`: a serialised `MergedTerms` (`merged_terms.py`). `witnesses`: see `merged_witnesses.py`. Either may be
+    empty."""
+    return _encode_merge_with_proofs(stamp_ms, encode_value([order, terms, list(witnesses)]))
 
 
 def cancel_merge_payload(stamp_ms: int, order: int) -> bytes:
@@ -194,12 +197,17 @@ def merge(overlay: Overlay, command: Command) -> MergeKind:
     return _merge(overlay, command, decode_value(command.args))
 
 
-def merge_with_terms(overlay: Overlay, command: Command) -> MergeKind:
-    """`kv.merge@2`, which also stores the term logs of the merged shards."""
-    order, terms = decode_value(command.args)
+def merge_with_proofs(overlay: Overlay, command: Command) -> MergeKind:
+    """`kv.merge@2`, which also stores the term logs of a mirror's source, and the witnesses of a mirror."""
+    order, terms, witnesses = decode_value(command.args)
+    _, found = _read(overlay)
     kind = _merge(overlay, command, order)
-    if kind is MergeKind.MERGED:
+    if found is None or kind is not MergeKind.MERGED:
+        return kind
+    if terms:
         overlay.put(keys.MERGED_TERMS_KEY, terms)
+    if (progress := overlay.get(keys.MIRROR_KEY)) is not None:
+        overlay.put(keys.MIRROR_KEY, row_after_merge(progress, found.shard_count, witnesses))
     return kind
 
 

@@ -77,7 +77,7 @@ class TermCollector:
 
     async def collect(self, replica: Replica, open_merge: OpenMerge) -> MergedTerms | NoTerms:
         """For a merge whose sources are copied whole. The caller must propose the merge before it awaits anything."""
-        if replica.machine.kept_row(TERMS_KEY) is None or not self._is_known_to_all(replica):
+        if replica.machine.kept_row(TERMS_KEY) is None or not self.is_known_to_all(replica):
             return NoTerms.NEVER
         clock = self._parts.clock
         # A merge that another leader has finished is not forgotten here, and its deadline must not apply to the next.
@@ -93,8 +93,8 @@ class TermCollector:
         merged.revision = replica.applied_revision()
         return merged
 
-    def _is_known_to_all(self, replica: Replica) -> bool:
-        """Nodes without a replica count too, because the planner may move one there."""
+    def is_known_to_all(self, replica: Replica) -> bool:
+        """Whether `kv.merge@2` may be used. Nodes without a replica count too: the planner may move one there."""
         levels = self._parts.levels
         needed = Feature.MERGED_TERMS.level
         has_older_node = any(0 <= levels((node,)) < needed for node in self._parts.model.view.numbers)

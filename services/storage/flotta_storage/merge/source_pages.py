@@ -44,6 +44,7 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamps: St
         time_ms=stamps.of(replica),
         undrained=not replica.ledger().is_drained,
         term_log=read_term_log(replica, stamps).SerializeToString() if phase is CopyPhase.WHOLE else b"",
+        witnesses=replica.witnesses() if phase is CopyPhase.WHOLE else (),
     )
 
 
@@ -73,4 +74,5 @@ async def fetch_page(nodes: NodeClient, model: MapModel, source: MergeSource, dr
         answer.time_ms,
         answer.undrained,
         answer.term_log,
+        tuple(answer.witnesses),
     )

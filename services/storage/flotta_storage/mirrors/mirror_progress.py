@@ -7,13 +7,19 @@ mirror has ended.
 The exception is a split that follows one of the source. The row then has format 2, and also the source's split. The
 children inherit it, so the shard and each child continue where their sources began after that split. The shard need not
 wait until all replicas have made the children: meanwhile its row has format 3, and also the row that they inherit.
+
+An erased position still yields a *witness*, by which the source proves that it had all that the shard has copied.
+`kv.merge@2` stores the witnesses of all merged shards in a row of format 4, which lasts until the next step.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from flotta_cluster.term_logs import had_some_keys
+from flotta_cluster.witnesses import witness_of
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_replica.codec import decode_value, encode_value
@@ -21,6 +27,7 @@ from flotta_replica.codec import decode_value, encode_value
 FORMAT: Final = 1
 FORMAT_AT_SPLIT: Final = 2
 FORMAT_AFTER_SPLIT: Final = 3
+FORMAT_AFTER_MERGE: Final = 4
 
 
 class MirrorProgress(NamedTuple):
@@ -68,6 +75,25 @@ def encode_after_split(progress: MirrorProgress, shard_count: int, split_revisio
     return encode_value([FORMAT_AFTER_SPLIT, shard_count, *progress, [split_revision, inherited]])
 
 
+def row_after_merge(row: bytes, shard_count: int, witnesses: Sequence[bytes]) -> bytes:
+    """The row of a merge's target, which now has `shard_count`. `witnesses`: serialised."""
+    progress = decode_progress(row, shard_count)
+    if progress.ended_ms:
+        return row
+    return encode_value([FORMAT_AFTER_MERGE, shard_count, *MirrorProgress(progress.copy), list(witnesses)])
+
+
+def witnesses_in(row: bytes, shard_count: int, shard_index: int) -> list[bytes]:
+    """The serialised witnesses for all keys of a shard; empty if a merge has not kept them, or the mirror has ended."""
+    found, known_count, *fields = decode_value(row)
+    progress = decode_progress(row, known_count)
+    if shard_count % known_count or progress.ended_ms:
+        return []
+    if found == FORMAT_AFTER_MERGE:
+        return [raw for raw in fields[-1] if had_some_keys(pb.Witness.FromString(raw), shard_index, shard_count)]
+    return [witness_of(progress.to_message(), shard_index % known_count, known_count).SerializeToString()]
+
+
 def row_for_children(row: bytes, split_revision: int) -> bytes:
     """The row as it was when the shard split at this revision of its own."""
     found, *_, last = decode_value(row)
@@ -77,16 +103,17 @@ def row_for_children(row: bytes, split_revision: int) -> bytes:
 def has_followed_split(row: bytes, shard_count: int) -> bool:
     """Whether the shard got this count by following a split of its source. Earlier releases write no such row."""
     found, known_count, *_, last = decode_value(row)
-    return bool(shard_count == (last[0] if found == FORMAT_AT_SPLIT else known_count) and found != FORMAT)
+    is_of_split = found in (FORMAT_AT_SPLIT, FORMAT_AFTER_SPLIT)
+    return bool(shard_count == (last[0] if found == FORMAT_AT_SPLIT else known_count) and is_of_split)
 
 
 @lru_cache(maxsize=256)
 def decode_progress(row: bytes, shard_count: int, shard_index: int = 0) -> MirrorProgress:
     """The progress of a shard whose table has so many shards now. Only `revision` depends on `shard_index`."""
     found, known_count, *fields = decode_value(row)
-    if found not in (FORMAT, FORMAT_AT_SPLIT, FORMAT_AFTER_SPLIT):
-        raise ValueError(f"the progress of a mirror has format {found}, this build reads up to {FORMAT_AFTER_SPLIT}")
-    if found == FORMAT_AFTER_SPLIT:
+    if found not in (FORMAT, FORMAT_AT_SPLIT, FORMAT_AFTER_SPLIT, FORMAT_AFTER_MERGE):
+        raise ValueError(f"the progress of a mirror has format {found}, this build reads up to {FORMAT_AFTER_MERGE}")
+    if found in (FORMAT_AFTER_SPLIT, FORMAT_AFTER_MERGE):
         fields.pop()
     split_count, revision, child_revision = fields.pop() if found == FORMAT_AT_SPLIT else (0, 0, 0)
     progress = MirrorProgress(*fields)

@@ -15,7 +15,7 @@ from typing import Final
 
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
-from flotta_proto.flotta.mirror_pb2 import Step
+from flotta_proto.flotta.mirror_pb2 import Step, Witness
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_replica.group_time import AHEAD_MS
 from flotta_replica.registry import raise_revisions
@@ -160,6 +160,8 @@ def _progress(request: Operation, replica: Replica, revision: int = 0, *, has_sp
         return _written(request)
     message = (progress or NOTHING_COPIED).to_message()
     message.has_split = has_split
+    if message.copy and not (message.revision or message.whole or message.key):
+        message.witnesses.extend(map(Witness.FromString, replica.witnesses()))
     return replies.done(request, message.SerializeToString(), revision=max(revision, replica.applied_revision()))
 
 

@@ -21,7 +21,7 @@ from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.indexes.catalog import IndexCatalog, IndexSpec, decode_catalog
 from flotta_storage.indexes.invalid_rows import count_invalid_rows
 from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
-from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
+from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, witnesses_in
 from flotta_storage.split.open_splits import OpenSplit, decode_open_split, holds_shard
 from flotta_storage.watches.history import HISTORY_BYTES, Histories
 
@@ -91,6 +91,12 @@ class Replica:
         raw = self.machine.kept_row(MIRROR_KEY)
         state = self.state() if raw is not None else None
         return None if raw is None or state is None else decode_progress(raw, state.shard_count, state.shard_index)
+
+    def witnesses(self) -> list[bytes]:
+        """The serialised witnesses of a mirror's shard, as applied here; empty if it has none."""
+        raw = self.machine.kept_row(MIRROR_KEY)
+        state = self.state()
+        return [] if raw is None or state is None else witnesses_in(raw, state.shard_count, state.shard_index)
 
     def promoted_ms(self) -> int:
         """The group time at which the shard stopped following its source, as applied here; 0: it never had one, or

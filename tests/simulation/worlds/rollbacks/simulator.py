@@ -15,5 +15,5 @@ SIMULATOR = Simulator(
         "lost_puts": "rollbacks that lost puts",
         "lost_deletions": "rollbacks that lost only deletions",
     },
-    ("disks_from_reshards", "snapshots_installed", "crashes"),
+    ("disks_from_reshards", "reshards_before_rollbacks", "snapshots_installed", "crashes"),
 )

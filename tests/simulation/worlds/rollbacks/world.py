@@ -82,10 +82,15 @@ class RollbackWorld:
         self._until_equal()
         self._count("lost_deletions" if is_deletion else "lost_puts")
         before = self._sites.rows()
+        if stream(self._cluster.world.seed, "rollbacks/last change").random() < 0.4:
+            self._reshard()  # after a merge, the mirror knows no last change
+            self._until_equal()
+            self._count("reshards_before_rollbacks")
+        revision = max(replica.applied_revision() for node in self._cluster.storages for replica in node.table)
         self._sites.cut()
         self._restart_site(disks)
         self._finish_reshard()
-        self._pass_revision(max(row[1].version for row in before.values()) + len(KEYS))
+        self._pass_revision(revision)
         self._change_source(self._rng.randint(0, 2))
 
         def check_rows() -> None:

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Mapping
-from contextlib import aclosing
 from functools import partial
-from math import inf
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import KvCode
-from flotta_cluster.hashing import table_key_hash
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Step
 from flotta_proto.flotta.storage_pb2 import IMPORT_IDS, MIRROR, SCAN, Operation, Reply, ScanPart, ScanRange
 from flotta_proto.flotta.watch_pb2 import Row
@@ -17,7 +13,6 @@ from flotta_proto.kvdb.gateway_pb2 import STRONG, KeyValue
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
-from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.dispatch.shard_calls import PinnedCall, PinnedTable
@@ -77,36 +72,16 @@ class LocalShard:
     async def newest_row(self, end: bytes = b"") -> Row | None:
         """The row that was written last, without its value, among the keys before `end`; empty: among all. This scans
         the shard."""
-        newest: tuple[int, int, bytes, KeyValue] | None = None
-        async for page in self._pages(end):
-            for key, entry in page:
-                if newest is None or (entry.update_time_ms, entry.version) > newest[:2]:
-                    newest = (entry.update_time_ms, entry.version, key, entry)
-        return None if newest is None else row_of(newest[2], newest[3])
-
-    async def has_version_from(self, limits: Mapping[Residue, int], end: bytes) -> bool:
-        """Whether the version of a row has reached the limit for a class of keys that it belongs to. `end`: as in
-        `newest_row`. This scans the shard."""
-        counts = {count for _, count in limits}
-        lowest = min(limits.values())
-        async with aclosing(self._pages(end)) as pages:
-            async for page in pages:
-                for key, entry in page:
-                    if entry.version < lowest:
-                        continue
-                    key_hash = table_key_hash(self._table.table_id, key)
-                    if any(entry.version >= limits.get((key_hash % count, count), inf) for count in counts):
-                        return True
-        return False
-
-    async def _pages(self, end: bytes) -> AsyncGenerator[Iterable[tuple[bytes, KeyValue]], None]:
-        """The rows before `end`, without their values."""
+        newest: tuple[int, int, bytes, bytes] | None = None
         scan = ScanRange(end=end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, keys_only=True)
         while True:
             part = ScanPart.FromString((await self._ask(Operation(kind=SCAN, consistency=STRONG, scan=scan))).value)
-            yield zip(part.keys, map(KeyValue.FromString, part.entries), strict=True)
+            for key, raw in zip(part.keys, part.entries, strict=True):
+                entry = KeyValue.FromString(raw)
+                if newest is None or (entry.update_time_ms, entry.version) > newest[:2]:
+                    newest = (entry.update_time_ms, entry.version, key, raw)
             if not part.rest:
-                return
+                return None if newest is None else row_of(newest[2], KeyValue.FromString(newest[3]))
             scan.start = part.rest
 
     async def _send(self, value: bytes) -> Landed:

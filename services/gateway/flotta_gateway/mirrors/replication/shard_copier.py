@@ -26,6 +26,7 @@ from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
+from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import (
@@ -41,7 +42,13 @@ from flotta_gateway.mirrors.replication.idle_waits import WAIT_MS, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful
-from flotta_gateway.mirrors.replication.source_proofs import check_newest_row, has_branched, prove_rows, prove_takeover
+from flotta_gateway.mirrors.replication.source_proofs import (
+    check_newest_row,
+    has_branched,
+    observe_revision,
+    prove_rows,
+    prove_takeover,
+)
 from flotta_gateway.mirrors.replication.source_shard import (
     ANSWER_MS,
     CHANGES_BYTES,
@@ -128,6 +135,10 @@ class ShardCopier:
         self.stopped: SourceDoubtful | SourceHistoryGone | None = (
             None  # why it is stalled until a new copy is requested
         )
+
+    @property
+    def _keys(self) -> Residue:
+        return (self._local.index, self._source.num_shards)
 
     @property
     def is_whole(self) -> bool:
@@ -230,7 +241,7 @@ class ShardCopier:
                 self._newest = await check_source(self._source, at)
                 log = await self._terms()
             self._parts.turns.answered()
-            if has_branched(at, (self._local.index, self._source.num_shards), log):
+            if has_branched(at, self._keys, log):
                 await self._prove(at)
             elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
                 async with self._parts.copying:  # it scans the shard
@@ -328,8 +339,9 @@ class ShardCopier:
         is_last = found.ByteSize() < CHANGES_BYTES // 2 and split is None and found.newest <= found.upto
         if not is_last and self._newest <= found.upto:
             self._newest = await self._source.revision(may_have_split=True)
+        seen_ms = await observe_revision(self._source, self._keys, at, found.upto)
         self._newest, self._split = max(self._newest, found.upto), split
-        return _MirrorTurn(fold(at, found.changes, found.upto, mark=self._mark()), is_last=is_last)
+        return _MirrorTurn(fold(at, found.changes, found.upto, mark=self._mark(), seen_ms=seen_ms), is_last=is_last)
 
     async def _wait(self, revision: int) -> ShardChanges:
         if not self._has_caught_up:  # the time of a wait may be too short for a large change
@@ -365,7 +377,8 @@ class ShardCopier:
                 return _MirrorTurn(fold(at, changes, upto, mark=self._mark()))
         self._heard_ms = self._clock.monotonic_ms()
         self._newest = max(self._newest, page.revision)
-        return _MirrorTurn(fold(at, changes, upto, page, mark=self._mark()), len(page.rows))
+        seen_ms = 0 if changes else await observe_revision(self._source, self._keys, at, max(upto, page.revision))
+        return _MirrorTurn(fold(at, changes, upto, page, mark=self._mark(), seen_ms=seen_ms), len(page.rows))
 
     async def _last_change(self, revision: int) -> list[Change]:
         """The source's last change up to a revision; none if it is forgotten. A copy begins with it, because a source

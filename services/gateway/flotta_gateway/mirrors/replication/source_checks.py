@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from flotta_cluster.term_logs import all_terms, complete_since_ms, had_all_keys, had_some_keys
-from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
-from flotta_proto.flotta.watch_pb2 import Change
+from flotta_cluster.witnesses import witness_of
+from flotta_proto.flotta.mirror_pb2 import Progress, TermLog, Witness
+from flotta_proto.flotta.watch_pb2 import Change, Row
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.replication.steps import has_part
@@ -31,51 +32,47 @@ UNPROVEN: Final = (
 NOT_TAKEN_OVER: Final = f"the source has gone back to a state from before it took this table over: {_ADVICE}"
 
 
-class Witness(NamedTuple):
-    """A change that the mirror has copied. A source that had this change also had all earlier ones.
-
-    `keys`: the shard that made the change had at least these. None for a row, which may come from any of several merged
-    shards: the verdict then leaves out `restarts_before_merges`."""
-
-    revision: int
-    time_ms: int
-    keys: Residue | None = None
-
-
 class Lineage(enum.Enum):
-    PROVEN = enum.auto()  # the source's log contains the change
-    BRANCHED = enum.auto()  # the source has restarted since, from a log that ended before the change
+    PROVEN = enum.auto()  # the source's log contains the witness
+    BRANCHED = enum.auto()  # the source has restarted since, from a log that ended before it
     UNKNOWN = enum.auto()
 
 
 def lineage_of(witness: Witness, log: TermLog) -> Lineage:
-    """Decide from the term log whether the source's shard had a change.
+    """Decide from the term log whether the source's shard had a witness's revision at its time.
 
     A source can only go back by a restart. The first leader after it has started later than the lost changes were made,
     and its term begins at or before their revisions. Splits and merges never lower the revision of a key, so this holds
     for every shard that has had some of the witness's keys. Other shards have unrelated revisions.
 
     A shard's time may have been ahead of the clocks. Older disks set it back then, so a later leader seems to have
-    started earlier. But a shard that had the change is never at a time before it."""
+    started earlier. But a shard that had a change is never at a time before it."""
+    has_keys = witness.shard_count > 0
+    if not witness.time_ms or (has_keys and not had_some_keys(witness, log.shard_index, log.shard_count)):
+        return Lineage.UNKNOWN
     if 0 < log.time_ms < witness.time_ms:
-        return Lineage.BRANCHED
+        return Lineage.UNKNOWN if witness.observed else Lineage.BRANCHED
     for term in all_terms(log):
-        is_related = had_all_keys(term, log) or (witness.keys is not None and had_some_keys(term, *witness.keys))
+        had_its_keys = has_keys and had_some_keys(term, witness.shard_index, witness.shard_count)
+        is_related = had_all_keys(term, log) or had_its_keys
         if is_related and term.leader_started_ms > witness.time_ms and term.first_revision <= witness.revision:
             return Lineage.BRANCHED
+    if has_keys and not had_all_keys(witness, log) and not had_all_keys(log.merged, log):
+        return Lineage.UNKNOWN  # its shard has merged since, and the merge has kept no logs
     since_ms = complete_since_ms(log)
     return Lineage.PROVEN if since_ms is not None and since_ms <= witness.time_ms else Lineage.UNKNOWN
 
 
-def restarts_before_merges(log: TermLog, after_ms: int) -> dict[Residue, int]:
-    """For the shards that had only some of the keys, and a leader that started after a time: the first revision of such
-    a leader. A row from before that time is lost unless its version is lower."""
-    revisions: dict[Residue, int] = {}
-    for term in all_terms(log):
-        if term.leader_started_ms > after_ms and term.shard_count and not had_all_keys(term, log):
-            keys = (term.shard_index, term.shard_count)
-            revisions[keys] = min(term.first_revision, revisions.get(keys, term.first_revision))
-    return revisions
+def lineage_of_row(row: Row, log: TermLog) -> Lineage:
+    """The same for the newest row of a mirror's shard. The logs of merged shards are left out: they would prove the
+    row, but not the later deletions."""
+    own = TermLog(terms=log.terms, shard_index=log.shard_index, shard_count=log.shard_count, time_ms=log.time_ms)
+    return lineage_of(Witness(revision=row.version, time_ms=row.update_time_ms), own)
+
+
+def lineages_of(at: Progress, keys: Residue, log: TermLog) -> set[Lineage]:
+    """The verdicts on all witnesses of the mirror's shard with these keys."""
+    return {lineage_of(witness, log) for witness in at.witnesses or [witness_of(at, *keys)]}
 
 
 def why_doubtful(at: Progress, revision: int) -> str:
