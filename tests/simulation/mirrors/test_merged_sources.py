@@ -14,6 +14,7 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.core.keys import MERGED_TERMS_KEY
 from flotta_storage.merge import merged_terms
+from flotta_storage.mirrors.mirror_progress import MirrorProgress
 from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.cluster.features import withhold_feature
@@ -162,6 +163,21 @@ def test_mirror_that_knows_no_change_continues_after_restarts_and_a_merge(sites:
     sites.cut()
     sites.restart()
     overwrite_and_reshard(sites, 1)
+    sites.until_equal()
+
+
+@pytest.mark.parametrize("has_older_node", [False, True])
+def test_mirror_that_returns_to_a_shard_count_has_no_old_position(
+    sites: Sites, has_older_node: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if has_older_node:
+        withhold_feature(monkeypatch, merged_terms, Feature.MERGED_TERMS)
+    begin(sites)
+    with monkeypatch.context() as patch:
+        reshard_without_a_step(sites, 1, patch)
+        reshard_without_a_step(sites, 2, patch)
+        assert [replica.mirror_progress() for replica in mirror_shards(sites)] == [MirrorProgress(copy=1)] * 2
+    sites.put_all(b"tuesday")
     sites.until_equal()
 
 

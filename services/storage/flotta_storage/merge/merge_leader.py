@@ -21,6 +21,7 @@ from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
 from flotta_consensus.api import Committed
 from flotta_consensus.groups import Groups
+from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_replica.registry import raise_revisions
 from flotta_runtime.logging import get_logger
 
@@ -48,7 +49,7 @@ from flotta_storage.merge.merge_target import (
 )
 from flotta_storage.merge.merged_terms import AskPage, NoTerms, TermCollector
 from flotta_storage.merge.merged_witnesses import collect_witnesses
-from flotta_storage.mirrors.mirror_command import begin_payload
+from flotta_storage.mirrors.mirror_command import begin_payload, mirror_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
 
@@ -233,11 +234,14 @@ class MergeLeader:
             return
         stamp_ms = self._upkeep_stamp_ms(replica)
         term_logs = b"" if terms is NoTerms.NEVER else terms.SerializeToString()
-        if (term_logs or witnesses) and self._terms.is_known_to_all(replica):
+        has_proofs = bool(term_logs or witnesses) and self._terms.is_known_to_all(replica)
+        if has_proofs:
             payload = merge_with_proofs_payload(stamp_ms, open_merge.order, term_logs, witnesses)
         else:
             payload = merge_payload(stamp_ms, open_merge.order)
         if await self._propose(replica, payload) is MergeKind.MERGED:
+            if not has_proofs:
+                await self._erase_position(replica)
             self._terms.forget(replica.group)
             self._caught_up.pop(replica.group, None)
             self._draining.discard(replica.group)
@@ -245,3 +249,13 @@ class MergeLeader:
                 self._differences_ms.pop((source.group, source.token), None)
             self._log.info("shards merged", shard=replica.shard_id, shard_count=open_merge.shard_count)
             self._on_change()
+
+    async def _erase_position(self, replica: Replica) -> None:
+        """`kv.merge@1` leaves a mirror's position in its row, where it would count again at its old shard count, even
+        for a child with other keys. Every release knows this step."""
+        progress = replica.mirror_progress()
+        state = replica.state()
+        if progress is None or state is None or not progress.copy or progress.ended_ms:
+            return
+        step = Step(before=progress.to_message(), after=Progress(copy=progress.copy))
+        await self._propose(replica, mirror_payload(NO_STAMP, state.epoch, step.SerializeToString()))

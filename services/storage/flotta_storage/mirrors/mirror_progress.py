@@ -2,7 +2,7 @@
 
 The row also has the number of shards that the table had. After a split or a merge the shard has other keys, of which
 the old progress says nothing. So it then counts as a shard of this copy into which nothing was copied yet, unless the
-mirror has ended.
+mirror has ended. A merge also overwrites the position, because the table may return to that number without a step.
 
 The exception is a split that follows one of the source. The row then has format 2, and also the source's split. The
 children inherit it, so the shard and each child continue where their sources began after that split. The shard need not

@@ -123,7 +123,6 @@ class RollbackWorld:
         disks = self._sites.disks()
         self._finish_reshard()
         if self._rng.random() < 0.5:
-            self._until_equal()
             self._reshard()
         return disks
 
