@@ -21,6 +21,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from flotta_runtime.errors import OperatorError
+
 from flotta_consensus.api import Failpoints, NoFailpoints
 from flotta_consensus.core.starts import Start, StartError, make_start
 from flotta_consensus.durable_files import DISK, SmallFiles, make_directory, replace_file
@@ -35,7 +37,7 @@ _FORMAT = 1
 _NODE_ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$")
 
 
-class IdentityError(Exception):
+class IdentityError(OperatorError):
     """A data directory cannot be used, or the identity of a peer is refused. The text is a sentence for an operator."""
 
 

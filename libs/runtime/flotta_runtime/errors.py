@@ -6,7 +6,12 @@ Invariant: `InvariantError` is not an `Exception`, so that no `except Exception`
 from __future__ import annotations
 
 
-class StartupError(Exception):
+class OperatorError(Exception):
+    """Its text is a sentence for operators, which `flotta status` may show to anybody. It has no secret and no user
+    data, except where it quotes its `__cause__`: `process/exit_reasons.py` removes such a quotation."""
+
+
+class StartupError(OperatorError):
     """The process cannot start. `run.py` prints the text, one sentence for the operator, and exits with code 1."""
 
 

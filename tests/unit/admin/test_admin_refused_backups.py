@@ -16,3 +16,4 @@ async def test_unusable_directory_is_reported_unless_it_is_mistyped(tmp_path, nu
     with mock.patch.object(Path, "stat", side_effect=OSError(number, "the reason")), pytest.raises(InvalidArgument):
         await copier.begin_backup("daily")
     assert ("the reason" in copier.refusal) == is_reported
+    assert "daily" not in copier.refusal

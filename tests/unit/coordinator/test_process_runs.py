@@ -105,3 +105,13 @@ def test_failed_backup_is_a_problem_until_another_succeeds():
 
     assert subjects("DONE", "FAILED", "CANCELLED", "RUNNING") == ["2"]
     assert subjects("FAILED", "DONE") == subjects("CANCELLED") == subjects("FAILED", now_ms=SHOWN_MS) == []
+
+
+def test_failed_backup_shows_only_the_system_error():
+    outcome = "No space left on device: key b'card-4711'"
+    failed = Operation(7, OperationKind.BACKUP, "/acme", "", 0, 0, OperationStatus.FAILED, outcome=outcome)
+    (finding,) = failed_backups([failed], 0)
+    assert finding.text == (
+        "the newest backup (operation 7) failed (No space left on device): see `flotta operations` for the cause, "
+        "and take another backup"
+    )

@@ -1,12 +1,16 @@
 """What a process says about its limits and its exit, and what it keeps to itself."""
 
+import errno
+
 import pytest
+from flotta_consensus.identity import IdentityError
 from flotta_runtime.config.settings_load import parse_args
 from flotta_runtime.errors import InvariantError, StartupError
 from flotta_runtime.process.exit_reasons import REASON_CHARS_MAX, exit_reason
 from flotta_runtime.process.limit_findings import CpuQuota, PortUsage, ResourceSample, Usage, limit_findings
 from flotta_runtime.process.resources import cpu_quotas
 from flotta_runtime.process.tasks import TaskFailed
+from flotta_storage.calls import functions
 from flotta_storage.settings import StorageSettings
 
 
@@ -58,6 +62,38 @@ def test_exit_reason_has_no_user_data_or_secret():
     assert exit_reason(InvariantError("row b'card-4711' is missing")) == "InvariantError; its log has the details"
     assert exit_reason(TaskFailed("hello", StartupError("hunter2 is refused")), ["", "hunter2"]) == "*** is refused"
     assert exit_reason(StartupError("\udcff" * 5_000)) == "?" * REASON_CHARS_MAX
+
+
+def test_error_of_a_users_module_is_not_published(tmp_path, monkeypatch):
+    (tmp_path / "leaky_functions.py").write_text("raise RuntimeError('bad password hunter2')")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(StartupError, match="hunter2") as refused:
+        functions.load("leaky_functions", 100)
+    expected = "functions: leaky_functions cannot be imported: RuntimeError; its log has the details"
+    assert exit_reason(refused.value) == expected
+
+
+@pytest.mark.parametrize(
+    ("form", "cause", "expected"),
+    [
+        ("{}; retry", ValueError("hunter2"), "ValueError; its log has the details"),
+        ("{!r}", KeyError("hunter2"), "KeyError; its log has the details"),
+        ("{.strerror}", OSError(errno.EIO, "hunter2: Broken pipe"), "OSError (Broken pipe); its log has the details"),
+        ("{.strerror}; retry", OSError(errno.EPIPE, "Broken pipe", "hunter2"), "Broken pipe; retry"),
+        ("retry", ValueError("hunter2"), "retry"),
+    ],
+)
+def test_quoted_error_is_reduced_at_any_depth(form, cause, expected):
+    inner = IdentityError("rows: " + form.format(cause))
+    inner.__cause__ = cause
+    outer = StartupError(str(inner))
+    outer.__cause__ = inner
+    assert exit_reason(outer) == f"rows: {expected}"
+
+
+def test_credentials_in_urls_are_masked():
+    error = StartupError("postgres://u:hun/t@er2@db/x and https://s3/b?Signature=hunter2 fail")
+    assert exit_reason(error) == "postgres://***@db/x and https://s3/b?*** fail"
 
 
 @pytest.mark.parametrize(

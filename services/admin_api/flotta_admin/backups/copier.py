@@ -138,7 +138,8 @@ class Copier:
             path = await self._new_path(directory)
         except InvalidArgument as error:
             if isinstance(error.__cause__, OSError) and error.__cause__.errno not in MISTYPED_PATH:
-                self.refusal = f"the newest backup could not begin: {error.message}; fix that, and take another"
+                cause = f"its directory cannot be used ({error.__cause__.strerror})"
+                self.refusal = f"the newest backup could not begin: {cause}; fix that, and take another"
             raise
         self.refusal = ""
         if tables is not None:

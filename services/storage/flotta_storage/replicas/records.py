@@ -13,6 +13,7 @@ from typing import Any
 
 from flotta_replica.api import Engine
 from flotta_replica.codec import decode_value, encode_value
+from flotta_runtime.errors import OperatorError
 
 from flotta_storage.core.limits import TableRule
 from flotta_storage.core.replica_decisions import LocalReplica, LocalState, Origin
@@ -29,7 +30,7 @@ _REPLICA = b"replica/"
 _TOMBSTONE = b"tombstone/"
 
 
-class RecordsError(Exception):
+class RecordsError(OperatorError):
     """The records are missing, of another node, or in a format that this release does not know."""
 
 

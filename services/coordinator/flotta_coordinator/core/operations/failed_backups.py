@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from flotta_cluster.health.findings import BACKUP_FAILED, ClusterFinding
+from flotta_cluster.health.public_text import system_error_note
 
 from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
 
@@ -18,8 +19,9 @@ def failed_backups(operations: Iterable[Operation], now_ms: int) -> Iterator[Clu
     ended = (one for one in operations if one.kind is OperationKind.BACKUP and one.status in outcomes)
     newest = max(ended, key=lambda operation: operation.number, default=None)
     if newest is not None and newest.status is OperationStatus.FAILED and now_ms - newest.ended_ms < SHOWN_MS:
+        # The directory and the outcome are only for callers who may list operations.
         text = (
-            f"the newest backup, to {newest.subject} (operation {newest.number}), failed: {newest.outcome}; fix the "
-            "cause, and take another backup"
+            f"the newest backup (operation {newest.number}) failed{system_error_note(newest.outcome)}: see "
+            "`flotta operations` for the cause, and take another backup"
         )
         yield ClusterFinding(BACKUP_FAILED, str(newest.number), text)
