@@ -18,6 +18,8 @@ MIRROR_TOKEN_REJECTED: Final = "mirror-token-rejected"
 ARCHIVE_FAILING: Final = "archive-failing"
 MIRROR_OPEN: Final = "mirror-open"
 MIRROR_STOPPED: Final = "mirror-stopped"
+REJECTION_KINDS: Final = frozenset({CERTIFICATE_REJECTED, TOKEN_KEYS_REJECTED, MIRROR_TOKEN_REJECTED})
+"""A process with such a notice would not work after a restart."""
 
 REASON_CHARS_MAX: Final = 500  # the coordinators refuse an announcement with a notice of over 1,000 characters
 

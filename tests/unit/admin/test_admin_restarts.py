@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_machine, of_node
 from flotta_admin.operations.restarts import may_restart
 from flotta_cluster.errors import NotFound
-from flotta_proto.flotta.gateways_pb2 import GatewayList
+from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
+from flotta_proto.flotta.storage_pb2 import CaughtUpResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 
@@ -115,8 +118,41 @@ def test_coordinators_keep_their_quorum() -> None:
 
 
 def test_a_gateway_may_restart_if_there_is_another() -> None:
-    assert of_gateway(["h:1", "h:2"], "h:1") == Verdict()
-    assert "only gateway" in of_gateway(["h:1"], "h:1").remarks[0]
+    assert of_gateway([Gateway(address="h:1"), Gateway(address="h:2")], "h:1") == Verdict()
+    assert "only gateway" in of_gateway([Gateway(address="h:1")], "h:1").remarks[0]
+
+
+@pytest.mark.parametrize("kind", ["certificate-rejected", "token-keys-rejected", "mirror-token-rejected"])
+def test_process_that_would_not_start_may_not_restart(kind: str) -> None:
+    notices = [pb.NodeNotice(kind="certificate-is-short", text="short"), pb.NodeNotice(kind=kind, text="wrong file")]
+    state = state_of(3)
+    state.nodes["node-1"].detail.notices.extend(notices)
+    behind: dict[str, dict[str, str]] = {"node-2": {}, "node-3": {}}
+    assert of_node(state, "node-1", behind, []).reasons == ["wrong file"]
+    assert of_machine(state, ["node-1"], behind, []).reasons == ["wrong file"]
+    assert of_node(state, "node-2", {"node-1": {}, "node-3": {}}, []) == Verdict()
+    coordinators = surveys("c1", "c2", "c3")
+    coordinators["c1"].notices.extend(notices)
+    assert of_coordinator(coordinators, "c1").reasons == ["wrong file"]
+    assert of_coordinator(coordinators, "c2") == Verdict()
+    gateways = [Gateway(address="h:1", notices=notices), Gateway(address="h:2")]
+    assert of_gateway(gateways, "h:1").reasons == ["wrong file"]
+    assert of_gateway(gateways, "h:2") == Verdict()
+
+
+async def test_hung_disk_of_a_peer_is_named() -> None:
+    state = state_of(3)
+    state.nodes["node-3"].detail.notices.add(kind="log-sync-hangs", text="node-3: the disk hangs")
+    cluster = mock.AsyncMock()
+    cluster.state_with_notices.return_value = state
+    cluster.operations.return_value.jobs = []
+    cluster.caught_up.return_value = CaughtUpResponse()
+    assert (await may_restart(cluster, cluster, cluster, "node-1")).reasons == ["shard-0: node-3: the disk hangs"]
+    assert (await may_restart(cluster, cluster, cluster, "node-3")).may_restart
+    coordinators = surveys("c1", "c2", "c3")
+    coordinators["c3"].notices.add(kind="log-sync-hangs", text="c3: the disk hangs")
+    assert of_coordinator(coordinators, "c1").reasons == ["c3: the disk hangs"]
+    assert of_coordinator(coordinators, "c3") == Verdict()
 
 
 class NewLeader:

@@ -11,12 +11,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flotta_cluster.hashing import table_of
+from flotta_cluster.health.findings import STALLED_KINDS
 from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import PLANNER, name_some
 from flotta_proto.flotta import operator_pb2
+from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_runtime.notice_kinds import DISK_NEARLY_FULL
+from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, REJECTION_KINDS
 
 from flotta_admin.operations.surviving_coordinator import completeness
 
@@ -34,6 +36,16 @@ class Verdict:
 
     reasons: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
+
+
+def stall_reason(notices: Iterable[pb.NodeNotice]) -> str:
+    """Why a process cannot take part in a quorum although it responds; empty if it can."""
+    return next((notice.text for notice in notices if notice.kind in STALLED_KINDS), "")
+
+
+def _start_obstacles(notices: Iterable[pb.NodeNotice]) -> list[str]:
+    """Why a process would not come back."""
+    return [notice.text for notice in notices if notice.kind in REJECTION_KINDS]
 
 
 def neighbours(state: pb.ClusterState, *node_ids: str) -> dict[str, list[str]]:
@@ -57,7 +69,8 @@ def of_node(
 ) -> Verdict:
     """The verdict for a storage node. `behind`: what the replicas on its neighbours lack. A neighbour whose replicas
     lack nothing has an empty entry; one without an entry counts as away."""
-    verdict = Verdict([f"{other}: {lacking['']}" for other, lacking in sorted(behind.items()) if "" in lacking])
+    verdict = Verdict(_start_obstacles(state.nodes[node_id].detail.notices))
+    verdict.reasons += [f"{other}: {lacking['']}" for other, lacking in sorted(behind.items()) if "" in lacking]
     able = sum(node.status == pb.ALIVE and node.detail.placeable for node in state.nodes.values())
     wanted = {table.table_id: min(table.replication_factor, able) for table in tables_of(state)}
     full = {name for name, node in state.nodes.items() if _is_nearly_full(node)}
@@ -145,27 +158,34 @@ def of_coordinator(surveys: Mapping[str, RosterSurvey], node_id: str) -> Verdict
     newest = max(survey.applied_index for survey in surveys.values())
     there = {name for name, one in surveys.items() if one.leader_id and one.applied_index + LAG_MAX >= newest}
     others = [name for name in voters if name != node_id]
-    verdict = Verdict()
+    stalls = {name: stall_reason(survey.notices) for name, survey in surveys.items()}
+    there = {name for name in there if not stalls[name]}
+    verdict = Verdict(_start_obstacles(surveys[node_id].notices if node_id in surveys else ()))
     if len(others) < 2:
         verdict.remarks.append(
             f"while {node_id} is down, clients are served, but no shard is repaired and no table is created or changed"
         )
-        verdict.reasons += [f"{name} is not responding or has not caught up" for name in others if name not in there]
+        missing = [name for name in others if name not in there]
+        verdict.reasons += [stalls.get(name) or f"{name} is not responding or has not caught up" for name in missing]
     elif sum(name in there for name in others) <= len(voters) // 2:
         missing = [name for name in others if name not in there]
-        verdict.reasons.append(
-            f"{name_some(missing)}: not responding or not caught up, so the others would have no quorum"
-        )
+        verdict.reasons += [stalls[name] for name in missing if stalls.get(name)]
+        if late := [name for name in missing if not stalls.get(name)]:
+            verdict.reasons.append(
+                f"{name_some(late)}: not responding or not caught up, so the others would have no quorum"
+            )
     return verdict
 
 
-def of_gateway(addresses: Collection[str], address: str) -> Verdict:
+def of_gateway(gateways: Collection[Gateway], address: str) -> Verdict:
     """The verdict for a gateway: it can be restarted once it is known. If it is the only one, there is a remark."""
-    if address not in addresses:
+    named = [gateway for gateway in gateways if gateway.address == address]
+    if not named:
         return Verdict(reasons=["the coordinators have a new leader, which has not heard from this gateway yet"])
-    if set(addresses) - {address}:
-        return Verdict()
-    return Verdict(remarks=["it is the only gateway, so no client is served while it is down"])
+    verdict = Verdict(_start_obstacles(notice for gateway in named for notice in gateway.notices))
+    if len(named) == len(gateways):
+        verdict.remarks.append("it is the only gateway, so no client is served while it is down")
+    return verdict
 
 
 def _nodes(replicas: Iterable[pb.ReplicaRef]) -> list[str]:

@@ -1,5 +1,6 @@
 """Whether a process can be restarted now. For a storage node, the nodes that share shards with it are asked, and for a
-coordinator, the other coordinators. A gateway can be restarted once the coordinators know it.
+coordinator, the other coordinators. A gateway can be restarted once the coordinators know it. No process
+can while it has rejected a file that its next start needs.
 
 The shard map alone is not enough: a node that restarted a second ago is ALIVE there, though its replicas still lack
 entries.
@@ -48,7 +49,7 @@ async def may_restart(
     listed = await coordinators.gateways()
     gateways = [one.address for one in listed.gateways]
     if name in gateways or (listed.incomplete and _is_address(name)):
-        return _answer(name, "gateway", rules.of_gateway(gateways, name))
+        return _answer(name, "gateway", rules.of_gateway(listed.gateways, name))
     names = [*sorted(state.nodes), *sorted(surveys), *sorted(set(gateways)), *sorted(set(machines.values()))]
     known = ", ".join(names[:12])
     raise NotFound(f"there is no process {name[:128]!r}; choose one of {known}")
@@ -68,6 +69,8 @@ async def _behind(
         return {"": "it is not on the map"}
     if node.status != coordinator_pb2.ALIVE:
         return {"": f"it is {coordinator_pb2.NodeStatus.Name(node.status)}"}
+    if stall := rules.stall_reason(node.detail.notices):
+        return dict.fromkeys(shard_ids, stall)
     answer = await orders.caught_up(node.address, shard_ids)
     if isinstance(answer, str):
         return {"": f"it is not responding: {answer}"}

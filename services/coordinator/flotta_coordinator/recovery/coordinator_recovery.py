@@ -70,6 +70,8 @@ class QuorumRecovery:
         identity = self._self()
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
         answer = pb.RosterSurvey(identity=identity, peers=peers)
+        for notice in member.notices():
+            answer.notices.add(kind=notice.kind, text=notice.text)
         status = await self.status()
         if self._host is None or status is None:
             return answer
