@@ -73,6 +73,35 @@ def test_run_without_an_end_is_a_crash_at_the_next_start():
     assert finding.text.endswith("killed while it was starting, without reporting an error")
 
 
+def test_duplicates_of_a_live_process_are_no_crash_loop():
+    reports = Reports().send("STARTING", "RUNNING", "STARTING")
+    assert reports.kinds(running=["n"]) == []
+    reports.send("FAILED", *["STARTING", "FAILED"] * 2, error="locked")
+    (finding,) = reports.findings(running=["n"])
+    assert not finding.is_problem
+    assert "is running, but a process with its name failed: 3 failures in" in finding.text
+    assert reports.kinds(DOWN) == [("process-failing", True)]
+    assert reports.send("RUNNING", run_id="1").kinds() == []
+
+
+def test_duplicates_are_no_crash_loop_for_a_restarted_coordinator():
+    reports = Reports().send(*["STARTING", "FAILED"] * 3)
+    assert reports.kinds(running=["n"]) == [("process-exited", False)]
+
+
+def test_withdrawn_crash_leaves_earlier_failures():
+    reports = Reports().send("STARTING", "FAILED", "STARTING", "RUNNING", error="disk")
+    reports.send("STARTING", "FAILED", error="locked")
+    (finding,) = reports.send("RUNNING", run_id="2").findings(running=["n"])
+    assert finding.text == "node n was restarted after it failed: 5 s ago, it exited with: disk"
+
+
+def test_crash_loop_is_a_problem_although_each_run_is_heard():
+    assert Reports().send(*["STARTING", "RUNNING", "FAILED"] * 3).kinds(running=["n"]) == [("process-failing", True)]
+    killed = Reports().send(*["STARTING", "RUNNING"] * 4, "STARTING")
+    assert killed.kinds(running=["n"]) == [("process-failing", True)]
+
+
 def test_late_report_does_not_undo_an_exit():
     reports = Reports().send("STARTING", "STOPPED", "RUNNING", "FAILED")
     assert reports.kinds(DOWN) == [("process-stopped", False)]

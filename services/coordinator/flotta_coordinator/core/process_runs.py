@@ -1,15 +1,16 @@
 """What each coordinator remembers of the starts, exits and limits that processes report. Pure.
 
 A process that crashes or is killed reports nothing. That shows at its next start, because the previous run has no end.
+A duplicate that is started next to a live process looks the same, until heartbeats or a report of that one disprove it.
 An exit alone is never a problem: a member that is down has its own finding, and other processes may be meant to go.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_cluster.health.findings import (
     PROCESS_EXITED,
@@ -34,20 +35,35 @@ Down = Mapping[str, int | None]
 """The storage nodes and coordinators that are down, by name, each with its time without heartbeats if known."""
 
 
+class _Failure(NamedTuple):
+    time_ms: int
+    text: str
+    presumed_run: str | None = None  # the run that is presumed to have crashed; None: the failure was reported
+
+
+class _LiveRun(NamedTuple):
+    run_id: str | None  # None: this coordinator has seen no run get past its start
+    reported_ms: int
+
+
 @dataclass(slots=True)
 class _Process:
     report: ProcessReport
     reported_ms: int
     origin: str
-    failures_ms: deque[int] = field(default_factory=lambda: deque(maxlen=FAILURES_MAX))
-    last_failure: str = ""
+    failures: deque[_Failure] = field(default_factory=lambda: deque(maxlen=FAILURES_MAX))
+    live_run: _LiveRun | None = _LiveRun(None, -1)  # the last run that got past its start; None: it reported its end
 
-    def add_failure(self, text: str, now_ms: int) -> None:
-        self.failures_ms.append(now_ms)
-        self.last_failure = text
+    def withdraw_crash(self, run_id: str) -> None:
+        """That run has not crashed, so the failures since then were those of duplicates."""
+        while any(failure.presumed_run == run_id for failure in self.failures):
+            self.failures.pop()
 
-    def recent_failures(self, now_ms: int) -> int:
-        return sum(now_ms - failed_ms < RECENT_MS for failed_ms in self.failures_ms)
+    def track_live_run(self, report: ProcessReport, now_ms: int) -> None:
+        if report.stage == ProcessReport.RUNNING:
+            self.live_run = _LiveRun(report.run_id, now_ms)
+        elif report.stage >= ProcessReport.STOPPED and self.live_run and self.live_run.run_id == report.run_id:
+            self.live_run = None
 
 
 class ProcessRuns:
@@ -65,11 +81,14 @@ class ProcessRuns:
             if report.stage < process.report.stage or process.report.stage >= ProcessReport.STOPPED:
                 return  # overtaken by a later report
         elif report.stage == ProcessReport.STARTING and process.report.stage < ProcessReport.STOPPED:
-            process.add_failure(_describe_crash(process.report, report), now_ms)
+            process.failures.append(_Failure(now_ms, _describe_crash(process.report, report), process.report.run_id))
+        elif report.stage != ProcessReport.STARTING:
+            process.withdraw_crash(report.run_id)
         if report.stage == ProcessReport.FAILED:
-            process.add_failure(f"it exited with: {report.error}", now_ms)
+            process.failures.append(_Failure(now_ms, f"it exited with: {report.error}"))
         elif report.stage == ProcessReport.STOPPED:
-            process.failures_ms.clear()
+            process.failures.clear()
+        process.track_live_run(report, now_ms)
         process.report = report
         process.reported_ms = now_ms
         process.origin = origin
@@ -91,16 +110,19 @@ class ProcessRuns:
             if name in down and not limits:
                 findings += _of_absence(process, down[name], now_ms)
             is_last_word = name in down and process.report.stage != ProcessReport.RUNNING
-            if process.recent_failures(now_ms) or (is_last_word and process.failures_ms):
-                findings.append(_of_failures(process, now_ms, is_heard=name in running))
+            recent = [failure for failure in process.failures if now_ms - failure.time_ms < RECENT_MS]
+            if name in running:
+                findings += _of_heard(process, recent, now_ms)
+            elif recent or (is_last_word and process.failures):
+                findings.append(_of_failures(process, process.failures, now_ms))
         return sorted(findings, key=lambda finding: not finding.is_problem)[:FINDINGS_MAX]
 
     def exits_of(self, names: Collection[str], now_ms: int) -> list[ClusterFinding]:
         """The last failures of those of these processes that have not run since."""
         processes = (self._processes[name] for name in names if name in self._processes)
-        failed = (process for process in processes if process.failures_ms)
+        failed = (process for process in processes if process.failures)
         return [
-            _of_failures(process, now_ms, is_heard=False)
+            _of_failures(process, process.failures, now_ms)
             for process in failed
             if process.report.stage != ProcessReport.RUNNING
         ]
@@ -118,21 +140,43 @@ def _describe_limits(report: ProcessReport) -> str:
     return f"; its memory is limited to {report.memory_limits}, which may be too little" if report.memory_limits else ""
 
 
-def _of_failures(process: _Process, now_ms: int, *, is_heard: bool) -> ClusterFinding:
+def _of_heard(process: _Process, failures: Sequence[_Failure], now_ms: int) -> Iterator[ClusterFinding]:
+    """A process whose heartbeats arrive. If no later run got past its start, they are those of the live run."""
     report = process.report
-    recent = process.recent_failures(now_ms)
-    silent_ms = now_ms - process.reported_ms
-    tally = f"{count(recent, 'failure')} in {duration(RECENT_MS)}; " if recent > 1 else ""
-    last = f"{tally}{duration(now_ms - process.failures_ms[-1])} ago, {process.last_failure}"
+    others: Sequence[_Failure] = ()
+    if (live := process.live_run) is not None:
+        failures = [
+            failure for failure in failures if failure.presumed_run is None or failure.presumed_run != live.run_id
+        ]
+        others = [failure for failure in failures if failure.time_ms > live.reported_ms]
+    elif now_ms - process.reported_ms >= NOTICED_MS:  # an earlier release runs now
+        others = failures
+    if others:
+        text = f"{report.role} {report.name} is running, but a process with its name failed: {_tally(others, now_ms)}"
+        yield ClusterFinding(PROCESS_EXITED, report.name, text, False)
+    elif failures:
+        yield _of_failures(process, failures, now_ms)
+
+
+def _of_failures(process: _Process, failures: Sequence[_Failure], now_ms: int) -> ClusterFinding:
+    report = process.report
+    tally = _tally(failures, now_ms)
     who = f"{report.role} {report.name}"
     if report.stage == ProcessReport.RUNNING:
-        return ClusterFinding(PROCESS_EXITED, report.name, f"{who} was restarted after it failed: {last}", False)
-    if is_heard and silent_ms >= NOTICED_MS:  # a duplicate has failed, or an earlier release runs now
-        text = f"{who} is running, but a process with its name failed: {last}"
-        return ClusterFinding(PROCESS_EXITED, report.name, text, False)
-    if recent >= LOOP_FAILURES and silent_ms < LOOP_PAUSE_MS:
-        return ClusterFinding(PROCESS_FAILING, report.name, f"{who} keeps failing and restarting: {last}")
-    return ClusterFinding(PROCESS_EXITED, report.name, f"{who} failed: {last}", False)
+        return ClusterFinding(PROCESS_EXITED, report.name, f"{who} was restarted after it failed: {tally}", False)
+    if _count_recent(failures, now_ms) >= LOOP_FAILURES and now_ms - process.reported_ms < LOOP_PAUSE_MS:
+        return ClusterFinding(PROCESS_FAILING, report.name, f"{who} keeps failing and restarting: {tally}")
+    return ClusterFinding(PROCESS_EXITED, report.name, f"{who} failed: {tally}", False)
+
+
+def _count_recent(failures: Sequence[_Failure], now_ms: int) -> int:
+    return sum(now_ms - failure.time_ms < RECENT_MS for failure in failures)
+
+
+def _tally(failures: Sequence[_Failure], now_ms: int) -> str:
+    recent = _count_recent(failures, now_ms)
+    last = f"{duration(now_ms - failures[-1].time_ms)} ago, {failures[-1].text}"
+    return f"{count(recent, 'failure')} in {duration(RECENT_MS)}; {last}" if recent > 1 else last
 
 
 def _of_absence(process: _Process, silent_ms: int | None, now_ms: int) -> Iterator[ClusterFinding]:
@@ -149,7 +193,7 @@ def _of_absence(process: _Process, silent_ms: int | None, now_ms: int) -> Iterat
             f"off; its last report came from {process.origin}"
         )
         yield ClusterFinding(PROCESS_SILENT, report.name, text, False)
-    elif report.stage == ProcessReport.STARTING and not process.failures_ms:
+    elif report.stage == ProcessReport.STARTING and not process.failures:
         text = f"{who} began to start {age} ago, and has not reported since{_describe_limits(report)}"
         yield ClusterFinding(PROCESS_SILENT, report.name, text, False)
 
