@@ -7,13 +7,21 @@ from unittest import mock
 import pytest
 from flotta_admin.backups.copier import Copier
 from flotta_cluster.errors import InvalidArgument
-from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_FAILED_SHOWN_MS, finding_of_notice
 
 
 @pytest.mark.parametrize(("number", "is_reported"), [(errno.EACCES, True), (errno.EIO, True), (errno.ENOTDIR, False)])
 async def test_unusable_directory_is_reported_unless_it_is_mistyped(tmp_path, number, is_reported):
-    copier = Copier(mock.Mock(), mock.Mock(), SYSTEM_CLOCK, tmp_path)
+    clock = mock.Mock()
+    clock.monotonic_ms.return_value = 2 * BACKUP_FAILED_SHOWN_MS
+    copier = Copier(mock.Mock(), mock.Mock(), clock, tmp_path)
     with mock.patch.object(Path, "stat", side_effect=OSError(number, "the reason")), pytest.raises(InvalidArgument):
         await copier.begin_backup("daily")
     assert ("the reason" in copier.refusal) == is_reported
     assert "daily" not in copier.refusal
+    clock.monotonic_ms.return_value += BACKUP_FAILED_SHOWN_MS
+    assert copier.refusal == ""
+
+
+def test_refusal_is_no_problem():
+    assert not finding_of_notice(BACKUP_FAILED, "admin:1", "refused").is_problem

@@ -1,7 +1,8 @@
 """What the coordinators conclude from the starts, exits and limits that processes report, and from failed backups."""
 
+from flotta_cluster.health.findings import BACKUP_FAILED_SHOWN_MS
 from flotta_coordinator.core import process_runs
-from flotta_coordinator.core.operations.failed_backups import SHOWN_MS, failed_backups
+from flotta_coordinator.core.operations.failed_backups import failed_backups
 from flotta_coordinator.core.process_runs import ProcessRuns
 from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
@@ -124,16 +125,18 @@ def test_memory_and_findings_are_bounded():
     assert len(reports.findings()) == process_runs.FINDINGS_MAX
 
 
-def test_failed_backup_is_a_problem_until_another_succeeds():
+def test_failed_backup_is_a_note_until_another_succeeds():
     def subjects(*statuses, now_ms=0):
         operations = [
             Operation(number, OperationKind.BACKUP, "/b", "", 0, 0, OperationStatus[status])
             for number, status in enumerate(statuses, 1)
         ]
-        return [finding.subject for finding in failed_backups(operations, now_ms) if finding.is_problem]
+        return [finding.subject for finding in failed_backups(operations, now_ms) if not finding.is_problem]
 
     assert subjects("DONE", "FAILED", "CANCELLED", "RUNNING") == ["2"]
-    assert subjects("FAILED", "DONE") == subjects("CANCELLED") == subjects("FAILED", now_ms=SHOWN_MS) == []
+    assert (
+        subjects("FAILED", "DONE") == subjects("CANCELLED") == subjects("FAILED", now_ms=BACKUP_FAILED_SHOWN_MS) == []
+    )
 
 
 def test_failed_backup_shows_only_the_system_error():

@@ -37,6 +37,8 @@ PROCESS_STOPPED: Final = "process-stopped"
 PROCESS_SILENT: Final = "process-silent"
 """A member that is down has reported no exit."""
 BACKUP_FAILED: Final = "backup-failed"
+"""The newest backup failed. Only advice: it may have been a one-off, and the alerts watch the age of backups."""
+BACKUP_FAILED_SHOWN_MS: Final = 7 * 86_400_000  # the cluster may take no more backups
 DISK_NEARLY_FULL: Final = "disk-nearly-full"
 NODE_TLS_MISMATCH: Final = "node-tls-mismatch"
 """While TLS is being turned on or off, other processes cannot reach a node, now or in the next round."""
@@ -77,8 +79,8 @@ REPLICAS_DIFFER: Final = "replicas-differ"
 """The background check found different replicas, or an index that does not match its rows."""
 CHECK_OVERDUE: Final = "check-overdue"
 INDEX_INVALID_ROWS: Final = "index-invalid-rows"
-ADVICE_KINDS: Final = frozenset({GROWTH_WAITS, TABLE_LARGE, INDEX_INVALID_ROWS})
-"""Kinds of the coordinators' notes that they list as advice."""
+ADVICE_KINDS: Final = frozenset({GROWTH_WAITS, TABLE_LARGE, INDEX_INVALID_ROWS, BACKUP_FAILED})
+"""Kinds of notes and notices that the coordinators list as advice."""
 HARMLESS_KINDS: Final = ADVICE_KINDS.union(
     {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED},
     {BACKUP_INCOMPLETE},

@@ -38,6 +38,7 @@ from flotta_cluster.errors import (
     Unavailable,
 )
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.health.findings import BACKUP_FAILED_SHOWN_MS
 from flotta_cluster.tables.table_records import chosen_tables
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
@@ -117,7 +118,14 @@ class Copier:
         self._on_corruption = on_corruption
         self._tasks: set[asyncio.Task[None]] = set()
         self._log = get_logger("admin.copies")
-        self.refusal = ""  # why the system refused the directory of the newest backup, which so has no operation
+        self._refusal = ""
+        self._refused_ms = 0
+
+    @property
+    def refusal(self) -> str:
+        """Why the system recently refused the directory of the newest backup, which so has no operation."""
+        is_recent = self._clock.monotonic_ms() - self._refused_ms < BACKUP_FAILED_SHOWN_MS
+        return self._refusal if is_recent else ""
 
     async def begin_backup(
         self,
@@ -139,9 +147,10 @@ class Copier:
         except InvalidArgument as error:
             if isinstance(error.__cause__, OSError) and error.__cause__.errno not in MISTYPED_PATH:
                 cause = f"its directory cannot be used ({error.__cause__.strerror})"
-                self.refusal = f"the newest backup could not begin: {cause}; fix that, and take another"
+                self._refusal = f"the newest backup could not begin: {cause}; fix that, and take another"
+                self._refused_ms = self._clock.monotonic_ms()
             raise
-        self.refusal = ""
+        self._refusal = ""
         if tables is not None:
             chosen_tables(await self._coordinators.state(all_tables=True), tables)
         copy = Backup(

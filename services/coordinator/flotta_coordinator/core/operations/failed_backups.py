@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
-from flotta_cluster.health.findings import BACKUP_FAILED, ClusterFinding
+from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_FAILED_SHOWN_MS, ClusterFinding
 from flotta_cluster.health.public_text import system_error_note
 
 from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
-
-SHOWN_MS: Final = 7 * 86_400_000  # the cluster may take no more backups
 
 
 def failed_backups(operations: Iterable[Operation], now_ms: int) -> Iterator[ClusterFinding]:
@@ -18,10 +15,12 @@ def failed_backups(operations: Iterable[Operation], now_ms: int) -> Iterator[Clu
     outcomes = (OperationStatus.DONE, OperationStatus.FAILED)
     ended = (one for one in operations if one.kind is OperationKind.BACKUP and one.status in outcomes)
     newest = max(ended, key=lambda operation: operation.number, default=None)
-    if newest is not None and newest.status is OperationStatus.FAILED and now_ms - newest.ended_ms < SHOWN_MS:
+    if newest is None or newest.status is not OperationStatus.FAILED:
+        return
+    if now_ms - newest.ended_ms < BACKUP_FAILED_SHOWN_MS:
         # The directory and the outcome are only for callers who may list operations.
         text = (
             f"the newest backup (operation {newest.number}) failed{system_error_note(newest.outcome)}: see "
             "`flotta operations` for the cause, and take another backup"
         )
-        yield ClusterFinding(BACKUP_FAILED, str(newest.number), text)
+        yield ClusterFinding(BACKUP_FAILED, str(newest.number), text, is_problem=False)
