@@ -21,7 +21,7 @@ MIRROR_STOPPED: Final = "mirror-stopped"
 REJECTION_KINDS: Final = frozenset({CERTIFICATE_REJECTED, TOKEN_KEYS_REJECTED, MIRROR_TOKEN_REJECTED})
 """A process with such a notice would not work after a restart."""
 
-REASON_CHARS_MAX: Final = 500  # the coordinators refuse an announcement with a notice of over 1,000 characters
+REASON_CHARS_MAX: Final = 500  # leaves room for the advice within a notice's limit
 
 
 def rejection_notices(kind: str, what: str, reason: str) -> dict[str, str]:

@@ -14,6 +14,7 @@ from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
 from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure, NodeNotice
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
+from flotta_runtime.notice_limits import fit_notices
 
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.mirrors.mirrors import Mirrors
@@ -58,7 +59,7 @@ class OtherGateways:
         while True:
             next_ms = self._clock.monotonic_ms() + PERIOD_MS
             del own.notices[:]
-            own.notices.extend(notices())
+            own.notices.extend(fit_notices(notices(), f"gateway {own.address}"))
             if mirrors is not None:
                 own.mirror_source = mirrors.source_name
                 own.source_lost = mirrors.source_lost

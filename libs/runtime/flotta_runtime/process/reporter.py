@@ -18,11 +18,13 @@ from uuid import uuid4
 import grpc
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
+from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from pydantic import SecretStr
 
 from flotta_runtime.config.settings import ProcessIdentity, TokenSettings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
+from flotta_runtime.notice_limits import fit_notices
 from flotta_runtime.process.exit_reasons import exit_reason
 from flotta_runtime.process.limit_findings import LimitFinding, describe_memory_limits, limit_findings
 from flotta_runtime.process.resources import oom_kills, sample_resources
@@ -137,8 +139,6 @@ class ProcessReporter:
 
 
 def _running_report(findings: Sequence[LimitFinding]) -> ProcessReport:
-    report = ProcessReport(stage=ProcessReport.RUNNING)
-    for finding in findings:
-        section = report.notices if finding.is_problem else report.advice
-        section.add(kind=finding.kind, text=finding.text)
-    return report
+    notices = (NodeNotice(kind=finding.kind, text=finding.text) for finding in findings if finding.is_problem)
+    advice = (NodeNotice(kind=finding.kind, text=finding.text) for finding in findings if not finding.is_problem)
+    return ProcessReport(stage=ProcessReport.RUNNING, notices=fit_notices(notices), advice=fit_notices(advice))

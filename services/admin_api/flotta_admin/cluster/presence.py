@@ -11,7 +11,9 @@ from uuid import uuid4
 
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.gateways_pb2 import AdminService
+from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.logging import get_logger
+from flotta_runtime.notice_limits import fit_notices
 from flotta_runtime.release import release
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -37,11 +39,12 @@ class AdminPresence:
 
     async def run(self) -> None:
         """Run until cancelled. No request depends on it, so a refused announcement is only logged and repeated."""
+        who = f"admin service {self._mine.address}"
         refused = ""
         while True:
             del self._mine.notices[:]
-            for kind, text in self._notices().items():
-                self._mine.notices.add(kind=kind, text=f"admin service {self._mine.address}: {text}")
+            notices = (NodeNotice(kind=kind, text=f"{who}: {text}") for kind, text in self._notices().items())
+            self._mine.notices.extend(fit_notices(notices, who))
             try:
                 await self._coordinators.announce(self._mine)
                 refused = ""

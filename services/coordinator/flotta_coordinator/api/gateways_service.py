@@ -11,6 +11,7 @@ from flotta_cluster.errors import InvalidArgument, PreconditionFailed
 from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta import gateways_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_runtime.notice_limits import NOTICE_CHARS_MAX, NOTICES_MAX
 from google.protobuf.message import Message
 
 from flotta_coordinator.api import wire
@@ -22,7 +23,6 @@ from flotta_coordinator.core.known_gateways import HEARD_MS, KnownGateways, T
 from flotta_coordinator.member import Context, MemberService, at_leader, reply_of, require_text
 
 TEXT_CHARS_MAX = 1_000
-NOTICES_MAX = 10
 
 
 class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
@@ -142,5 +142,5 @@ def _check(said: pb.Gateway | pb.AdminService | pb.ProcessReport, identity: str,
 
 
 def _check_notices(field: str, notices: Sequence[NodeNotice]) -> None:
-    if len(notices) > NOTICES_MAX or any(len(one.kind + one.text) > TEXT_CHARS_MAX for one in notices):
-        raise InvalidArgument(f"{field} must be at most {NOTICES_MAX}, of at most {TEXT_CHARS_MAX} characters")
+    if len(notices) > NOTICES_MAX or any(len(one.kind + one.text) > NOTICE_CHARS_MAX for one in notices):
+        raise InvalidArgument(f"{field} must be at most {NOTICES_MAX}, of at most {NOTICE_CHARS_MAX} characters")
