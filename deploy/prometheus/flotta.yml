@@ -91,6 +91,7 @@ groups:
   # A blocked process serves no metrics, so the leading coordinator reports it.
   - alert: FlottaProcessBlocked
     expr: max by (namespace, flotta_cluster, kind) (flotta_coordinator_problems{kind=~"disk-hangs|loop-blocked"}) > 0
+    for: 1m
     labels: {severity: critical}
     annotations:
       summary: 'A storage node or coordinator is blocked: {{ $labels.kind }}.'

@@ -564,6 +564,7 @@ def upgrade() -> dict[str, Callable[[int], float | None]]:
     of_leader('flotta_gateway_mirror_lag_seconds{table="orders"}', range(2, 6), 400)
     of_leader("flotta_admin_archive_lag_seconds", range(2, 6), 90)
     of_leader("flotta_admin_backup_last_success_timestamp_seconds", range(0), 0)
+    of_leader('flotta_coordinator_problems{kind="loop-blocked"}', range(2, 4), 1)
     burst('flotta_gateway_requests_total{code="OK"}', 1_000, 0)
     burst('flotta_gateway_requests_total{code="UNAVAILABLE"}', 0, 300)
     burst('flotta_gateway_requests_total{code="RATE_LIMITED"}', 0, 300)
@@ -586,7 +587,6 @@ def test_a_rolling_upgrade_fires_no_alert(tmp_path: Path) -> None:
         "FlottaMirrorSourceUnreachable",
         "FlottaNoGatewayReady",
         "FlottaNodeRefusesPuts",
-        "FlottaProcessBlocked",
         "FlottaProcessRestarts",
         "FlottaReplicasDiffer",
         "FlottaQueueBehind",
