@@ -10,8 +10,8 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes, with_prefix
 from flotta_runtime.tls.certificate_warnings import CertificateWarnings
-from flotta_runtime.tls.client_usage import client_usage_problem
-from flotta_runtime.tls.process_tls import Tls, TlsChange, TlsError
+from flotta_runtime.tls.client_usage import UsageCheck, client_usage_problem
+from flotta_runtime.tls.process_tls import Tls, TlsError
 
 LOOK_MS = 1_000
 REMIND_S = 86_400
@@ -32,6 +32,7 @@ async def follow_files(
     times = CertificateTimes(tls, prefix=prefix, now_s=now_s)
     logged = CertificateWarnings()
     logged_s = 0.0
+    usage = UsageCheck(tls, coordinators)
     if coordinators and (problem := await to_thread(client_usage_problem, tls, coordinators)):
         log.error("certificate", reason=problem)
     while True:
@@ -45,18 +46,10 @@ async def follow_files(
                 log.info("certificate", reason=found.remark)
         await asyncio.sleep(look_ms / 1000)
         try:
-            replaced = tls.apply(await to_thread(_read_changes, tls, coordinators))
+            replaced = tls.apply(await to_thread(usage.read_changes))
         except TlsError as error:
             reason = with_prefix(str(error), prefix)
             log.error("the replaced TLS files cannot be used; keeping the old ones", reason=reason)
             continue
         if replaced:
             log.info("TLS files replaced; new connections use them")
-
-
-def _read_changes(tls: Tls, coordinators: Sequence[str]) -> TlsChange | None:
-    change = tls.read_changes()
-    if change is None or change.loaded is None or not coordinators:
-        return change
-    problem = client_usage_problem(Tls(tls.files, tls.mode), coordinators)
-    return TlsChange(change.signature, None, problem) if problem else change
