@@ -31,6 +31,7 @@ from flotta_runtime.process.resources import oom_kills, sample_resources
 from flotta_runtime.rpc.grpcio_tls import open_blocking_channel
 from flotta_runtime.rpc.server import client_options
 from flotta_runtime.security.method_access import token_metadata
+from flotta_runtime.tls.process_tls import Tls
 
 DELAY_S_MAX: Final = 0.5  # of a start or an exit
 TIMEOUT_S: Final = 5.0  # of the other reports
@@ -57,6 +58,8 @@ class ProcessReporter:
         self._is_running = threading.Event()
         self._has_ended = threading.Event()
         self._thread = threading.Thread(target=self._report_run, name="reporter", daemon=True)
+        self._tls: Tls | None = None  # as last read
+        self._can_connect = not settings.tls_files()  # with TLS, only once its files were read
         self._calls: list[Any] = []  # of the newest report
         self._log = get_logger("reporter")
 
@@ -84,11 +87,13 @@ class ProcessReporter:
         self._is_running.set()
         for call in self._calls:
             call.cancel()
-        self._send_once(report, DELAY_S_MAX)
+        self._read_tls_within(DELAY_S_MAX / 2)
+        self._send_once(report, max(0.0, deadline_s - time.monotonic()))
         if self._thread.is_alive():  # it should not be inside grpc when the interpreter exits
             self._thread.join(max(0.0, deadline_s - time.monotonic()))
 
     def _report_run(self) -> None:
+        self._read_tls()
         self._send_once(ProcessReport(stage=ProcessReport.STARTING), TIMEOUT_S)
         self._announced.set()
         self._is_running.wait()
@@ -100,7 +105,9 @@ class ProcessReporter:
             while not self._has_ended.is_set():
                 findings = limit_findings(samples)
                 if findings or reported or time.monotonic() >= refresh_s:
-                    stubs = stubs or self._connect(channels)
+                    if not stubs:
+                        self._read_tls()
+                        stubs = self._connect(channels)
                     self._send(stubs, _running_report(findings), TIMEOUT_S)
                     refresh_s = time.monotonic() + REFRESH_S
                 if not findings:  # otherwise keep them: the process may lack the CPU or descriptors for new ones
@@ -114,13 +121,29 @@ class ProcessReporter:
         with ExitStack() as channels:
             self._send(self._connect(channels), report, timeout_s)
 
-    def _connect(self, channels: ExitStack) -> list[Any]:
+    def _read_tls(self) -> None:
+        """Blocks while the disk hangs. If the files cannot be used, the last good ones stay."""
         try:
-            tls = self._settings.tls()
+            self._tls = self._settings.tls()
+            self._can_connect = True
         except StartupError as error:  # the files were replaced, which the service itself reports
-            self._log.debug("cannot report to the coordinators", reason=str(error))
+            self._log.debug("cannot read the TLS files for a report", reason=str(error))
+
+    def _read_tls_within(self, timeout_s: float) -> None:
+        if not self._settings.tls_files():
+            return
+        reader = threading.Thread(target=self._read_tls, name="reporter tls", daemon=True)
+        try:
+            reader.start()
+        except RuntimeError as error:  # no thread can be started
+            self._log.debug("cannot read the TLS files for a report", reason=str(error))
+            return
+        reader.join(timeout_s)
+
+    def _connect(self, channels: ExitStack) -> list[Any]:
+        if not self._can_connect:
             return []
-        opened = (open_blocking_channel(tls, address, client_options()) for address in self._coordinators)
+        opened = (open_blocking_channel(self._tls, address, client_options()) for address in self._coordinators)
         return [GatewaysStub(channels.enter_context(channel)) for channel in opened]
 
     def _send(self, stubs: Sequence[Any], report: ProcessReport, timeout_s: float) -> None:

@@ -1,0 +1,39 @@
+"""The report of an exit does not wait for a disk."""
+
+import threading
+from unittest import mock
+
+import pytest
+from flotta_runtime.config.settings import ProcessIdentity
+from flotta_runtime.process import reporter
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_exit_does_not_wait_for_tls_files(monkeypatch, has_started):
+    """It uses the files that were read earlier. Without those it sends nothing, because the token needs TLS."""
+    opened = mock.MagicMock()
+    monkeypatch.setattr(reporter, "open_blocking_channel", opened)
+    stub = mock.Mock()
+    monkeypatch.setattr(reporter, "GatewaysStub", lambda _: stub)
+    settings = mock.Mock()
+    settings.token.return_value = "token"
+    process = reporter.ProcessReporter(settings, ProcessIdentity("node", "n", "n:1", ("c:1",)))
+    if has_started:
+        sent = threading.Event()
+        stub.ReportProcess.future.side_effect = lambda *_, **__: sent.set() or mock.DEFAULT
+        process.starting()
+        assert sent.wait(60)
+    thawed = threading.Event()
+    has_read = threading.Event()
+
+    def hang():
+        thawed.wait(30)
+        has_read.set()
+
+    settings.tls.side_effect = hang
+    try:
+        process.stopped()
+        assert not has_read.is_set()
+    finally:
+        thawed.set()
+    assert [call.args[0] for call in opened.call_args_list] == [settings.tls.return_value] * (2 if has_started else 0)
