@@ -339,7 +339,12 @@ def _read_identity(path: Path, node_id: str) -> Stored | None:
     except (KeyError, TypeError, ValueError) as error:
         raise IdentityError(f"{file} is not a valid identity file: {error!r}") from error
     if identity.node_id != node_id:
-        raise IdentityError(f"data directory {path} belongs to node {identity.node_id}, not to node {node_id}")
+        advice = "correct the node id, or use another directory"
+        if not identity.cluster_id:
+            advice = f"it has never joined a cluster, so empty it to use it for {node_id}"
+        raise IdentityError(
+            f"data directory {path} belongs to node {identity.node_id}, not to node {node_id}: {advice}"
+        )
     return stored
 
 

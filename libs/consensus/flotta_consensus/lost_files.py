@@ -15,6 +15,7 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
 
 CHECK_S: Final = 2.0
+REPLACE_NODE: Final = "replace the node or restore a backup (see docs/how-to/recover/replace-node.md)"
 
 FindLost = Callable[[], str | None]
 """Returns the path of a needed file that is gone. Blocks."""
@@ -24,7 +25,7 @@ class FilesLost(StartupError):
     """The node must stop. The text is a sentence for an operator."""
 
 
-async def watch_files(*checks: FindLost) -> None:
+async def watch_files(*checks: FindLost, remedy: str = REPLACE_NODE) -> None:
     """Runs until it raises FilesLost."""
     while True:
         await asyncio.sleep(CHECK_S)
@@ -35,6 +36,6 @@ async def watch_files(*checks: FindLost) -> None:
             continue
         if path is not None:
             raise FilesLost(
-                f"{path} was deleted or replaced while in use, so this node has stopped: keep clean-up jobs out of its "
-                "data directory, and replace the node or restore a backup (see docs/how-to/recover/replace-node.md)"
+                f"{path} was deleted or replaced while in use, so this process has stopped: keep clean-up jobs out of "
+                f"its data directory, and {remedy}"
             )

@@ -20,9 +20,9 @@ from flotta_consensus.durable_files import DISK, SmallFiles
 START_FILE = "start.json"
 _FORMAT = 1
 _WHAT_TO_DO = (
-    "make it readable, or recover the node from its peers as if its disk were lost (see "
-    "docs/how-to/recover/replace-node.md); do not delete the file, because peers refuse a data directory that counts "
-    "from 1 again"
+    "make it readable, or recover the process from its peers as if its disk were lost (see "
+    "docs/how-to/recover/replace-node.md or replace-coordinator.md); do not delete the file, because peers refuse a "
+    "data directory that counts from 1 again"
 )
 
 

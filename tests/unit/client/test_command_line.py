@@ -382,7 +382,7 @@ async def test_lost_quorum_is_not_reported_as_an_empty_cluster(flotta_cli: Run, 
         here.leads = True
         cluster.state.Clear()
         ended = await flotta_cli("status", **where)
-        assert "! the cluster is empty: register storage nodes" in ended.stdout
+        assert "! the cluster is empty: register storage nodes, then run `flotta init`" in ended.stdout
     finally:
         await cluster.stop()
 

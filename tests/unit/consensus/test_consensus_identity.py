@@ -48,6 +48,17 @@ def test_unwritable_directory_gives_a_one_sentence_error(tmp_path: Path, name: s
     DataDirectory.open(tmp_path, "node-1").close()
 
 
+def test_only_a_directory_without_a_cluster_may_be_emptied(tmp_path: Path) -> None:
+    DataDirectory.open(tmp_path, "node-1").close()
+    with pytest.raises(IdentityError, match="never joined a cluster, so empty it to use it for node-2"):
+        DataDirectory.open(tmp_path, "node-2")
+    directory = DataDirectory.open(tmp_path, "node-1")
+    directory.adopt("cluster", 1)
+    directory.close()
+    with pytest.raises(IdentityError, match="node-2: correct the node id, or use another directory"):
+        DataDirectory.open(tmp_path, "node-2")
+
+
 def test_another_node_is_refused(tmp_path: Path) -> None:
     DataDirectory.open(tmp_path, "node-1").close()
     with pytest.raises(IdentityError, match="belongs to node node-1, not to node node-2"):

@@ -226,7 +226,7 @@ def no_leader_finding(
 
 def _no_shards(state: pb.ClusterState) -> ClusterFinding:
     what = "there are no shards yet:" if state.nodes else "the cluster is empty: register storage nodes, then"
-    return ClusterFinding(NO_SHARDS, "", f"{what} POST /admin/config/shard-init")
+    return ClusterFinding(NO_SHARDS, "", f"{what} run `flotta init`")
 
 
 def _of_nodes(state: pb.ClusterState, held: Mapping[str, int], explained: Collection[str]) -> Iterator[ClusterFinding]:

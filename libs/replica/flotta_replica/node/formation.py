@@ -22,6 +22,7 @@ import grpc
 import grpc.aio
 from flotta_cluster.cluster_ids import mixed_clusters_reason
 from flotta_consensus.identity import DataDirectory, Identity
+from flotta_consensus.lost_files import REPLACE_NODE
 from flotta_consensus.peer_identity import PeerAnswer, to_message
 from flotta_proto.flotta import raft_pb2, raft_pb2_grpc
 from flotta_runtime.errors import StartupError
@@ -65,6 +66,7 @@ class NodeKind:
     way_back: Callable[[str], str]
     """How a node (given by its id) can come back after it lost its directory. The text ends a sentence: "unless
     ..."."""
+    lost_files_remedy: str = REPLACE_NODE
 
 
 async def join(

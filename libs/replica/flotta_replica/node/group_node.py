@@ -254,9 +254,8 @@ class GroupNode:
         host.on_event(self._on_event)
         self.tasks.spawn("raft", host.run())
         assert self._engine is not None
-        self.tasks.spawn(
-            "files", watch_files(self.directory.find_lost_file, host.find_lost_file, self._engine.find_lost_file)
-        )
+        checks = (self.directory.find_lost_file, host.find_lost_file, self._engine.find_lost_file)
+        self.tasks.spawn("files", watch_files(*checks, remedy=self._kind.lost_files_remedy))
         if group not in host.groups():
             voters = self.machine.members().voters
             await host.create_group(group, replica_id(number, 1), voters, self.machine)

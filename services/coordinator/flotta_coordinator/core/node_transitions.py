@@ -204,7 +204,8 @@ def _check_membership(draft: Draft, command: HelloNode) -> None:
         raise refuse(
             "store_id",
             f"{command.node_id} is registered with a different data directory (store {known.store_id}, "
-            f"here {command.store_id}): start it with that directory, or give this one a new node id",
+            f"here {command.store_id}): start it with that directory (is its volume mounted?); "
+            "if that is lost, empty this one and use a new node id",
         )
     owner = base.node_by_store(command.store_id)
     if owner is not None and owner.node_id != command.node_id:

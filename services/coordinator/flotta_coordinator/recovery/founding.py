@@ -65,7 +65,12 @@ async def admission(target: Channel, mine: Identity) -> Admitted | AdmissionDela
     return Admitted(admitted.cluster_id, admitted.node_num)
 
 
-COORDINATOR = NodeKind("coordinator", admission, unless_replaced)
+COORDINATOR = NodeKind(
+    "coordinator",
+    admission,
+    unless_replaced,
+    "replace the coordinator (see docs/how-to/recover/replace-coordinator.md)",
+)
 
 
 def _read(path: Path) -> list[str]:

@@ -129,7 +129,9 @@ def router(context: Context) -> APIRouter:
         """Change the replication factor or the number of shards of the `default` table, one of them at a time."""
         table = (await context.coordinators.state()).partitioning
         if not table.num_shards:
-            raise PreconditionFailed("num_shards: there are no shards yet; send POST /admin/config/shard-init first")
+            raise PreconditionFailed(
+                "num_shards: there are no shards yet; first run `flotta init`, or POST /admin/config/shard-init"
+            )
         num_shards = body.num_shards or table.num_shards
         factor = body.replication_factor or table.replication_factor
         if num_shards != table.num_shards and factor != table.replication_factor:

@@ -125,5 +125,8 @@ def admit_coordinator(draft: Draft, command: AdmitCoordinator) -> Applied:
 
 
 def unless_replaced(node_id: str) -> str:
-    """The advice for an operator whose coordinator has permanently lost its directory."""
-    return f"unless it is marked as lost first: flotta recover coordinators --replace {node_id}"
+    """The advice for an operator whose coordinator starts without its directory."""
+    return (
+        "unless it is marked as lost. First check that its volume is mounted and that data_dir is correct. Only if the "
+        f"directory is really lost, run: flotta recover coordinators --replace {node_id}"
+    )

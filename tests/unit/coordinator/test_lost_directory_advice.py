@@ -1,0 +1,16 @@
+"""What a coordinator advises when its files are gone."""
+
+import pytest
+from flotta_consensus import lost_files
+from flotta_coordinator.recovery.founding import COORDINATOR
+
+
+async def test_deleted_files_point_to_the_guide_for_coordinators(monkeypatch):
+    monkeypatch.setattr(lost_files, "CHECK_S", 0)
+    with pytest.raises(lost_files.FilesLost, match=r"replace-coordinator\.md"):
+        await lost_files.watch_files(lambda: "raft/1.log", remedy=COORDINATOR.lost_files_remedy)
+
+
+def test_mount_is_checked_before_a_replacement():
+    advice = COORDINATOR.way_back("c1")
+    assert advice.index("volume is mounted") < advice.index("--replace c1")
