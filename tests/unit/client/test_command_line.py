@@ -223,6 +223,7 @@ async def test_status_of_a_cluster(flotta_cli: Run) -> None:
             "why": "",
             "failure_stage": "",
             "failure": "",
+            "member_id": "coordinator-1",
         }
         assert [node["shards_led"] for node in overview["nodes"]] == [1, 1, 1]
         assert overview["shards"][2]["leader"] == "node-3"

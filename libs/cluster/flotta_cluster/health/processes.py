@@ -47,6 +47,7 @@ class Peer:
     why: str = ""  # as in `Diagnosis`
     failure_stage: str = ""  # at which a connection from here fails, as a `Stage`; empty: none, or unknown
     failure: str = ""  # the same for people
+    member_id: str = ""  # of any coordinator that reports it
 
     @property
     def up(self) -> bool:

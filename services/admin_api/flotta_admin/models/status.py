@@ -26,6 +26,7 @@ class Process(Answer):
         "other-protocol or large-packets-lost; empty if it works, or if that is unknown."
     )
     failure: str = Field(description="The same, as a sentence.")
+    member_id: str = Field(description="ID of a coordinator, also of a follower; empty if it did not report one.")
 
 
 class StatusNode(Answer):

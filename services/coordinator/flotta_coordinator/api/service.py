@@ -68,6 +68,7 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
             connect_failures=self._member.explain_failures(unreachable),
             peer_exits=[pb.NodeNotice(kind=finding.kind, text=finding.text) for finding in exits],
             address=dict(self._member.coordinators.members)[self._member.coordinators.node_id],
+            node_id=self._member.coordinators.node_id,
             release=release(),
         )
 

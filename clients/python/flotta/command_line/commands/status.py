@@ -222,7 +222,7 @@ def _print(overview: Overview, out: Console) -> None:
     for kind, group in groups.items():
         for peer in group:
             state = coloured("seen recently", "green") if peer.state == REPORTING else coloured(peer.state)
-            peers.add_row(kind, peer.address, state, peer.node_id, str(peer.term or ""), peer.release)
+            peers.add_row(kind, peer.address, state, peer.member_id, str(peer.term or ""), peer.release)
     out.print(peers)
     if overview.nodes:
         out.print(node_table(overview.nodes))
