@@ -144,6 +144,6 @@ def test_failed_backup_shows_only_the_system_error():
     failed = Operation(7, OperationKind.BACKUP, "/acme", "", 0, 0, OperationStatus.FAILED, outcome=outcome)
     (finding,) = failed_backups([failed], 0)
     assert finding.text == (
-        "the newest backup (operation 7) failed (No space left on device): see `flotta operations` for the cause, "
+        "the newest backup (operation 7) failed (No space left on device): see `flotta ops` for the cause, "
         "and take another backup"
     )

@@ -46,13 +46,16 @@ class _LiveRun(NamedTuple):
     reported_ms: int
 
 
+_UNSEEN_RUN: Final = _LiveRun(None, -1)
+
+
 @dataclass(slots=True)
 class _Process:
     report: ProcessReport
     reported_ms: int
     origin: str
     failures: deque[_Failure] = field(default_factory=lambda: deque(maxlen=FAILURES_MAX))
-    live_run: _LiveRun | None = _LiveRun(None, -1)  # the last run that got past its start; None: it reported its end
+    live_run: _LiveRun | None = _UNSEEN_RUN  # the last run that got past its start; None: it reported its end
 
     def withdraw_crash(self, run_id: str) -> None:
         """That run has not crashed, so the failures since then were those of duplicates."""

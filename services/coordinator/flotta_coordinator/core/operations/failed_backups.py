@@ -21,6 +21,6 @@ def failed_backups(operations: Iterable[Operation], now_ms: int) -> Iterator[Clu
         # The directory and the outcome are only for callers who may list operations.
         text = (
             f"the newest backup (operation {newest.number}) failed{system_error_note(newest.outcome)}: see "
-            "`flotta operations` for the cause, and take another backup"
+            "`flotta ops` for the cause, and take another backup"
         )
         yield ClusterFinding(BACKUP_FAILED, str(newest.number), text, is_problem=False)
