@@ -10,9 +10,10 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from flotta_cluster.errors import ServiceError
-from flotta_cluster.health.public_text import MASK, SYSTEM_ERRORS, mask_urls, system_error_note
+from flotta_cluster.health.public_text import MASK, mask_urls
 
 from flotta_runtime.errors import OperatorError, StartupError
+from flotta_runtime.system_errors import SYSTEM_ERRORS, system_error_note
 from flotta_runtime.tls.tls_files import TlsError
 
 REASON_CHARS_MAX: Final = 600

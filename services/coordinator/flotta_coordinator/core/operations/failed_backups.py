@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_FAILED_SHOWN_MS, ClusterFinding
-from flotta_cluster.health.public_text import system_error_note
+from flotta_runtime.system_errors import system_error_note
 
 from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
 
