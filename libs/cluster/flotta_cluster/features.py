@@ -70,6 +70,7 @@ class Feature(enum.Enum):
     GROUP_TURNS = 26, "groups that take turns"  # an older leader would report such jobs as overdue
     EXPECTED_ARCHIVES = 27, "a record of archives"  # expect_archive, mark_archive_stopped, end_archives
     MERGED_TERMS = 28, "term logs that survive a merge"
+    TABLE_ORIGINS = 28, "origins of restored tables"  # `saved_ms` of restore_tables
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

@@ -16,6 +16,7 @@ WARNS = """
     primatomic.Client.list_keys primatomic.Client.live | prefix=None
     Client.table Snapshot.table Transaction.table | name=''
     Client.snapshot | tables=''
+    table_undo | prefix=''
     put get del scan watch txn export rewrite index_create index_list index_drop index_scan queue_workers | table=''
 """
 """Calls, and the blanks for which they give a warning."""

@@ -10,13 +10,18 @@ from flotta import IndexField
 from flotta.bulk import undoing
 from flotta.models import Put
 from flotta_admin.backups.restoring import restored_tables
+from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
 from flotta_cluster.errors import PreconditionFailed
+from flotta_cluster.features import Feature
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.whole_cluster import running
 from tests.harness.waiting import until
+from tests.integration.backups.archive_steps import ARCHIVING, archived, quickly
+from tests.integration.backups.backup_commands import flotta
 
+__all__ = ["quickly"]  # the fixture
 DAY_MS = 86_400_000
 
 
@@ -85,8 +90,8 @@ async def test_rows_and_ttls_are_reverted_and_later_writes_and_queues_are_kept(c
         "would update ttl",
     ]
     assert lines[-1].startswith("605 rows would be reverted, 0 already reverted, 2 skipped, ")
-    swapped = await undo(cluster, "orders", "--prefix", "changed", code=3, before="after", after="before")
-    assert "are the copies swapped?" in swapped.stdout
+    swapped = await undo(cluster, "orders", "--prefix", "changed", code=2, before="after", after="before")
+    assert "--before is newer than --after" in swapped.stderr
     assert await values(table) == damaged
 
     def interrupt(*_):
@@ -147,3 +152,67 @@ async def test_locks_and_unsuitable_copies_are_refused(cluster, monkeypatch):
         ("default", "after", 2, "three different tables"),
     ):
         assert message in (await undo(cluster, table, code=code, before=before)).stderr
+
+
+async def test_copies_must_come_from_the_live_table_in_order(cluster, monkeypatch):
+    """The bad release only deletes rows, so no live row contradicts a wrong pair of copies."""
+    for name in ("orders", "other"):
+        await cluster.client.create_table(name, shards=1, replicas=1)
+    orders = cluster.client.table("orders")
+    other = cluster.client.table("other")
+    await orders.put_many({"a": "1", "b": "1"})
+    await copy(cluster, "orders", "before")
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.leader.member, "level", lambda: Feature.TABLE_ORIGINS.level - 1)
+        assert await copy(cluster, "orders", "older-release") == "DONE"
+    await orders.delete("a")
+    await copy(cluster, "orders", "after")
+    twin = await cluster.order("/admin/restores", directory="after", tables=["orders"], names={"orders": "twin"})
+    await cluster.ended(twin)
+
+    for table, before, after, flags, message in (
+        ("orders", "after", "before", (), "--before is newer than --after"),
+        ("orders", "after", "before", ("--trust-copies",), "--before is newer than --after"),
+        ("orders", "twin", "after", (), "twin and after are both as of"),
+        ("orders", "other", "after", (), "the source and time of other are unknown"),
+        ("orders", "before", "other", (), "the source and time of other are unknown"),
+        ("orders", "older-release", "after", (), "the source and time of older-release are unknown"),
+        ("other", "before", "after", (), "before is a copy of orders (t"),
+        ("twin", "before", "after", (), "not of twin (t"),
+    ):
+        assert message in (await undo(cluster, table, *flags, code=2, before=before, after=after)).stderr
+    assert await values(orders) == {b"b": b"1"}
+    assert await values(other) == {}
+
+    assert (await undo(cluster, "orders", "--dry-run")).stderr == ""
+    assert (await undo(cluster, "orders", "--dry-run", "--prefix", "b")).stderr == ""
+    assert "--prefix is empty" in (await undo(cluster, "orders", "--dry-run", "--prefix", "")).stderr
+    assert "has the prefix 'z'" in (await undo(cluster, "orders", "--prefix", "z")).stderr
+    for table, before in (("twin", "before"), ("orders", "older-release")):
+        assert "because of --trust-copies" in (await undo(cluster, table, "--trust-copies", before=before)).stderr
+        assert await values(cluster.client.table(table)) == {b"a": b"1", b"b": b"1"}
+
+
+async def test_copies_from_an_archive_have_an_origin_unless_they_are_partial(tmp_path, monkeypatch):
+    async def restore(name, until_ms):
+        await flotta(cluster, "restore", "archive", f"--until={until_ms}", "--table=default", f"--as={name}", "--wait")
+
+    async def make_partial_backup(self, operation):
+        return await make_backup(self, operation) + "; PARTIAL: a file is missing"
+
+    async with running(tmp_path / "data", nodes=1, backup_dir=tmp_path / "backups", of_admin=ARCHIVING) as cluster:
+        await cluster.create(1, 1)
+        await cluster.client.put("key", "good")
+        before_ms = (await archived(cluster))["until_ms"]
+        await cluster.client.delete("key")
+        after_ms = (await archived(cluster))["until_ms"]
+        await restore("after", after_ms)
+        await restore("before", before_ms)
+        make_backup = RestoreAsOf._make_backup
+        monkeypatch.setattr(RestoreAsOf, "_make_backup", make_partial_backup)
+        await restore("partial", before_ms)
+
+        assert "of partial are unknown" in (await undo(cluster, "default", code=2, before="partial")).stderr
+        assert "is newer than" in (await undo(cluster, "default", code=2, before="after", after="before")).stderr
+        await undo(cluster, "default")
+        assert await values(cluster.client) == {b"key": b"good"}

@@ -262,8 +262,8 @@ class Copier:
         unfinished one comes from there, too. Blocks."""
         path = chosen.path
 
-        def restore(about: str = "", is_fresh: bool = False) -> Restore:
-            source = RestoreSource(files.fingerprint(path), self._named(path)) if remembered else None
+        def restore(about: str = "", is_fresh: bool = False, is_partial: bool = False) -> Restore:
+            source = RestoreSource(files.fingerprint(path), self._named(path), is_partial) if remembered else None
             return Restore(
                 self._coordinators, self._clock, path, wanted, source, about, is_fresh=is_fresh, credentials=credentials
             )

@@ -266,6 +266,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
                 check_index_level(self._member, table.indexes)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, Feature.CREDENTIALS)  # some tables may be closed
+        if self._member.level() < Feature.TABLE_ORIGINS.level:
+            request.ClearField("saved_ms")
         command = wire.restore_tables(request)
         sizes = {table.name: table.file_bytes for table in request.tables}
         with reserve_space(self._member, command, "the restore", lambda state: table_needs(state, sizes)):

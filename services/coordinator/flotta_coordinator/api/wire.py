@@ -171,11 +171,13 @@ def table_options(table: Table) -> pb.TableOptions | None:
     options = table.options
     restoring = table.restoring is not None
     mirrored = table.mirror is not None
-    if options == TableOptions() and not restoring and not mirrored and table.takeover is None and not table.indexes:
+    if options == TableOptions() and not (restoring or mirrored or table.takeover or table.origin or table.indexes):
         return None
     read_only = options.read_only or restoring or mirrored
     takeover = None if table.takeover is None else message_of(pb.Takeover, table.takeover)
-    derived = {"mirror": _mirror_of(table), "takeover": takeover, "indexes": map(index_definition, table.indexes)}
+    origin = None if table.origin is None else message_of(pb.Origin, table.origin)
+    indexes = map(index_definition, table.indexes)
+    derived = {"mirror": _mirror_of(table), "takeover": takeover, "origin": origin, "indexes": indexes}
     return message_of(pb.TableOptions, options, read_only=read_only, restoring=restoring, **derived)
 
 

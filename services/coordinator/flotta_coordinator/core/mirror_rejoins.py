@@ -51,7 +51,7 @@ def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
     options = table.options
     if options.moved_to:
         options = replace(options, read_only=options.was_read_only, moved_to="", moved_at=0, was_read_only=False)
-    table = replace(table, mirror=mirror, options=options, takeover=None)
+    table = replace(table, mirror=mirror, options=options, takeover=None, origin=None)
     draft.put_table(table)
     draft.decide(
         "mirror-rejoined/confirmed" if command.confirmed else "mirror-rejoined",

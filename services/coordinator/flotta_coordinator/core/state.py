@@ -219,6 +219,15 @@ class Takeover:
 
 
 @dataclass(frozen=True, slots=True)
+class Origin:
+    """The table whose backup a restore has loaded."""
+
+    table_id: str  # "": it is a table of another cluster
+    name: str
+    saved_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class Table:
     name: str
     num_shards: int  # grows once all shards have split and have leaders; shrinks as soon as a merge begins
@@ -236,6 +245,7 @@ class Table:
     takeover: Takeover | None = later(None)  # noqa: RUF009 - it is a field
     last_copy: int = later(0)  # `MirrorRecord.copy` when it was last promoted after a rejoin
     indexes: tuple[IndexRecord, ...] = later(())
+    origin: Origin | None = later(None)  # noqa: RUF009 - it is a field
 
     @property
     def index_specs(self) -> list[TableIndexSpec]:

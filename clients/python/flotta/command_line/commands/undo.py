@@ -26,8 +26,8 @@ from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, jo
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
-from flotta.command_line.commands.scan import Prefix
-from flotta.command_line.support import Exit, as_json, explained, fail, find, gateway_hint
+from flotta.command_line.support import Exit, as_json, explained, fail, find, gateway_hint, print_warning
+from flotta.command_line.times import local_time
 from flotta.models import Delete, Put
 
 PROGRESS_KEYS = 1_000
@@ -46,8 +46,13 @@ def undo(
     table: Annotated[str, Argument(metavar="TABLE", help="The live table.")],
     before: Annotated[str, Option("--before", metavar="COPY", help="Its restored copy from before the changes.")],
     after: Annotated[str, Option("--after", metavar="COPY", help="Its restored copy from after them.")],
-    prefix: Prefix = "",
+    prefix: Annotated[
+        str | None, Option("--prefix", "-p", metavar="KEY", help="Only keys with this prefix. Default: all keys.")
+    ] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="List the changes, and write nothing.")] = False,
+    trust_copies: Annotated[
+        bool, Option("--trust-copies", help="Accept copies that are not known to come from TABLE.")
+    ] = False,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
     json_: Json = False,
@@ -57,6 +62,8 @@ def undo(
     Each row that differs between the copies gets its earlier value and expiry time back, or is deleted if it was new.
     That includes good writes between the two times. Your application can keep writing: a row that has changed since
     the second copy is skipped. Queues and locks are left alone.
+
+    Both copies must have been restored from TABLE, and --before from an earlier time than --after.
 
     Skipped rows and conflicts in unique indexes are listed; the exit code is then 3. If the command is interrupted,
     run it again. --timeout applies to each request.
@@ -69,11 +76,13 @@ def undo(
         fail("TABLE, --before and --after must be three different tables", Exit.USAGE, _RESTORE_COPIES)
     if is_of_namespace(table):
         fail(f"{table} is a namespace, and locks are never reverted", Exit.USAGE, "pass a table of your application")
+    if prefix == "":
+        print_warning("--prefix is empty, which selects the whole table; omit it if you mean that")
     where = find(gateway=gateway)
     display = _Display(dry_run, json_)
     with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
-        live = _check_tables(client, table, before, after)
-        scans = [client.table(name).scan(os.fsencode(prefix)) for name in (before, after, table)]
+        live = _check_tables(client, table, before, after, trust_copies=trust_copies)
+        scans = [client.table(name).scan(os.fsencode(prefix or "")) for name in (before, after, table)]
         run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
         try:
             run.run(display.with_progress(join(*scans)), dry_run=dry_run)
@@ -83,6 +92,8 @@ def undo(
                 fail("interrupted", Exit.UNKNOWN, _INCOMPLETE)
             raise
     display.show_summary()
+    if prefix and not display.has_seen_copies:
+        print_warning(f"no key in {before} or {after} has the prefix {prefix!r}; check --prefix")
     if dry_run and any(index.unique for index in live.options.indexes):
         print("flotta: a dry run cannot find conflicts in the table's unique indexes", file=sys.stderr)
     if display.left:
@@ -90,7 +101,7 @@ def undo(
         fail(f"{count(display.left, 'row')} cannot be reverted", Exit.CONDITION, hint)
 
 
-def _check_tables(client: Client, table: str, before: str, after: str) -> tables_pb2.Table:
+def _check_tables(client: Client, table: str, before: str, after: str, *, trust_copies: bool) -> tables_pb2.Table:
     """Returns the live table. A row that a copy lacks would count as inserted or deleted, so each must be complete."""
     calls = calls_of_table(client)
     tables = [table_admin.described(calls, name, None) for name in (table, before, after)]
@@ -101,7 +112,40 @@ def _check_tables(client: Client, table: str, before: str, after: str) -> tables
     for copy in tables[1:]:
         if copy.options.HasField("mirror") or has_tags(copy.table_id) != has_tags(live.table_id):
             fail(f"{copy.name} is not a restored copy of {table}", Exit.USAGE, _RESTORE_COPIES)
+    _check_order(tables[1], tables[2])
+    for doubt in filter(None, (_origin_doubt(copy, live) for copy in tables[1:])):
+        if not trust_copies:
+            hint = f"nothing was done; check the names. If you are sure that both hold {table}'s earlier rows"
+            fail(doubt, Exit.USAGE, f"{hint}, add --trust-copies, and begin with --dry-run")
+        print_warning(f"{doubt}; continuing because of --trust-copies")
     return live
+
+
+def _check_order(before: tables_pb2.Table, after: tables_pb2.Table) -> None:
+    before_ms = before.options.origin.saved_ms
+    after_ms = after.options.origin.saved_ms
+    if not before_ms or not after_ms or before_ms < after_ms:
+        return
+    if before_ms == after_ms:
+        text = f"{before.name} and {after.name} are both as of {local_time(before_ms)}"
+        fail(text, Exit.USAGE, "nothing was done; restore one copy from before the changes, and one from after them")
+    times = f"{before.name} is as of {local_time(before_ms)}, and {after.name} as of {local_time(after_ms)}"
+    fail(f"--before is newer than --after: {times}", Exit.USAGE, "nothing was done; swap --before and --after")
+
+
+def _origin_doubt(copy: tables_pb2.Table, live: tables_pb2.Table) -> str | None:
+    """Why the copy may not be an earlier state of the live table. Table ids are never reused, unlike names."""
+    origin = copy.options.origin
+    if not copy.options.HasField("origin"):
+        return (
+            f"the source and time of {copy.name} are unknown: it was not restored, or only with --partial, or by an "
+            "older release"
+        )
+    if not origin.table_id:
+        return f"{copy.name} is a copy of {origin.name} in another cluster"
+    if origin.table_id != live.table_id:
+        return f"{copy.name} is a copy of {origin.name} ({origin.table_id}), not of {live.name} ({live.table_id})"
+    return None
 
 
 class _LiveTable:
@@ -122,6 +166,7 @@ class _Display:
         self._json = json_
         self._counts = Counter[Verdict]()
         self._line = ProgressLine(sys.stderr)
+        self.has_seen_copies = False  # a row in either of them
 
     @property
     def left(self) -> int:
@@ -129,6 +174,8 @@ class _Display:
 
     def with_progress(self, keys: Iterable[KeyRows]) -> Iterator[KeyRows]:
         for number, rows in enumerate(keys, 1):
+            if rows.before is not None or rows.after is not None:
+                self.has_seen_copies = True
             if number % PROGRESS_KEYS == 0:
                 self._line.update(f"{number} keys compared; {self._describe()}")
             yield rows

@@ -29,8 +29,9 @@ from flotta_admin.operations.operation import RunningOperation, in_steps, run_to
 TRIES: Final = 30
 PAUSE_S: Final = 1.0  # until the next round of the archiver
 
-MakeRestore = Callable[[str, bool], Restore]
-"""(what to add to the outcome, whether this request created the backup); it is complete by then. Blocks."""
+MakeRestore = Callable[[str, bool, bool], Restore]
+"""(what to add to the outcome, whether this request created the backup, whether that lacks rows); its files are
+complete by then. Blocks."""
 
 
 class RestoreAsOf:
@@ -47,9 +48,10 @@ class RestoreAsOf:
         is_fresh = self._chosen.wanted is not None
         lacking = await self._make_backup(operation)
         named = self._chosen.wanted.named if self._chosen.wanted else RestorePoint(self._chosen.manifest.ended_ms)
-        has_all = "PARTIAL" not in lacking and ENDS_EARLIER not in lacking
+        is_partial = "PARTIAL" in lacking
+        has_all = not is_partial and ENDS_EARLIER not in lacking
         about = f", {'with all changes before' if has_all else 'as of'} {named}{lacking}"
-        self._restore = await asyncio.to_thread(self._make_restore, about, is_fresh)
+        self._restore = await asyncio.to_thread(self._make_restore, about, is_fresh, is_partial)
         return await self._restore.run(client, operation)
 
     def commit(self) -> None:

@@ -42,6 +42,7 @@ class RestoreSource:
 
     backup: str  # the backup's fingerprint
     directory: str  # as the operator named it
+    is_partial: bool = False  # it was made from an archive that lacks rows
 
 
 async def check_unwritten(client: ShardClient, state: ClusterState, *, to_the_end: bool = False) -> None:
@@ -89,6 +90,8 @@ async def make_tables(
     request = pb.RestoreTablesRequest(
         number=number, backup=source.backup, directory=source.directory, tables=tables, revision_base=revision_base
     )
+    if manifest.ended_ms > 1 and not source.is_partial:  # `flotta table undo` trusts a copy that has an origin
+        request.saved_ms = manifest.ended_ms
     await send_with_retries(coordinators.order, "RestoreTables", request)
     return {table.name: table.file_bytes for table in tables}
 

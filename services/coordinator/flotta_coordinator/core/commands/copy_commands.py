@@ -118,6 +118,7 @@ class RestoreTables(ClusterCommand):
     tables: tuple[RestoredTable, ...]
     revision_base: int
     avoid: tuple[str, ...] = codec.later(())  # as in `CreateTable`
+    saved_ms: int = codec.later(0)  # for the `Origin` of new tables; 0: they get none
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,6 +41,7 @@ from flotta_coordinator.core.state import (
     Operation,
     OperationKind,
     OperationStatus,
+    Origin,
     Restoring,
     Table,
     TableOptions,
@@ -149,6 +150,7 @@ def _check(command: RestoreTables) -> None:
         if not 0 < len(getattr(command, field)) <= TEXT_CHARS_MAX:
             raise checks.invalid(field, f"must have 1 to {TEXT_CHARS_MAX} characters")
     checks.check_range("revision_base", command.revision_base, 0, checks.REVISION_MAX)
+    checks.check_range("saved_ms", command.saved_ms, 0, checks.REVISION_MAX)
     for one in command.tables:
         checks.check_range("value_bytes_max", one.value_bytes_max, 0, VALUE_BYTES_MAX)
         for grant in one.grants or ():
@@ -176,6 +178,7 @@ def _make(draft: Draft, one: RestoredTable, restoring: Restoring, command: Resto
         options=TableOptions(**options_in(one)),
         tags=one.tags,
         restoring=restoring,
+        origin=Origin(one.source_id, one.saved_name, command.saved_ms) if command.saved_ms else None,
     )
     above = max(command.revision_base, draft.base.former.version_of(one.name))
     epoch = 1
@@ -191,7 +194,7 @@ def _empty_default(draft: Draft, table: Table, avoid: tuple[str, ...]) -> None:
     shards = [shard for shard in draft.base.shards.values() if shard.table == table.table_id]
     above = max(shard.revision_base for shard in shards) + VERSIONS_SKIPPED
     epoch = without_shards(draft, table, table.num_shards)
-    create(draft, replace(table, restoring=None, indexes=()), above, epoch=epoch, avoid=avoid)
+    create(draft, replace(table, restoring=None, origin=None, indexes=()), above, epoch=epoch, avoid=avoid)
     draft.decide("table-emptied", table.table_id)
 
 

@@ -48,7 +48,7 @@ def drop_lost_table(draft: Draft, command: DropLostTable) -> Applied:
     if table.name == DEFAULT_TABLE:
         abandoned = shards
         epoch = table_transitions.without_shards(draft, table, table.num_shards) + EPOCHS_SKIPPED
-        empty = replace(table, restoring=None, mirror=None, takeover=None)
+        empty = replace(table, restoring=None, mirror=None, takeover=None, origin=None)
         table_transitions.create(draft, empty, version, epoch=epoch, avoid=command.avoid)
     else:
         unsealable = draft.base.splitting().union(lost)
