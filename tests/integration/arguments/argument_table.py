@@ -95,7 +95,8 @@ NEUTRAL = """
 """
 """The other optional arguments. Their blanks are compared with the call that omits them."""
 
-ADDRESSES = ("gateway", "admin", "coordinators")  # of commands; `0` would be a host, so they get only the empty text
+ADDRESSES = ("gateway", "admin", "coordinators")  # of commands; an empty one must warn, and `0` would be a host
+OFFLINE = ("check",)  # commands whose row in `COMMANDS` uses no address
 
 NOT_RUN = {
     "dev": "data host gateway_port admin_port regatta_port shards",

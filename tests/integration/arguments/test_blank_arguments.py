@@ -197,7 +197,11 @@ def try_command(site, row, findings):
             proper = run(valid | {argument: str(table.NARROWING[argument])})
         elif argument not in (*valid, *table.NEUTRAL.split()):
             findings.error(f"{name}({argument}) has no row")
-        for blank in ("",) if argument in table.ADDRESSES else ("", "0"):
+        if argument in table.ADDRESSES:
+            if not run(valid | {argument: ""}).has_warned and name not in table.OFFLINE:
+                findings.error(f"{name}({argument}='') does not warn")
+            continue
+        for blank in ("", "0"):
             findings.compare(name.replace(" ", "_"), argument, blank, run(valid | {argument: blank}), proper)
     return name
 

@@ -159,3 +159,21 @@ def test_local_cluster_key_is_found_but_never_sent_elsewhere(environ: dict[str, 
     endpoint = endpoints.find(NO_FLAGS, environ)
     assert (endpoint.admin, endpoint.admin_key) == ("http://127.0.0.1:9", "dev")
     assert endpoints.find(Flags(admin="http://far:8089"), environ).admin_key == ""
+
+
+def test_blank_that_would_have_chosen_the_cluster_is_reported(environ: dict[str, str], tmp_path: Path) -> None:
+    path = write(tmp_path / "flotta" / "config.toml", 'gateway = "a:1"\nadmin = "http://a:2"\n')
+
+    def blanks(flags: Flags = NO_FLAGS, need: str = "gateway", **variables: str) -> tuple[str, ...]:
+        return endpoints.find(flags, environ | variables, needs=(need,)).blanks
+
+    assert endpoints.find(Flags(gateway=""), environ).gateway == ("a:1",)
+    assert blanks(Flags(gateway="")) == (f"--gateway is empty, so the address comes from {path}",)
+    for variable in ("FLOTTA_CONFIG", "FLOTTA_GATEWAY", "FLOTTA_URL"):
+        assert blanks(**{variable: ""}) == (f"{variable} is empty, so the address comes from {path}",)
+        assert blanks(Flags(gateway="b:1"), **{variable: ""}) == ()
+    assert blanks() == blanks(FLOTTA_ADMIN="") == blanks(FLOTTA_DATA="") == ()
+    assert blanks(Flags(config=path), FLOTTA_CONFIG="") == blanks(need="admin", FLOTTA_URL="") == ()
+    assert blanks(need="coordinators", FLOTTA_DATA="") == (
+        "FLOTTA_DATA is empty, so the address comes from the default",
+    )

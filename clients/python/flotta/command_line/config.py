@@ -36,6 +36,7 @@ KEYS = frozenset(
         "tls_server_name",
     }
 )
+CONFIG_VARIABLE = "FLOTTA_CONFIG"
 LISTS = ("gateway", "coordinators")
 
 
@@ -60,8 +61,8 @@ class Config:
 
 def load(named: Path | None, environ: Mapping[str, str]) -> Config:
     """The configuration in force. EndpointError if a named file is missing, or if the file is wrong."""
-    wanted = named or environ.get("FLOTTA_CONFIG")
-    path = expand_home(wanted, "--config" if named else "FLOTTA_CONFIG") if wanted else user_file(environ)
+    wanted = named or environ.get(CONFIG_VARIABLE)
+    path = expand_home(wanted, "--config" if named else CONFIG_VARIABLE) if wanted else user_file(environ)
     if not wanted and not path.exists():
         return Config()
     import tomllib
@@ -69,7 +70,7 @@ def load(named: Path | None, environ: Mapping[str, str]) -> Config:
     try:
         content = tomllib.loads(read_text(path))
     except FileNotFoundError as error:
-        raise EndpointError(f"there is no file {path} ({'--config' if named else 'FLOTTA_CONFIG'})") from error
+        raise EndpointError(f"there is no file {path} ({'--config' if named else CONFIG_VARIABLE})") from error
     except OSError as error:
         raise EndpointError(f"{path} cannot be read: {error.strerror}") from error
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -76,6 +77,7 @@ class Endpoints:
     admin: str = ADMIN_DEFAULT
     admin_from: str = FROM_DEFAULT
     token: str = field(default="", repr=False)
+    blanks: tuple[str, ...] = ()  # a warning for each empty flag or variable that would have chosen a needed address
     find_key: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
 
     @property
@@ -107,6 +109,8 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
 
     url = urls.Url() if flags.gateway else _url_in(environ)
 
+    blanks: list[str] = []
+
     def first(name: str, flag: str | None, default: str) -> tuple[str, str]:
         """The first text that there is, and its source; empty if there is none."""
         variable = f"FLOTTA_{name.upper()}"
@@ -114,11 +118,17 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
             (flag, f"--{name}"),
             (url.hosts if name == "gateway" else "", urls.URL_VARIABLE),
             (environ.get(variable), variable),
+            (None, files.CONFIG_VARIABLE),  # this and FLOTTA_DATA only select the source after them
             (config.get(name), str(config.path)),
+            (None, DATA_VARIABLE),
             (written.get(name), str(path)),
             ("" if is_named else default, FROM_DEFAULT),
         )
         found = next(((text, source) for text, source in candidates if text), ("", DATA_VARIABLE))
+        if name in needs:
+            skipped = (source for _, source in takewhile(lambda candidate: not candidate[0], candidates))
+            empty = (source for source in skipped if _is_blank(source, name, flags, environ))
+            blanks.extend(f"{source} is empty, so the address comes from {found[1]}" for source in empty)
         if not found[0] and name in needs:
             missing = local.missing or f"it has no {name} address"
             raise EndpointError(no_cluster(directory, missing, f"--{name} or {variable}"))
@@ -142,8 +152,18 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         parse_url(admin, admin_from) if admin else "",
         admin_from,
         _secret(environ, config, "token", ("FLOTTA_TOKEN",)) if url.token is None else url.token,
+        tuple(blanks),
         lambda: _admin_key(flags, environ, config, local_dir),
     )
+
+
+def _is_blank(source: str, name: str, flags: Flags, environ: Mapping[str, str]) -> bool:
+    """Whether the user gave an empty value to this source of the address `name`."""
+    if source == f"--{name}":
+        return bool(getattr(flags, name) == "")
+    if (source == urls.URL_VARIABLE and name != "gateway") or (source == files.CONFIG_VARIABLE and flags.config):
+        return False
+    return environ.get(source) == ""
 
 
 def _url_in(environ: Mapping[str, str]) -> urls.Url:

@@ -17,7 +17,7 @@ from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta.command_line.commands import key_commands
 from flotta.command_line.endpoints import Flags
-from flotta.command_line.support import ROOT_FLAGS
+from flotta.command_line.support import start_command
 
 COMMANDS: dict[str, Callable[..., None]] = {
     "put": key_commands.put,
@@ -34,7 +34,7 @@ def run(verb: str, words: Sequence[str]) -> bool:
     found = arguments(command, words)
     if found is None:
         return False
-    ROOT_FLAGS.set(Flags(tls=_tls()))
+    start_command(Flags(tls=_tls()))
     try:
         command(**found)
     except KeyboardInterrupt:

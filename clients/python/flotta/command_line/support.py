@@ -27,6 +27,8 @@ from flotta.command_line.config import EndpointError
 T = TypeVar("T")
 ROOT_FLAGS: ContextVar[endpoints.Flags] = ContextVar("flotta_root_flags", default=endpoints.NO_FLAGS)
 """The options before the command."""
+_WARNED: ContextVar[frozenset[str]] = ContextVar("flotta_warned", default=frozenset())
+"""The warnings about addresses that the command has printed. It may look for them several times."""
 READ_HINT = "a read got no answer; try again, or increase --timeout"
 WRITE_HINT = "a write may have happened: read the key before retrying"
 NOTHING_DONE = "nothing was done; "
@@ -165,13 +167,23 @@ def gateway_hint(where: endpoints.Endpoints) -> str:
     return f"see `flotta status`; start a cluster with `flotta dev`, or specify one with --gateway {source}"
 
 
+def start_command(flags: endpoints.Flags) -> None:
+    ROOT_FLAGS.set(flags)
+    _WARNED.set(frozenset())
+
+
 def find(**flags: Any) -> endpoints.Endpoints:
     """The addresses for a command. `flags` are the options that the command has, None if they were not given. Ends the
     command if an address for one of them is missing."""
     try:
-        return endpoints.find(replace(ROOT_FLAGS.get(), **flags), needs=tuple(flags))
+        where = endpoints.find(replace(ROOT_FLAGS.get(), **flags), needs=tuple(flags))
     except EndpointError as error:
         fail(str(error), Exit.USAGE, CONFIG_HINT)
+    for text in where.blanks:
+        if text not in _WARNED.get():
+            print_warning(text)
+            _WARNED.set(_WARNED.get() | {text})
+    return where
 
 
 def key_bytes(key: str) -> bytes:
