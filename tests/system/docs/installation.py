@@ -83,6 +83,7 @@ def require_tokens(machine: Machine, *others: Machine) -> None:
     """Also creates the table `orders`, which the guides take as their example."""
     machine.run("flotta table create orders; flotta put web:1 paid --table orders")
     machine.follow("secure/require-tokens")
+    machine.do(steps("secure/require-tokens")[0])  # a repeated step keeps the token and the configuration
     for other in others:
         other.wait_for(f"({ORDER} || true) 2>&1 | grep 'needs a token'")
         share_operator_token(machine, other)

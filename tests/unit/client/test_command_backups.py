@@ -283,3 +283,16 @@ def test_an_archive_is_described(run: Run, admin: FakeAdmin, monkeypatch: pytest
     first, second, *_, last = shown.stdout.splitlines()
     assert (shown.exit_code, first, last) == (1, "/b/archive, 9 bytes", "the disk is full")
     assert second == "nothing can be restored"
+
+
+def test_empty_token_file_fails_only_commands_that_send_the_token(run: Run, admin: FakeAdmin, tmp_path: Path) -> None:
+    folder = tmp_path / "flotta"
+    folder.mkdir()
+    (folder / "config.toml").write_text('token_file = "token"\n')
+    (folder / "token").touch()
+    admin.answers = {"POST /admin/credentials/operator/token": {"message": "it is rotated", "token": "new"}}
+    rotated = run("credential", "rotate", "operator")
+    assert (rotated.exit_code, rotated.stdout) == (0, "new\n")
+    for command in (("get", "key"), ("scan",), ("table", "list")):
+        refused = run(*command, "--gateway", admin.url.removeprefix("http://"))
+        assert refused.exit_code == 2 and "token is empty" in refused.stderr

@@ -177,3 +177,14 @@ def test_blank_that_would_have_chosen_the_cluster_is_reported(environ: dict[str,
     assert blanks(need="coordinators", FLOTTA_DATA="") == (
         "FLOTTA_DATA is empty, so the address comes from the default",
     )
+
+
+def test_unusable_token_is_an_error_for_the_admin_service_only_without_a_key(
+    environ: dict[str, str], tmp_path: Path
+) -> None:
+    environ["FLOTTA_TOKEN_FILE"] = str(write(tmp_path / "token", ""))
+    assert endpoints.find(NO_FLAGS, environ | {"FLOTTA_ADMIN_API_KEY": "key"}).admin_token == ""
+    endpoint = endpoints.find(NO_FLAGS, environ)
+    assert not endpoint.has_token
+    with pytest.raises(EndpointError, match="token is empty"):
+        _ = endpoint.admin_token

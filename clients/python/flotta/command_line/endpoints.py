@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
@@ -76,7 +77,7 @@ class Endpoints:
     tls: TlsFiles = NO_TLS
     admin: str = ADMIN_DEFAULT
     admin_from: str = FROM_DEFAULT
-    token: str = field(default="", repr=False)
+    find_token: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
     blanks: tuple[str, ...] = ()  # a warning for each empty flag or variable that would have chosen a needed address
     find_key: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
 
@@ -89,6 +90,23 @@ class Endpoints:
         """The key of the admin service, or an empty text. It is looked for only when it is needed, so that other
         commands work where its file cannot be read."""
         return self.find_key()
+
+    @property
+    def token(self) -> str:
+        """The token of a credential, or an empty text. As with the key, only this raises if its file is unusable."""
+        return self.find_token()
+
+    @property
+    def admin_token(self) -> str:
+        """The admin service gets the token only if there is no key."""
+        return "" if self.admin_key else self.token
+
+    @property
+    def has_token(self) -> bool:
+        try:
+            return bool(self.token)
+        except EndpointError:
+            return False
 
 
 def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[str] = ()) -> Endpoints:
@@ -151,9 +169,10 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         tls,
         parse_url(admin, admin_from) if admin else "",
         admin_from,
-        _secret(environ, config, "token", ("FLOTTA_TOKEN",)) if url.token is None else url.token,
+        # Cached, because a file may be a pipe that can be read only once.
+        cache(lambda: _secret(environ, config, "token", ("FLOTTA_TOKEN",)) if url.token is None else url.token),
         tuple(blanks),
-        lambda: _admin_key(flags, environ, config, local_dir),
+        cache(lambda: _admin_key(flags, environ, config, local_dir)),
     )
 
 

@@ -169,7 +169,7 @@ def with_mirror_reports(overview: Overview, where: Endpoints, timeout_ms: int) -
     if not overview.mirrors or not where.admin:
         return overview
     with contextlib.suppress(EndpointError, FlottaError):
-        admin = AdminApi(where.admin, where.admin_key, timeout_ms, where.tls, where.token)
+        admin = AdminApi(where.admin, where.admin_key, timeout_ms, where.tls, where.admin_token)
         reports = tuple(map(report_of_json, admin.get("admin", "mirrors")))
         if {one.table_id for one in overview.mirrors} & {one.table_id for one in reports}:  # else another cluster's
             return replace(overview, mirrors=reports, findings=with_mirrors(overview.findings, reports))

@@ -11,6 +11,7 @@ from flotta._core.arguments import tls_of
 from flotta._core.attempts import Attempts
 from flotta._core.plain_text import printable
 from flotta._sync.gateways import Gateways
+from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import Endpoints
 from flotta.errors import FlottaError
 from flotta.transport.methods import service
@@ -28,7 +29,7 @@ def read_sizes(
             sizes: pb.ReadSizesResponse = gateways.exchange(
                 _READ, request, Attempts(timeout_ms), outlasts_overload=True
             )
-    except FlottaError as error:
+    except (EndpointError, FlottaError) as error:
         return no_sizes(str(error))
     return sizes
 

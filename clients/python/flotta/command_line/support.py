@@ -172,11 +172,13 @@ def start_command(flags: endpoints.Flags) -> None:
     _WARNED.set(frozenset())
 
 
-def find(**flags: Any) -> endpoints.Endpoints:
+def find(*, sends_token: bool = True, **flags: Any) -> endpoints.Endpoints:
     """The addresses for a command. `flags` are the options that the command has, None if they were not given. Ends the
-    command if an address for one of them is missing."""
+    command if an address for one of them is missing, or if it `sends_token` to a gateway and that cannot be read."""
     try:
         where = endpoints.find(replace(ROOT_FLAGS.get(), **flags), needs=tuple(flags))
+        if sends_token and "gateway" in flags:
+            where.find_token()
     except EndpointError as error:
         fail(str(error), Exit.USAGE, CONFIG_HINT)
     for text in where.blanks:

@@ -68,7 +68,8 @@ class Service:
         self.about = about or NOT_FOUND_HINT
         self.not_now = about or "nothing was done; `flotta why SHARD|NODE` and `flotta ops` show what is blocking it"
         with explained(self.unreachable):
-            self.api = AdminApi(where.admin, where.admin_key, duration_ms(timeout, "--timeout"), where.tls, where.token)
+            timeout_ms = duration_ms(timeout, "--timeout")
+            self.api = AdminApi(where.admin, where.admin_key, timeout_ms, where.tls, where.admin_token)
 
     def ask(self, method: str, *path: str, **how: Any) -> Any:
         """The answer. An error ends the command."""

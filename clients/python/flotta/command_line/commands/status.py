@@ -66,10 +66,10 @@ def status(
         flotta status
         flotta status --coordinators db1:9001 --json
     """
-    where = find(gateway=gateway, coordinators=coordinators)
+    where = find(gateway=gateway, coordinators=coordinators, sends_token=False)
     timeout_ms = duration_ms(timeout, "--timeout")
     work = gather(
-        where.gateway, where.coordinators, timeout_ms, where.tls, has_token=bool(where.token), guesses=where.guesses
+        where.gateway, where.coordinators, timeout_ms, where.tls, has_token=where.has_token, guesses=where.guesses
     )
     overview = with_mirror_reports(run(work, where), where, timeout_ms)
     if json_:
@@ -155,7 +155,7 @@ def shards(
         flotta shards
         flotta shards --node node-2
     """
-    where = find(coordinators=coordinators, **({} if gateway is None else {"gateway": gateway}))
+    where = find(coordinators=coordinators, sends_token=False, **({} if gateway is None else {"gateway": gateway}))
     found = _map(coordinators, timeout)
     if node is not None and node not in {one.node_id for one in found.nodes}:
         fail(f"there is no node {node!r}", Exit.NOT_FOUND, "`flotta nodes` lists them")

@@ -207,7 +207,7 @@ def drop(
         flotta table drop orders
         flotta table drop orders --lost --dry-run
     """
-    find(gateway=gateway, admin=admin)  # a bad address is an error even if it is not needed
+    find(gateway=gateway, admin=admin, sends_token=False)  # a bad address is an error even if it is not needed
     if dry_run:
         if lost:
             message = f"would delete all rows of {name}: {_describe_loss(Service(admin, key_file, timeout), name)}"
