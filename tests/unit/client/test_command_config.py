@@ -69,6 +69,7 @@ def test_explicit_file_overrides_the_user_file(environ: dict[str, str], tmp_path
         ("gateway = 7", "gateway must be a string or a list of strings"),
         ("admin = ['a']", "admin must be a string"),
         ("gateway = [", "is not TOML"),
+        ("token_file = 'a'\ngateway = 'a:1'\ntoken_file = 'a'", "token_file is set twice, in lines 1 and 3"),
         ("gateway = 'a:b'", "is not an address; write"),
         ("admin = 'ftp://a'", "is not a URL"),
         ("admin = 'http://a/x?y'", "is not a URL"),

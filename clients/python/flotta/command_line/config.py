@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from flotta_runtime.config.texts import expanded, read_text
+from flotta_runtime.config.texts import expanded, read_toml
 
 KEYS = frozenset(
     {
@@ -65,15 +65,13 @@ def load(named: Path | None, environ: Mapping[str, str]) -> Config:
     path = expand_home(wanted, "--config" if named else CONFIG_VARIABLE) if wanted else user_file(environ)
     if not wanted and not path.exists():
         return Config()
-    import tomllib
-
     try:
-        content = tomllib.loads(read_text(path))
+        content = read_toml(path)
     except FileNotFoundError as error:
         raise EndpointError(f"there is no file {path} ({'--config' if named else CONFIG_VARIABLE})") from error
     except OSError as error:
         raise EndpointError(f"{path} cannot be read: {error.strerror}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except ValueError as error:
         raise EndpointError(f"{path} is not TOML: {error}") from error
     return Config(path, {key: _text(path, key, value) for key, value in content.items()})
 

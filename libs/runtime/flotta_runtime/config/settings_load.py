@@ -15,7 +15,6 @@ import json
 import os
 import re
 import sys
-import tomllib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,7 +26,7 @@ from pydantic.fields import FieldInfo
 from flotta_runtime.config.durations import duration_text
 from flotta_runtime.config.setting_types import DURATION, SIZE
 from flotta_runtime.config.sizes import size_text
-from flotta_runtime.config.texts import read_text
+from flotta_runtime.config.texts import read_toml
 from flotta_runtime.release import release
 
 if TYPE_CHECKING:
@@ -102,10 +101,10 @@ def gather(
 
 def _read_file(cls: type[Settings], path: Path) -> dict[str, Any]:
     try:
-        content = tomllib.loads(read_text(path))
+        content = read_toml(path)
     except OSError as error:
         raise SettingsError(f"the config file {path} cannot be read: {error.strerror or error}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except ValueError as error:
         raise SettingsError(f"the config file {path} is not valid TOML: {error}") from error
     for key in content:
         if key not in cls.model_fields:

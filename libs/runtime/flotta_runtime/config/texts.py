@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import codecs
+import re
 from os import PathLike
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -20,6 +21,30 @@ def read_text(path: Path) -> str:
     raw = path.read_bytes()
     wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return raw.decode("utf-16" if wide else "utf-8-sig")
+
+
+def read_toml(path: Path) -> dict[str, Any]:
+    """Raises OSError if the file cannot be read, and ValueError if it is not TOML."""
+    import tomllib  # every SDK client imports this module, and few read a file
+
+    text = read_text(path)
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(_repeated_key(text) or str(error)) from error
+
+
+def _repeated_key(text: str) -> str | None:
+    """Describes a top-level key that is set twice, as after a repeated `echo >>`. tomllib does not name the key."""
+    first_lines: dict[str, int] = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        if line.lstrip().startswith("["):
+            break
+        if found := re.match(r"\s*([\w-]+)\s*=", line):
+            first = first_lines.setdefault(found[1], number)
+            if first != number:
+                return f"{found[1]} is set twice, in lines {first} and {number}; remove one of them"
+    return None
 
 
 def expanded(path: str | PathLike[str]) -> Path:
