@@ -226,3 +226,32 @@ def test_backup_that_may_be_the_newest_tested_one_is_kept(tmp_path: Path, passed
     found = old_backups.beside(tmp_path / "new")
     chosen = outdated(found, found[0].cluster_id, found[0].tables, [], NOW_MS, has_all=True)
     assert [one.name for one in chosen] == removed
+
+
+@pytest.mark.usefixtures("now")
+async def test_backup_that_holds_others_is_never_removed(tmp_path: Path) -> None:
+    made(tmp_path / "daily", NOW_MS - 9 * DAY_MS)
+    inner = made(tmp_path / "daily" / "2027" / "today", NOW_MS)
+    assert (await backed_up(Remembering(), tmp_path)).status == "DONE"
+    assert files.read_manifest(inner).ended_ms == NOW_MS
+
+
+@pytest.mark.usefixtures("now")
+async def test_first_backup_inside_another_is_refused_and_other_nesting_warns(tmp_path: Path) -> None:
+    outer = made(tmp_path / "outer", NOW_MS)
+    MadeArchive(tmp_path / "archive", [MadeTable("orders", "t10009")]).save(1_000, 2_000)
+    coordinators = Remembering()
+    copier = copier_of(coordinators, tmp_path)
+    for name in ("outer/new", "outer/2027/new"):
+        with pytest.raises(InvalidArgument, match=f"is inside the backup {outer}"):
+            await copier.begin_backup(name)
+        with pytest.raises(InvalidArgument, match="is inside"):
+            await copier.plan_backup(name, None, None)
+    assert not coordinators.begun
+
+    made(outer / "earlier", NOW_MS)
+    made(tmp_path / "daily" / "earlier", NOW_MS)
+    for number, name in enumerate(("outer/new", "archive/new", "a.partial/new", "daily/new"), 1):
+        assert ("warning: it is inside" in (await copier.begin_backup(name)).message) == (name != "daily/new")
+        await until(lambda number=number: not under_way(number))
+        assert files.read_manifest(tmp_path / name).ended_ms == NOW_MS

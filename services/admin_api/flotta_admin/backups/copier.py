@@ -54,6 +54,7 @@ from flotta_admin.backups.restoring.restore import CredentialsRestore, Restore
 from flotta_admin.backups.restoring.restored_tables import RestoreSource, check_unwritten
 from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
 from flotta_admin.backups.saving.backup import Backup, find_outdated
+from flotta_admin.backups.saving.nesting import check_nesting
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import ArchivedTables
@@ -151,16 +152,21 @@ class Copier:
                 self._refused_ms = self._clock.monotonic_ms()
             raise
         self._refusal = ""
+        warning = await asyncio.to_thread(self._check_nesting, path)
         if tables is not None:
             chosen_tables(await self._coordinators.state(all_tables=True), tables)
         copy = Backup(
             self._coordinators, self._clock, path, tables, armada=armada, keep_ms=keep_ms, confirm_keep=confirm_keep
         )
-        return await self._begin(pb.BeginCopyRequest(directory=str(path)), copy)
+        reply = await self._begin(pb.BeginCopyRequest(directory=str(path)), copy)
+        if warning is not None:
+            reply.message += f"; warning: {warning}"
+        return reply
 
     async def plan_backup(self, directory: str, tables: Collection[str] | None, keep_ms: int | None) -> PlannedBackup:
         """What `begin_backup` would do now. Raises the errors that it would raise."""
         path = await self._new_path(directory)
+        await asyncio.to_thread(self._check_nesting, path)
         state = await self._coordinators.state(all_tables=True)
         names = [table.name for table in chosen_tables(state, tables)]
         if keep_ms is None or not await asyncio.to_thread(path.parent.is_dir):
@@ -169,6 +175,9 @@ class Copier:
             self._coordinators, path, state.cluster_id, names, self._clock.wall_ms() - keep_ms, has_all=tables is None
         )
         return PlannedBackup(path, names, [one.name for one in old])
+
+    def _check_nesting(self, path: Path) -> str | None:
+        return None if self._root is None else check_nesting(path, self._root.resolve())
 
     async def _new_path(self, directory: str) -> Path:
         if in_s3(directory):

@@ -12,7 +12,7 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, Wait, admin_command, report_started
-from flotta.command_line.support import Exit, duration_ms, fail
+from flotta.command_line.support import Exit, duration_ms, fail, print_warning
 from flotta.command_line.tables import console, table
 from flotta.command_line.times import iso_time, local_time
 
@@ -63,6 +63,9 @@ def backup(
         if keep is None:
             fail("--confirm-keep needs --keep", Exit.USAGE, "for example: --keep 30m --confirm-keep")
         body["confirm_keep"] = True
+    if directory.endswith("/"):  # as in "daily/$DATE" without a date
+        removes = "" if keep is None else ", and --keep deletes old backups beside it"
+        print_warning(f"{directory} has no name after the slash, so that directory itself becomes the backup{removes}")
     report_started(service, service.ask("post", "backups", body=body), wait)
 
 

@@ -1,8 +1,8 @@
 """Removes old backups once a new one is complete, if the request asks for it. `retention.py` decides which. Everything
 here blocks.
 
-Only complete backups in Flotta's own format in the same folder as the new one are ever removed. An archive, a link, and
-a backup that a restore has made from an archive are never removed.
+Only complete backups in Flotta's own format in the same folder as the new one are ever removed. An archive, a link, a
+backup that holds other backups, and one that a restore has made from an archive are never removed.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from flotta_backup.format.names import parse
 from flotta_backup.pitr.choice import archive_of
 from flotta_cluster.errors import ServiceError
 
+from flotta_admin.backups.saving.nesting import holds_backups
 from flotta_admin.backups.saving.retention import OldBackup
 
 
@@ -32,7 +33,7 @@ def beside(directory: Path) -> list[OldBackup]:
             continue
         with suppress(OSError, ServiceError):  # it is no backup, is corrupt, or was removed meanwhile
             manifest = files.read_manifest(path)
-            if manifest.cluster_id and archive_of(path) is None:
+            if manifest.cluster_id and archive_of(path) is None and not holds_backups(path):
                 backup = OldBackup(
                     name=path.name,
                     backup=files.fingerprint(path),
