@@ -47,8 +47,7 @@ async def test_stopped_archive_is_a_problem_until_an_operator_ends_it(one: Coord
 
     assert (await call(one, "EndArchives", pb.EndArchivesRequest())).places == ["/archive"]
     assert await stopped_archives(one) == []
-    with pytest.raises(grpc.aio.AioRpcError, match="expects no archive"):
-        await call(one, "EndArchives", pb.EndArchivesRequest())
+    assert (await call(one, "EndArchives", pb.EndArchivesRequest())).places == []
 
 
 async def test_nothing_is_logged_while_a_coordinator_has_an_earlier_release(one: Coordinators) -> None:

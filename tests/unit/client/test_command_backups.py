@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from flotta.command_line.commands import backups
 from flotta.command_line.commands import operations as cli_orders
 from typer.testing import CliRunner
 
@@ -303,3 +304,26 @@ def test_directory_without_a_last_name_warns(run: Run, admin: FakeAdmin) -> None
     begun = run("backup", "daily/", "--keep", "7d")
     assert begun.exit_code == 0 and "itself becomes the backup, and --keep deletes" in begun.stderr
     assert run("backup", "daily/monday", "--keep", "7d").stderr == ""
+
+
+def test_full_backup_is_awaited_until_it_can_be_restored(
+    run: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backups, "POLL_S", 0)
+    saved = {"archive": "a", "bytes": 9, "lag_ms": 0, "gaps": [], "problem": None, "full_backup_ms": 5_000}
+    saved |= {"from_ms": None, "until_ms": 4_000, "waiting": ["orders"]}
+    restorable = saved | {"from_ms": 5_000, "until_ms": 7_000, "waiting": []}
+    admin.answers = {"POST /admin/archive/full-backups": {"requested_ms": 4_500}}
+    admin.answers["GET /admin/archive"] = [saved, restorable | {"until_ms": 5_500}, restorable]
+    _, window, last = run("archive", "--full-backup", "--wait").stdout.splitlines()
+    assert window.startswith("tables can be restored") and last == "the full backup is complete"
+
+    admin.answers["GET /admin/archive"] = saved
+    shown = run("archive", "--full-backup", "--wait").stdout
+    assert "are being archived" in shown and "not complete" not in shown
+
+
+def test_ending_no_archive_succeeds(run: Run, admin: FakeAdmin) -> None:
+    admin.answers = {"POST /admin/archive/end": {"archives": []}}
+    ended = run("archive", "--end")
+    assert (ended.exit_code, ended.stdout) == (0, "the cluster expects no archive\n")

@@ -60,16 +60,14 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
     async def EndArchives(self, request: pb.EndArchivesRequest, context: Context) -> pb.EndArchivesResponse:
         session = await self._member.ready_session()
         expected = (await self._member.fresh(context)).archives
-        if not expected:  # also while a coordinator does not know the command
-            raise PreconditionFailed("the cluster expects no archive")
         admins = session.admins.running(self._member.clock.monotonic_ms())
         places = without_writer(expected, admins)
-        if not places:
-            writer = min(admin.address for admin in admins if admin.archive)
+        if places:  # never while a coordinator does not know the command
+            reply_of(await self._member.pipeline.submit(EndArchives(places)))
+        elif writers := [admin.address for admin in admins if admin.archive]:
             raise PreconditionFailed(
-                f"admin service {writer} is still archiving: restart it without its `archive` setting first"
+                f"admin service {min(writers)} is still archiving: restart it without its `archive` setting first"
             )
-        reply_of(await self._member.pipeline.submit(EndArchives(places)))
         return pb.EndArchivesResponse(places=places)
 
     @at_leader(check=lambda request: _check_texts(request, "code_id"))

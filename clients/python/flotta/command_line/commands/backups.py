@@ -18,6 +18,7 @@ from flotta.command_line.times import iso_time, local_time
 
 NAMES_SHOWN = 5
 POLL_S = 0.5
+WINDOW_POLLS = 20  # a full backup can be restored once the archiver has stored the changes after it
 
 Directory = Annotated[str, Argument(metavar="DIRECTORY", help="Path under the admin service's backup_dir.")]
 Tables = Annotated[list[str] | None, Option("--table", metavar="NAME", help="Only this table; may be repeated.")]
@@ -150,7 +151,9 @@ def _end_archives(service: Service, *, has_other_flags: bool) -> None:
     service.about = "--end needs a newer release of the admin service"
     service.not_now = "nothing was done; `flotta status` shows an archive that has stopped"
     ended = service.ask("post", "archive", "end", body={})
-    service.report(ended, f"no longer expected: {', '.join(ended['archives'])}; the files are kept")
+    places = ", ".join(ended["archives"])
+    text = f"no longer expected: {places}; the files are kept" if places else "the cluster expects no archive"
+    service.report(ended, text)
 
 
 @admin_command("10s", "set `archive` on the admin service to enable it; see Backups in the manual")
@@ -193,10 +196,7 @@ def archive(
         show = _show_tables
     else:
         requested_ms = service.ask("post", "archive", "full-backups", body={})["requested_ms"] if full_backup else 0
-        found = service.ask("get", "archive")
-        while wait and (found["full_backup_ms"] or 0) < requested_ms and not _has_stalled(found):
-            time.sleep(POLL_S)
-            found = service.ask("get", "archive")
+        found = _wait_for_full_backup(service, requested_ms) if wait else service.ask("get", "archive")
         problem = found["problem"]
         show = _show
     if service.prints_json:
@@ -208,6 +208,25 @@ def archive(
             unfinished = "not complete" if wait else "in progress"
             print(f"the full backup is {'complete' if is_complete else unfinished}")
     raise typer.Exit(Exit.NOT_FOUND if problem else Exit.OK)
+
+
+def _wait_for_full_backup(service: Service, requested_ms: int) -> Any:
+    """The archive once its full backup can be restored, or has stalled."""
+    found = service.ask("get", "archive")
+    while (found["full_backup_ms"] or 0) < requested_ms and not _has_stalled(found):
+        time.sleep(POLL_S)
+        found = service.ask("get", "archive")
+    for _ in range(WINDOW_POLLS):
+        if _has_stalled(found) or (_has_window(found) and not found["waiting"]):
+            break
+        time.sleep(POLL_S)
+        found = service.ask("get", "archive")
+    return found
+
+
+def _has_window(found: Any) -> bool:
+    """Whether a whole second can be restored."""
+    return bool(found["from_ms"]) and found["from_ms"] + 999 <= (found["until_ms"] or 0)
 
 
 def _has_stalled(found: Any) -> bool:
@@ -224,15 +243,20 @@ def _show_tables(found: Any) -> None:
 
 def _show(found: Any) -> None:
     """Times are rounded to whole seconds so that each of them can be restored."""
+    has_full_backup = bool(found.get("full_backup_ms"))  # of every table; earlier releases do not report it
     out = console()
     out.print(f"{found['archive']}, {_size(found['bytes'])}", soft_wrap=True, markup=False)
-    if found["from_ms"] and found["from_ms"] + 999 <= (found["until_ms"] or 0):
+    if _has_window(found):
         first = local_time(found["from_ms"] + 999)
         last = local_time(found["until_ms"])
         text = f"tables can be restored to any point from {first} to {last}, {found['lag_ms'] / 1000:.0f} s ago"
         out.print(text, soft_wrap=True)
+    elif found["problem"]:
+        out.print("nothing can be restored")
+    elif has_full_backup:
+        out.print("nothing can be restored yet: the changes since the full backup are being archived", soft_wrap=True)
     else:
-        out.print(f"nothing can be restored{'' if found['problem'] else ' yet: the first full backup is not complete'}")
+        out.print("nothing can be restored yet: the first full backup is not complete")
     for gap in found["gaps"]:
         end = f"to {local_time(gap['until_ms'] + 999)}" if gap["until_ms"] else "onwards"
         text = f"except {gap['table']} from {local_time(gap['from_ms'])} {end}: {gap['why']}"
@@ -240,7 +264,8 @@ def _show(found: Any) -> None:
     if found["waiting"]:
         names = ", ".join(found["waiting"][:NAMES_SHOWN])
         more = len(found["waiting"]) - NAMES_SHOWN
-        text = f"not complete yet: the full backup of {names}{f' and {more} more' if more > 0 else ''}"
+        what = "not archived yet: the latest changes" if has_full_backup else "not complete yet: the full backup"
+        text = f"{what} of {names}{f' and {more} more' if more > 0 else ''}"
         out.print(printable(text), soft_wrap=True, markup=False)
     if found["problem"]:
         out.print(printable(found["problem"]), soft_wrap=True, markup=False)
