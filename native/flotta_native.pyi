@@ -7,7 +7,7 @@ Most calls take and return many items at once, and release the GIL. Ids are unsi
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, Literal, Self, TypeVar, final
+from typing import Final, Literal, Self, final
 
 __all__ = [
     "APPLY_ANSWERED",
@@ -54,27 +54,26 @@ __all__ = [
     "GroupStatus",
     "HostFailed",
     "IndexEncoder",
-    "KeyMerge",
     "LinkHub",
     "LinkStats",
     "LogCorruption",
     "LogStats",
     "LoopWatchdog",
     "Membership",
+    "NodeScan",
     "Polled",
     "Quota",
     "RaftHost",
-    "RowMerge",
     "RowStream",
     "RpcPeer",
     "RpcServer",
     "RpcStats",
+    "ScanReader",
     "ServerTls",
     "SimDisk",
     "SimpleParts",
     "TxnRuns",
     "WriteRun",
-    "answer_queries",
     "armada_rows",
     "chain_problem",
     "encode_changes",
@@ -153,6 +152,7 @@ def take_rows(
     is_empty: bool,
     keys_only: bool,
     count_only: bool,
+    positions_only: bool,
     positions: Sequence[bytes],
 ) -> tuple[bytes, int, int, int, bool]:
     """The next rows of a scan, from (stored key, stored value) pairs.
@@ -170,44 +170,84 @@ def take_rows(
 
 @final
 class RowStream:
-    """The rows of a new RocksDB iterator with start <= key < end, without the first `key_at` bytes of each key."""
+    """The rows of a RocksDB iterator in the ranges of a `flotta_replica.merged_keys.KeyRanges`."""
 
     def __new__(
         cls,
         rows: object,
         owners: object,
-        start: bytes,
-        end: bytes,
-        key_at: int,
-        reverse: bool,
+        is_shared: bool,
+        space: bytes,
+        ranges: tuple[bytes, Sequence[bytes], bytes, bytes, bool],
         slow_ns: int,
-        on_slow: Callable[[bytes, bytes, int], None],
+        on_slow: Callable[[bytes, bytes, int], None] | None,
         errors: object,
     ) -> RowStream:
-        """`end` is the iterator's upper bound, and is kept with `owners` for as long as the iterator. `on_slow` gets
-        the empty range and the duration of each step that takes `slow_ns`. `errors` is a `ReadErrors`."""
+        """`owners` are kept for as long as the iterator. `is_shared`: others may move it between two rows. `space`
+        begins each stored key, and is left out. `on_slow` gets the empty range and the duration of each step that takes
+        `slow_ns`. `errors` is a `ReadErrors`."""
     def __iter__(self) -> RowStream: ...
     def __next__(self) -> tuple[bytes, bytes]: ...
 
 @final
-class KeyMerge:
-    """Merges the keys of a `flotta_replica.merged_keys.KeyRanges`. `space` begins each stored key, and is left out."""
+class NodeScan:
+    """A valid request for one chunk of a scan."""
 
-    def __new__(
-        cls, space: bytes, prefix: bytes, heads: Sequence[bytes], start: bytes, end: bytes, reverse: bool
-    ) -> KeyMerge: ...
-    def take(self, rows: object, count: int) -> tuple[list[bytes], list[tuple[bytes, bytes]]]:
-        """The next keys from a `RdictIter`, and the ranges in which it was slow to find the first key."""
+    @staticmethod
+    def of(operation: bytes) -> NodeScan | None:
+        """None if the `flotta.storage.v1.Operation` is malformed, or has invalid shards or an invalid `scan`."""
+    @property
+    def shards(self) -> list[tuple[str, int]]:
+        """Each with its epoch."""
+    @property
+    def is_merged(self) -> bool: ...
+    @property
+    def range(self) -> bytes:
+        """The serialised `ScanRange`."""
+    @property
+    def index_id(self) -> int | None:
+        """None: the order is that of the keys."""
+    @property
+    def rows_max(self) -> int: ...
+    @property
+    def is_plain_page(self) -> bool:
+        """Whether it asks for the rows of a single range."""
 
 @final
-class RowMerge:
-    """Merges streams of (key, value) pairs, each in the order of its keys. It holds one row of each at most."""
+class ScanReader:
+    """Reads one chunk of a scan from shards that own all their rows. `views` are always `ShardView`s of the states that
+    the streams show, in the same order."""
 
-    def __new__(cls, reverse: bool) -> RowMerge: ...
-    def add(self, stream: Iterator[tuple[bytes, bytes]]) -> int:
-        """Reads the stream's first row, and returns the length of its value; 0 if there is none."""
-    def take(self, rows_max: int, bytes_max: int) -> tuple[list[tuple[bytes, bytes]], int]:
-        """The next rows, and the length of their values. The row that exceeds `bytes_max` is the last."""
+    def __new__(
+        cls,
+        request: NodeScan,
+        views: Sequence[object],
+        index: tuple[object, IndexEncoder, bool, bool] | None,
+        guarantee: int,
+        streams: Sequence[Iterator[tuple[bytes, bytes]]] | None,
+        special_keys: Sequence[object] | None,
+    ) -> ScanReader:
+        """The streams have the request's rows, or its entries of the `OpenIndex`. For a plain page of live views, the
+        reader opens them itself. With the `SpecialKeys` of each shard, a count or a list of positions reads no rows."""
+    def step(self, views: Sequence[object], rows_max: int, bytes_max: int, keys_max: int, divisor: int) -> float:
+        """Read until the chunk ends or that fraction of a limit is reached, and return the greatest share of a limit
+        that was used. ValueError if a row has an unknown format."""
+    def stop(self) -> None:
+        """End the chunk after the last row that it has passed, if there is one."""
+    @property
+    def ended(self) -> bool: ...
+    @property
+    def rest(self) -> bytes: ...
+    @property
+    def overdue_shard(self) -> int | None:
+        """The place of the shard whose row has ended the chunk, because it has expired by the clock alone."""
+    def locked_entries(self, place: int) -> list[bytes]:
+        """The index entries of the locked rows that were read in one shard."""
+    @property
+    def checks_locks(self) -> bool:
+        """Whether any of the views does."""
+    def serialised(self, *, as_frame: bool = False) -> bytes:
+        """The `ScanPart`, or a `ReplyFrame` that has it."""
 
 @final
 class IndexEncoder:
@@ -228,27 +268,8 @@ class IndexEncoder:
         """The prefix and each position of each (stored key, stored value) pair. Skips absent rows and non-data keys."""
     def entries_of_value(self, key: bytes, value: bytes, create_ms: int, update_ms: int) -> list[bytes]:
         """Like `entries`, for one row as clients see it."""
-    def row_keys_of(self, entry_rows: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
-        """The stored key of the row that each (entry, value) pair of this index belongs to."""
-    def match_rows(
-        self, entry_rows: Sequence[tuple[bytes, bytes]], row_keys: Sequence[bytes], stored: Sequence[bytes | None]
-    ) -> tuple[list[tuple[bytes, bytes]], list[bytes], int] | None:
-        """The (stored key, stored value) pair and the position of each entry, and the length of all values. None if a
-        row is absent, or does not have its entry."""
     def has_entry(self, row_key: bytes, row: bytes, entry: bytes) -> bool:
         """Whether `entry` is one of the row's entries."""
-
-_Source = TypeVar("_Source")
-
-def answer_queries(
-    frame: bytes, open_index: Callable[[str, int, int], _Source | None]
-) -> tuple[list[tuple[int, _Source, bytes]], float]:
-    """Answer the index queries of an `OperationFrame` that need one step, within the limits of `fast_path_scans.py`.
-
-    `open_index` is called once for each shard id, epoch and index id, and returns an `IndexSource`. It must apply no
-    entries. The result has the place, source and `ReplyFrame` of each answered query, in order, and the steps that all
-    queries took.
-    """
 
 def encode_changes(
     entries: Sequence[bytes],
@@ -315,11 +336,11 @@ class WriteRun:
 
 @final
 class GetRun:
-    """Plain gets of a gateway's frame with read barriers. Each part has the gets of one shard."""
+    """Plain gets and scans of a gateway's frame with read barriers. Each part has the gets of one shard."""
 
     @staticmethod
     def of(frame: bytes) -> GetRun | None:
-        """None if the `flotta.storage.v1.OperationFrame` has no gets, or requests besides gets and scans."""
+        """None if the `flotta.storage.v1.OperationFrame` has no barriers, or requests besides gets and scans."""
     @property
     def barriers(self) -> dict[int, int]:
         """By group: the index of the entry that its state must have applied."""
@@ -331,8 +352,10 @@ class GetRun:
         """The `ReplyFrame`s for part number `place`, and the number of its keys without a row. `group_ms` is group
         time, `wall_ms` the time by the clocks. None if a row has an unknown format, or may have expired by `wall_ms`.
         ValueError if `rows` has not one row for each key."""
-    def frame_of(self, places: Sequence[int]) -> bytes:
-        """An `OperationFrame` with the gets of these parts and all scans. It has barriers only if it has scans."""
+    def scans(self) -> list[bytes]:
+        """The serialised `Operation` of each scan."""
+    def frame_of(self, parts: Sequence[int], scans: Sequence[int]) -> bytes:
+        """An `OperationFrame` with the parts and the scans at these places. It has barriers only if it has scans."""
 
 @final
 class CallRows:

@@ -20,6 +20,7 @@ LIMITS = {
         "LIST_ITEMS_MAX": "usize",
         "POSITIONS_BYTES_MAX": "usize",
     },
+    "flotta_cluster.indexes.queries": {"ANY_OF_MAX": "usize"},
     "flotta_cluster.indexes.values": {"INDEXED_BYTES_MAX": "usize"},
     "flotta_cluster.requests.request_checks": {"NAME_BYTES_MAX": "usize"},
     "flotta_cluster.requests.request_limits": {
@@ -44,9 +45,7 @@ LIMITS = {
     "flotta_storage.core.rows": {"READ_AT_ONCE": "usize"},
     "flotta_storage.core.timed_ids": {"PROMPT_MS": "u64"},
     "flotta_storage.cross_shard.part_commands": {"PARTS_BYTES_MAX": "u64", "PARTS_MAX": "usize"},
-    "flotta_storage.scans.fast_path_scans": {"FRAME_SCANS_MAX": "usize", "FRAME_STEPS_MAX": "u32"},
-    "flotta_storage.scans.merged_scans": {"MERGED_SHARDS_MAX": "usize"},
-    "flotta_storage.scans.scan_cursor": {"SCAN_BYTES_MAX": "usize", "STEP_BYTES": "usize", "STEP_ROWS": "usize"},
+    "flotta_storage.scans.scan_checks": {"MERGED_SHARDS_MAX": "usize", "SCAN_BYTES_MAX": "usize"},
     "flotta_storage.txns.txn_steps": {"READ_BYTES_MAX": "usize"},
 }
 

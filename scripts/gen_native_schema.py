@@ -36,10 +36,7 @@ MESSAGES = {
     "flotta.crossshard.v1.Prepare": "attempt group epoch txn",
     "flotta.crossshard.v1.Verdict": "kind vote decision version fence",
     "flotta.crossshard.v1.Vote": "shard_id group shard_index shard_count revision has_rows",
-    "flotta.storage.v1.Operation": "call kind shard_id epoch scan",
     "flotta.storage.v1.Reply": "call code value shard_id revision guarantee time_ms",
-    "flotta.storage.v1.ScanPart": "count rest shard_index shard_count shard_id revision guarantee has_invalid_rows",
-    "flotta.storage.v1.ScanRange": "start end reverse keys_only rows_max bytes_max index_id",
     "flotta.txn.v1.CommitResponse": "succeeded version",
     "flotta.txn.v1.CrossShardRequest": "tables",
     "flotta.txn.v1.CrossShardRequest.Table": "name txn queries",
@@ -51,6 +48,7 @@ MESSAGES = {
 
 # Rust module: message or enum. If one piece of code serves several, they must agree on the numbers that it uses.
 TYPES = {
+    "any_of": "flotta.indexes.v1.QueryRequest.AnyOf",
     "armada_key_value": "mvcc.v1.KeyValue",
     "armada_range": "regatta.v1.RangeResponse",
     "batch_request": "flotta.kv.v1.BatchRequest",

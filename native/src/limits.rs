@@ -8,6 +8,9 @@ pub const FIELDS_MAX: usize = 4;
 pub const LIST_ITEMS_MAX: usize = 1_000;
 pub const POSITIONS_BYTES_MAX: usize = 262_144;
 
+// flotta_cluster.indexes.queries
+pub const ANY_OF_MAX: usize = 1_000;
+
 // flotta_cluster.indexes.values
 pub const INDEXED_BYTES_MAX: usize = 512;
 
@@ -63,17 +66,9 @@ pub const PROMPT_MS: u64 = 10_000;
 pub const PARTS_BYTES_MAX: u64 = 67_108_864;
 pub const PARTS_MAX: usize = 1_000;
 
-// flotta_storage.scans.fast_path_scans
-pub const FRAME_SCANS_MAX: usize = 32;
-pub const FRAME_STEPS_MAX: u32 = 8;
-
-// flotta_storage.scans.merged_scans
+// flotta_storage.scans.scan_checks
 pub const MERGED_SHARDS_MAX: usize = 32;
-
-// flotta_storage.scans.scan_cursor
 pub const SCAN_BYTES_MAX: usize = 8_388_608;
-pub const STEP_BYTES: usize = 262_144;
-pub const STEP_ROWS: usize = 128;
 
 // flotta_storage.txns.txn_steps
 pub const READ_BYTES_MAX: usize = 67_108_864;

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
-from flotta_replica.merged_keys import KeyRanges, NextKeys, SlowRange
+from flotta_replica.merged_keys import KeyRanges
 from flotta_replica.overlay import Layer
 from flotta_replica.view import Row as Row
 from flotta_replica.view import View as View
@@ -21,8 +21,10 @@ class LiveView(View, Protocol):
     """The rows of a machine, as they are at each call."""
 
     def stream(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[Row]:
-        """Like `scan`, but cheap to begin, for the machine's own thread. Take the first row at once: that freezes the
-        state."""
+        """Like `scan`, but cheap to begin, for the machine's own thread. The call freezes the state."""
+
+    def stream_ranges(self, ranges: KeyRanges) -> Iterator[Row]:
+        """Like `stream`, for ranges with a single head."""
 
     def due(self, low: bytes, high: bytes, end: bytes, limit: int) -> list[bytes]:
         """The first keys with low <= key < high of an index that lies between `low` and `end`. It is made for an index
@@ -33,8 +35,8 @@ class LiveView(View, Protocol):
 class FrozenView(View, Protocol):
     """A view that no later write changes. It must be closed."""
 
-    def merge_keys(self, ranges: KeyRanges) -> NextKeys:
-        """Like `merged_keys.merge_scans`, but faster."""
+    def stream_ranges(self, ranges: KeyRanges) -> Iterator[Row]:
+        """Like `merged_keys.merge_scans`, but faster. No other thread may read the view meanwhile."""
 
     def close(self) -> None: ...
 
@@ -104,7 +106,7 @@ class LiveEngineView(EngineView, Protocol):
 
 
 class FrozenEngineView(EngineView, FrozenView, Protocol):
-    def merge_keys(self, ranges: KeyRanges, on_slow: SlowRange | None = None) -> NextKeys: ...
+    def stream_ranges(self, ranges: KeyRanges, on_slow: SlowStep | None = None) -> Iterator[Row]: ...
 
 
 class Writes(Protocol):

@@ -1,23 +1,18 @@
-"""A k-way merge of the keys in many ranges, without their values. Pure.
+"""A k-way merge of the rows in many key ranges. Pure.
 
-This works on any view, and defines what the native merge of RocksDB's views returns (`native/src/py/key_merge.rs`).
+This works on any view, and defines what the native merge of RocksDB's views returns (`native/src/py/row_streams.rs`).
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator, Sequence
-from itertools import groupby, islice
+from collections.abc import Iterator, Sequence
+from itertools import groupby
 from operator import itemgetter
 from typing import NamedTuple
 
 from flotta_replica.keys import prefix_end
-from flotta_replica.view import View
-
-NextKeys = Callable[[int], list[bytes]]
-"""Returns so many keys of a merge, and fewer only at its end."""
-SlowRange = Callable[[bytes, bytes], None]
-"""(low, high): a merge took long to find its first key in this range."""
+from flotta_replica.view import Row, View
 
 
 class KeyRanges(NamedTuple):
@@ -43,13 +38,15 @@ class KeyRanges(NamedTuple):
         return low, high
 
 
-def merge_scans(view: View, ranges: KeyRanges) -> NextKeys:
+def merge_scans(view: View, ranges: KeyRanges) -> Iterator[Row]:
+    """All scans begin in this call."""
+    if len(ranges.heads) == 1:
+        return view.scan(*ranges.outer_bounds(), reverse=ranges.reverse)
     merged = heapq.merge(*(_tails(view, ranges, head) for head in ranges.heads), reverse=ranges.reverse)
-    distinct = (next(equal) for _, equal in groupby(merged, itemgetter(0)))
-    return lambda count: [key for _, key in islice(distinct, count)]
+    return (next(equal)[1] for _, equal in groupby(merged, itemgetter(0)))
 
 
-def _tails(view: View, ranges: KeyRanges, head: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Each with its key."""
+def _tails(view: View, ranges: KeyRanges, head: bytes) -> Iterator[tuple[bytes, Row]]:
+    """Each with its row."""
     tail_at = len(ranges.prefix) + len(head)
-    return ((key[tail_at:], key) for key, _ in view.scan(*ranges.bounds_of(head), reverse=ranges.reverse))
+    return ((row[0][tail_at:], row) for row in view.scan(*ranges.bounds_of(head), reverse=ranges.reverse))

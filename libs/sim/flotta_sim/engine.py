@@ -15,12 +15,12 @@ import random
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 
 from flotta_consensus.api import Failpoints, NoFailpoints
 from flotta_replica.api import GapSource, Row, SlicedView, SlowStep
 from flotta_replica.engine.gaps import LONG_SEARCH_NS
-from flotta_replica.merged_keys import KeyRanges, NextKeys, SlowRange, merge_scans
+from flotta_replica.merged_keys import KeyRanges, merge_scans
 
 LEARNT_ROWS_MAX = 8
 SLICE_ROWS = 256
@@ -169,8 +169,13 @@ class SimFrozenView(SimView):
             raise ValueError("the snapshot is closed: read inside its `with` block")
         return self._frozen
 
-    def merge_keys(self, ranges: KeyRanges, on_slow: SlowRange | None = None) -> NextKeys:
+    def stream_ranges(self, ranges: KeyRanges, on_slow: SlowStep | None = None) -> Iterator[Row]:
         return merge_scans(self, ranges)
+
+    def merge_keys(self, ranges: KeyRanges, on_slow: object = None) -> Callable[[int], list[bytes]]:
+        """Deprecated: use `stream_ranges`. The result returns so many further keys."""
+        rows = self.stream_ranges(ranges)
+        return lambda count: [key for key, _ in islice(rows, count)]
 
     def close(self) -> None:
         self._frozen = None

@@ -6,6 +6,7 @@ use flotta_native::fast_path::get_run::GetRun;
 use flotta_native::fast_path::host::FastPathWrite;
 use flotta_native::fast_path::lane::Lane;
 use flotta_native::fast_path::lanes::Lanes;
+use flotta_native::fast_path::node_scan::NodeScan;
 use flotta_native::fast_path::puts::{puts_in, without_values};
 use flotta_native::kv::effects::{is_commit_step, keeps_shard_state};
 use flotta_native::kv::entry::{stamp_ms, Write};
@@ -89,10 +90,18 @@ fn check_gets(frame: &[u8]) {
     let Some(run) = GetRun::of(frame) else { return };
     let barriers: Vec<_> = bytes_of(frame, 2).map(|sent| (number_in(sent, 1), number_in(sent, 2))).collect();
     assert_eq!(run.barriers, barriers);
-    let mut count = bytes_of(&run.frame_of(&[]), 1).count(); // the scans
+    for operation in &run.scans {
+        let Some(scan) = NodeScan::read(operation) else { continue };
+        assert_eq!(
+            (scan.shards[0].0.as_bytes(), scan.call),
+            (bytes_in(operation, 3), number_in(operation, 1))
+        );
+        assert_eq!(scan.rows_max as u64, number_in(&scan.range, 6));
+    }
+    let mut count = run.scans.len();
     for (place, part) in run.parts.iter().enumerate() {
         let replies = part.replies(&vec![None; part.keys.len()], 1, 0, None).unwrap().remove(0);
-        let gets = run.frame_of(&[place]);
+        let gets = run.frame_of(&[place], &[]);
         let mut written = vec![0; replies.bytes()];
         replies.write_to(&mut written);
         for ((get, reply), key) in bytes_of(&gets, 1).zip(bytes_of(&written, 1)).zip(&part.keys) {

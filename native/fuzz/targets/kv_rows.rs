@@ -47,7 +47,7 @@ fn read_by_get(row: &[u8]) -> Option<Option<Vec<u8>>> {
 
 /// Like `read_by_get`.
 fn read_by_scan(row: &[u8]) -> Option<Option<Vec<u8>>> {
-    let wanted = Wanted { group_ms: NOW_MS, wall_ms: None, keys_only: false, count_only: false };
+    let wanted = Wanted { group_ms: NOW_MS, wall_ms: None, form: scan::Form::Rows };
     let room = Capacity { rows: 1, bytes: None, is_empty: true };
     let taken = scan::take([(&b"dk"[..], row)].into_iter(), 1, &[], &[], wanted, room)?;
     let Some(entry) = bytes_of(&taken.block, 3).next() else { return Some(None) };

@@ -33,8 +33,8 @@ pub struct GetRun {
     pub parts: Vec<Part>,
     /// Groups, each with the index of an entry that a state must have applied.
     pub barriers: Vec<(u64, u64)>,
-    /// The scans of the frame as received, in a frame.
-    scans: Vec<u8>,
+    /// The operations that are scans, as received.
+    pub scans: Vec<Vec<u8>>,
 }
 
 /// Serialised replies without their values, and the position of each value in them.
@@ -47,7 +47,7 @@ pub struct Replies<'a> {
 }
 
 impl GetRun {
-    /// Read a frame. `None`: the frame has no get, no barrier, or something besides gets and scans.
+    /// Read a frame. `None`: the frame has no barrier, or something besides gets and scans.
     pub fn of(frame: &[u8]) -> Option<GetRun> {
         let mut run = GetRun::default();
         for field in Fields(frame) {
@@ -59,7 +59,7 @@ impl GetRun {
                 _ => return None,
             }
         }
-        (!run.barriers.is_empty() && !run.parts.is_empty()).then_some(run)
+        (!run.barriers.is_empty()).then_some(run)
     }
 
     fn add(&mut self, operation: &[u8]) -> Option<()> {
@@ -74,7 +74,7 @@ impl GetRun {
                 (operation::KEY, Value::Bytes(found)) => key = found,
                 (operation::HEAD_ONLY, Value::Number(flag)) => get.head_only = flag != 0,
                 (operation::SCAN, _) => {
-                    put_bytes(&mut self.scans, operation_frame::OPERATIONS, operation);
+                    self.scans.push(operation.to_vec());
                     return Some(());
                 }
                 _ => {}
@@ -100,13 +100,15 @@ impl GetRun {
         Some(())
     }
 
-    /// A frame of these parts and all scans. It has the barriers only if there are scans.
-    pub fn frame_of(&self, places: &[usize]) -> Vec<u8> {
-        let parts = places.iter().filter_map(|place| self.parts.get(*place));
-        let mut frame: Vec<u8> =
-            parts.flat_map(|part| &part.operations).chain(&self.scans).copied().collect();
-        if self.scans.is_empty() {
+    /// A frame of the parts and the scans at these places. It has the barriers only if it has scans.
+    pub fn frame_of(&self, parts: &[usize], scans: &[usize]) -> Vec<u8> {
+        let parts = parts.iter().filter_map(|place| self.parts.get(*place));
+        let mut frame: Vec<u8> = parts.flat_map(|part| &part.operations).copied().collect();
+        if scans.is_empty() {
             return frame;
+        }
+        for scan in scans.iter().filter_map(|place| self.scans.get(*place)) {
+            put_bytes(&mut frame, operation_frame::OPERATIONS, scan);
         }
         for (group, index) in &self.barriers {
             put_barrier(&mut frame, *group, *index);

@@ -1,7 +1,7 @@
 //! Plain gets that `lanes` takes at a storage node. The Raft host asks for their ReadIndex. When they can be answered,
 //! Python reads the rows, and `get_run` makes the replies. If the host cannot ask, or gets no answer, Python asks.
 //!
-//! STRONG scans get their ReadIndex in the same way, and then go to Python's request handler.
+//! STRONG scans get their ReadIndex in the same way.
 //!
 //! Invariant: a plain get asks for the newest value of a key, or for its head only.
 
@@ -9,6 +9,9 @@ use super::answers::Answer;
 use super::ticket::Ticket;
 use crate::proto::{put_message, Fields, Value};
 use crate::schema::{consistency, kind, operation, operation_frame, read_barrier};
+
+const OTHER_SCANS: [u64; 4] =
+    [kind::SCAN_INDEX, kind::SCAN_EXTENDED, kind::SCAN_SHARDS, kind::SCAN_SHARDS_EXTENDED];
 
 /// The gets of one frame for one shard, or a request that reads several shards.
 #[derive(Default)]
@@ -52,9 +55,7 @@ pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
     let mut expected = kind::GET;
     for field in Fields(operation) {
         match field? {
-            (operation::KIND, Value::Number(kind::SCAN_SHARDS | kind::SCAN_INDEX | kind::SCAN_EXTENDED)) => {
-                kind = kind::SCAN
-            }
+            (operation::KIND, Value::Number(number)) if OTHER_SCANS.contains(&number) => kind = kind::SCAN,
             (operation::KIND, Value::Number(number)) => kind = number,
             (operation::SHARD_ID, Value::Bytes(found)) => shard_id = Some(found),
             (operation::CONSISTENCY, Value::Number(consistency)) if consistency <= consistency::STRONG => {}

@@ -14,8 +14,8 @@
 //! `host` passes them to Raft:
 //! - `log_tail` decides, with `recent_ids` and `recent_locks`, whether a put's result is certain. If so, `answers`
 //!   prepares the reply. The same goes for `put_txns`.
-//! - Gets wait for their read barriers. Then Python reads the rows, and `get_run` encodes the replies.
-//!   `query_reply` encodes those of index queries.
+//! - Gets and scans wait for their read barriers. Then Python reads the rows of gets, and `get_run` encodes the replies.
+//!   `node_scan` parses scans, and `py::scan_reader` reads them.
 //!
 //! Invariant: the router answers a call only if each of its requests succeeded or found no such key. Any other call
 //! goes to Python with the attempts so far. Only Python decides to retry.
@@ -37,6 +37,7 @@ pub mod lane;
 pub mod lanes;
 pub mod links;
 pub mod log_tail;
+pub mod node_scan;
 pub mod options;
 pub mod overdue;
 pub mod page;
@@ -45,7 +46,6 @@ pub mod permissions;
 pub mod put_txns;
 pub mod puts;
 pub mod query;
-pub mod query_reply;
 pub mod quota;
 pub mod rates;
 pub mod recent_ids;

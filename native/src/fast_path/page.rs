@@ -45,7 +45,7 @@ impl Pages {
     /// The most rows and bytes of this request's page.
     fn limits_of(&self, scan: &ScanRequest<'_>) -> (u64, u64) {
         if scan.count_only {
-            return (COUNT_ROWS, 1);
+            return (if scan.count_limit > 0 { scan.count_limit } else { COUNT_ROWS }, 1);
         }
         let rows = if scan.rows == 0 { ROWS_DEFAULT.min(self.rows_max) } else { scan.rows };
         let bytes = if scan.bytes == 0 { PAGE_BYTES_DEFAULT.min(self.page_bytes_max) } else { scan.bytes };
@@ -63,7 +63,7 @@ impl Pages {
 pub struct Page {
     /// Finds the shard, if one has the whole page.
     pub start: Vec<u8>,
-    /// Begins each token of a query: the id of the index and a colon.
+    /// Begins each token of a query: the id of the index, and the checksum of any heads, each with a colon.
     token_head: Vec<u8>,
     /// Of the index that a query reads.
     definition: Vec<u8>,
@@ -73,7 +73,10 @@ pub struct Page {
     layout: Layout,
     reverse: bool,
     is_within_one_tag: bool,
+    has_heads: bool,
     count_only: bool,
+    /// A count ends at `rows`.
+    has_count_limit: bool,
     rows: u64,
     bytes: u64,
     /// The fields of the request that a token is valid for.
@@ -106,6 +109,11 @@ impl Page {
         if let Some(query) = query {
             keys = [b"", &query.start, &query.end];
             token_head = format!("{}:", query.index_id).into_bytes();
+        }
+        let heads = query.map_or(&[][..], |query| &query.heads);
+        if !heads.is_empty() {
+            token_head
+                .extend(format!("{:08x}:", u32::from_be_bytes(checksum(&heads.join(&b'\n'), b""))).bytes());
         }
         let (mut start, mut end) = bounds_of(keys)?;
         let mut identity = Vec::new();
@@ -141,6 +149,7 @@ impl Page {
         put_number(&mut range, scan_range::KEYS_ONLY, scan.keys_only.into());
         put_number(&mut range, scan_range::COUNT_ONLY, scan.count_only.into());
         put_number(&mut range, scan_range::INDEX_ID, query.map_or(0, |query| query.index_id));
+        heads.iter().for_each(|head| put_bytes(&mut range, scan_range::HEADS, head));
         let page = Page {
             is_within_one_tag: query
                 .map_or(is_within_one_tag(&start, &end), |query| query.tagged_key.is_some()),
@@ -150,7 +159,9 @@ impl Page {
             range,
             layout: Layout::new(),
             reverse: scan.reverse,
+            has_heads: !heads.is_empty(),
             count_only: scan.count_only,
+            has_count_limit: scan.count_limit > 0,
             rows,
             bytes,
             identity,
@@ -167,12 +178,13 @@ impl Page {
         // Their rows in a page are binomially distributed, and hardly ever three standard deviations above the mean.
         let mean = self.rows as f64 * share;
         let rows = (mean + 3.0 * (mean * (1.0 - share)).sqrt() + 3.0) as u64;
+        let rows_max = match (self.count_only, self.has_count_limit) {
+            (false, _) => rows.min(self.rows),
+            (true, true) => rows.min(self.rows).min(COUNT_ROWS),
+            (true, false) => COUNT_ROWS,
+        };
         let mut range = self.range.clone();
-        put_number(
-            &mut range,
-            scan_range::ROWS_MAX,
-            if self.count_only { self.rows } else { rows.min(self.rows) },
-        );
+        put_number(&mut range, scan_range::ROWS_MAX, rows_max);
         put_number(&mut range, scan_range::BYTES_MAX, self.bytes_for(share));
         range
     }
@@ -197,10 +209,21 @@ impl Page {
 
     /// Of the request to a single shard.
     pub fn kind(&self) -> Kind {
-        if self.token_head.is_empty() {
+        if self.has_heads || self.has_count_limit {
+            Kind::ScanExtended
+        } else if self.token_head.is_empty() {
             Kind::Scan
         } else {
             Kind::ScanIndex
+        }
+    }
+
+    /// Of the request to a node. An older one would ignore the heads of a SCAN_SHARDS.
+    pub fn merged_kind(&self) -> Kind {
+        if self.has_heads {
+            Kind::ScanShardsExtended
+        } else {
+            Kind::ScanShards
         }
     }
 
@@ -233,7 +256,8 @@ impl Page {
             if !has_all_keys {
                 return None;
             }
-            self.put_rows(out, table, &chunk.entries, chunk.count, chunk.rest)?;
+            let (count, rest) = self.within_count_limit(chunk.count, chunk.rest);
+            self.put_rows(out, table, &chunk.entries, count, rest)?;
             put_shard(out, chunk.shard_id, chunk.revision, chunk.guarantee);
             self.put_index(out, &chunks);
             return Some(());
@@ -243,11 +267,14 @@ impl Page {
         }
         let (entries, rest) = merge(&chunks, self.reverse, self.rows, self.bytes)?;
         let count = match self.count_only {
-            true if !rest.is_empty() => return None, // the nodes have counted up to different keys
             true => chunks.iter().try_fold(0, |sum, chunk| chunk.count.checked_add(sum))?,
             false => entries.len() as u64,
         };
-        self.put_rows(out, table_of(first.shard_id()), &entries, count, &rest)?;
+        let (count, rest) = self.within_count_limit(count, &rest);
+        if self.count_only && !rest.is_empty() {
+            return None; // the nodes have counted up to different keys
+        }
+        self.put_rows(out, table_of(first.shard_id()), &entries, count, rest)?;
         let mut revisions: Vec<_> = chunks.iter().map(|chunk| Fields(chunk.revisions)).collect();
         for (route, place) in &self.layout {
             put_shard(
@@ -259,6 +286,15 @@ impl Page {
         }
         self.put_index(out, &chunks);
         Some(())
+    }
+
+    /// Any rows can reach the limit of a count, which then has no rest.
+    fn within_count_limit<'a>(&self, count: u64, rest: &'a [u8]) -> (u64, &'a [u8]) {
+        if self.has_count_limit && count >= self.rows {
+            (self.rows, &[])
+        } else {
+            (count, rest)
+        }
     }
 
     /// Writes nothing for a scan of keys.

@@ -45,7 +45,7 @@ pub fn group_by_node(
             put_optional(&mut node.head, operation::MORE_EPOCHS, route.epoch());
             node.shards += 1;
         } else {
-            if links.get(link)?.lacks_merged_scans {
+            if links.get(link)?.unknown_kinds.contains(&request.kind) {
                 return None;
             }
             nodes.push(NodeShards { link, head: route.head.clone(), shards: 1 });

@@ -27,6 +27,8 @@ pub enum Kind {
     ScanShards = kind::SCAN_SHARDS,
     /// Likewise.
     ScanIndex = kind::SCAN_INDEX,
+    ScanExtended = kind::SCAN_EXTENDED,
+    ScanShardsExtended = kind::SCAN_SHARDS_EXTENDED,
     /// A simple transaction. Never in a batch.
     Txn = kind::TXN,
     /// The steps of a transaction across shards.
@@ -62,8 +64,8 @@ impl Method {
             "Get" => Some(Kind::Get),
             "Put" => Some(Kind::Put),
             "Delete" => Some(Kind::Delete),
-            "Scan" => Some(Kind::Scan),
-            "Query" if service == "flotta.indexes.v1.IndexQueries" => {
+            "Scan" | "ScanExtended" => Some(Kind::Scan),
+            "Query" | "QueryExtended" if service == "flotta.indexes.v1.IndexQueries" => {
                 return Some(Method { kind: Some(Kind::ScanIndex), names_table: true });
             }
             "Commit" | "CommitQueried" | "CommitShared" => Some(Kind::Txn),
@@ -288,7 +290,10 @@ impl<'a> Request<'a> {
             absence,
             (operation::TICKET, self.ticket),
         ];
-        let is_scan = matches!(self.kind, Kind::Scan | Kind::ScanShards | Kind::ScanIndex);
+        let is_scan = matches!(
+            self.kind,
+            Kind::Scan | Kind::ScanIndex | Kind::ScanExtended | Kind::ScanShards | Kind::ScanShardsExtended
+        );
         let texts = [
             (operation::KEY, self.key),
             (if is_scan { operation::SCAN } else { operation::VALUE }, self.value),

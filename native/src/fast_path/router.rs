@@ -277,10 +277,9 @@ impl<T> Router<T> {
             return;
         }
         let is_accepted = matches!(delivery, Delivery::Replied(reply) if Reply::read(reply).is_some());
-        let is_merged_scan = matches!(&job.work, Work::Scan(page) if page.is_merged());
-        if !is_accepted && is_merged_scan && is_invalid_argument(delivery) {
-            if let Some(link) = self.links.get_mut(part.link) {
-                link.lacks_merged_scans = true;
+        if let Work::Scan(page) = &job.work {
+            if !is_accepted && page.is_merged() && is_invalid_argument(delivery) {
+                self.links.note_unknown_kind(part.link, page.merged_kind());
             }
         }
         if !is_accepted && !matches!(job.work, Work::Scan(_)) {

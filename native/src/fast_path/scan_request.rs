@@ -15,6 +15,8 @@ pub struct ScanRequest<'a> {
     pub reverse: bool,
     pub keys_only: bool,
     pub count_only: bool,
+    /// 0: none.
+    pub count_limit: u64,
     /// The limits of the page; 0: the default.
     pub rows: u64,
     pub bytes: u64,
@@ -42,6 +44,7 @@ impl<'a> ScanRequest<'a> {
                 scan_request::REVERSE => scan.reverse = read_flag(value)?,
                 scan_request::KEYS_ONLY => scan.keys_only = read_flag(value)?,
                 scan_request::COUNT_ONLY => scan.count_only = read_flag(value)?,
+                scan_request::COUNT_LIMIT => scan.count_limit = value.number()?,
                 scan_request::LIMIT => scan.rows = value.number()?,
                 scan_request::LIMIT_BYTES => scan.bytes = value.number()?,
                 scan_request::PAGE_TOKEN => scan.token = read_bytes(value, 2 * KEY_BYTES_MAX)?,
@@ -49,7 +52,7 @@ impl<'a> ScanRequest<'a> {
                 _ => return None,
             }
         }
-        if scan.keys_only && scan.count_only {
+        if (scan.keys_only && scan.count_only) || (scan.count_limit > 0 && !scan.count_only) {
             return None;
         }
         Some((scan, request))

@@ -9,7 +9,7 @@ use crate::schema::{key_value, scan_part};
 const ROW_BYTES: usize = 48;
 
 /// The space that is left in a chunk. A row longer than `bytes` does not fit, even as the first. `bytes` `None`: for
-/// one row of any length. With `count_only` the bytes do not matter.
+/// one row of any length. In a count the bytes do not matter.
 pub struct Capacity {
     pub rows: usize,
     pub bytes: Option<usize>,
@@ -20,18 +20,86 @@ pub struct Capacity {
 pub struct Wanted {
     pub group_ms: u64,
     pub wall_ms: Option<u64>, // the clock's time: a row that has expired by it, but not by group time, ends the chunk
-    pub keys_only: bool,
-    pub count_only: bool,
+    pub form: Form,
+}
+
+/// What a chunk has of each row.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Form {
+    #[default]
+    Rows,
+    WithoutValues,
+    Positions,
+    Count,
+}
+
+impl Form {
+    /// From the flags of a `flotta.storage.v1.ScanRange`.
+    pub fn of(keys_only: bool, count_only: bool, positions_only: bool) -> Form {
+        match (count_only, positions_only, keys_only) {
+            (true, _, _) => Form::Count,
+            (_, true, _) => Form::Positions,
+            (_, _, true) => Form::WithoutValues,
+            _ => Form::Rows,
+        }
+    }
+
+    pub fn has_rows(self) -> bool {
+        matches!(self, Form::Rows | Form::WithoutValues)
+    }
 }
 
 #[derive(Default, Debug, PartialEq, Eq)]
 pub struct Taken {
-    /// The keys and entries of the taken rows, as fields of a `flotta.storage.v1.ScanPart`. Empty with `count_only`.
+    /// The keys and entries of the taken rows, as fields of a `flotta.storage.v1.ScanPart`. Empty in a count.
     pub block: Vec<u8>,
     pub count: usize,
     pub bytes: usize,
     pub end: usize, // the position of the first row that is left for the next chunk
     pub overdue: bool,
+}
+
+impl Taken {
+    /// Reserves memory for these keys and stored rows.
+    pub fn reserve<'a>(&mut self, form: Form, rows: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+        if form == Form::Rows {
+            self.block.reserve(rows.map(|(key, row)| 2 * key.len() + row.len() + ROW_BYTES).sum());
+        }
+    }
+
+    /// Adds a live row if it fits. `row` matters only if the form has rows. `None`: it has another format.
+    pub fn add(
+        &mut self,
+        room: &mut Capacity,
+        form: Form,
+        position: &[u8],
+        key: &[u8],
+        row: &[u8],
+    ) -> Option<bool> {
+        let head = if form.has_rows() { Some(Head::of(row)?) } else { None };
+        let value = if form == Form::Rows { &row[ROW_HEAD..] } else { &[] };
+        let size = match form {
+            Form::Count => 0,
+            Form::Positions => position.len(),
+            Form::Rows | Form::WithoutValues => key.len() + ROW_BYTES + value.len(),
+        };
+        let fits = form == Form::Count || room.bytes.map_or(room.is_empty, |left| size <= left);
+        if room.rows == 0 || !fits {
+            return Some(false);
+        }
+        if form != Form::Count {
+            put_head(&mut self.block, scan_part::KEYS, position.len());
+            self.block.extend_from_slice(position);
+        }
+        if let Some(head) = head {
+            let omitted = (form == Form::WithoutValues).then(|| row.len() - ROW_HEAD);
+            put_key_value(&mut self.block, scan_part::ENTRIES, key, value, &head, omitted);
+        }
+        *room = Capacity { rows: room.rows - 1, bytes: room.bytes.map(|left| left - size), is_empty: false };
+        self.bytes += size;
+        self.count += 1;
+        Some(true)
+    }
 }
 
 /// `key_at`: where the user's key begins in a stored key. `owned`: for each row whether the shard has it; empty: it has
@@ -46,9 +114,7 @@ pub fn take<'a>(
     mut room: Capacity,
 ) -> Option<Taken> {
     let mut taken = Taken::default();
-    if !wanted.count_only && !wanted.keys_only {
-        taken.block.reserve(rows.clone().map(|(key, row)| 2 * key.len() + row.len() + ROW_BYTES).sum());
-    }
+    taken.reserve(wanted.form, rows.clone());
     for (place, (row_key, row)) in rows.enumerate() {
         let head = Head::of(row)?;
         let expired = |now_ms: u64| head.is_expired(now_ms);
@@ -61,28 +127,10 @@ pub fn take<'a>(
             return Some(taken);
         }
         let key = row_key.get(key_at..)?;
-        let value = if wanted.keys_only { &[][..] } else { &row[ROW_HEAD..] };
-        if room.rows == 0 {
+        let position = if positions.is_empty() { key } else { positions.get(place)? };
+        if !taken.add(&mut room, wanted.form, position, key, row)? {
             return Some(taken);
         }
-        if !wanted.count_only {
-            let size = key.len() + ROW_BYTES + value.len();
-            match &mut room.bytes {
-                Some(left) if size > *left => return Some(taken),
-                Some(left) => *left -= size,
-                None if !room.is_empty => return Some(taken),
-                None => {}
-            }
-            taken.bytes += size;
-            let position = if positions.is_empty() { key } else { positions.get(place)? };
-            put_head(&mut taken.block, scan_part::KEYS, position.len());
-            taken.block.extend_from_slice(position);
-            let omitted = wanted.keys_only.then(|| row.len() - ROW_HEAD);
-            put_key_value(&mut taken.block, scan_part::ENTRIES, key, value, &head, omitted);
-        }
-        room.rows -= 1;
-        room.is_empty = false;
-        taken.count += 1;
         taken.end = place + 1;
     }
     Some(taken)
@@ -128,7 +176,7 @@ mod tests {
         Head { version: 300, create_ms: 1, update_ms: 2, expire_ms }.row(value)
     }
 
-    const WANTED: Wanted = Wanted { group_ms: 50, wall_ms: None, keys_only: false, count_only: false };
+    const WANTED: Wanted = Wanted { group_ms: 50, wall_ms: None, form: Form::Rows };
 
     fn taken(wanted: Wanted, owned: &[bool], room: Capacity) -> Taken {
         let rows = [row(0, b"a"), row(50, b"b"), row(60, b"c"), row(0, &[b'd'; 100])];
@@ -162,7 +210,7 @@ mod tests {
 
     #[test]
     fn counted_rows_take_no_bytes() {
-        let counted = taken(Wanted { count_only: true, ..WANTED }, &[], room(9, Some(1)));
+        let counted = taken(Wanted { form: Form::Count, ..WANTED }, &[], room(9, Some(1)));
         assert_eq!((counted.count, counted.bytes, counted.block.len()), (3, 0, 0));
     }
 }

@@ -7,7 +7,7 @@
 use super::entry::number;
 use crate::limits::{FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX};
 
-const DATA: &[u8] = b"d";
+pub const DATA: &[u8] = b"d";
 const EXPIRY: &[u8] = b"t";
 const IDS: &[u8] = b"qr";
 const TIMED_IDS: &[u8] = b"qt";

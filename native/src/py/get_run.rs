@@ -1,4 +1,4 @@
-//! `GetRun` for Python: the plain gets of a frame with read barriers (`fast_path/get_run.rs`).
+//! `GetRun` for Python: the plain gets and the scans of a frame with read barriers (`fast_path/get_run.rs`).
 //!
 //! `barriers` has the index of an entry for each group. The state of a group may not have applied that entry yet. The
 //! caller has to check this before it reads the rows.
@@ -65,7 +65,11 @@ impl GetRun {
         Ok(Some((made.collect::<PyResult<_>>()?, absent)))
     }
 
-    fn frame_of<'py>(&self, py: Python<'py>, places: Vec<usize>) -> Bound<'py, PyBytes> {
-        PyBytes::new(py, &self.run.frame_of(&places))
+    fn scans<'py>(&self, py: Python<'py>) -> Vec<Bound<'py, PyBytes>> {
+        self.run.scans.iter().map(|scan| PyBytes::new(py, scan)).collect()
+    }
+
+    fn frame_of<'py>(&self, py: Python<'py>, parts: Vec<usize>, scans: Vec<usize>) -> Bound<'py, PyBytes> {
+        PyBytes::new(py, &self.run.frame_of(&parts, &scans))
     }
 }

@@ -9,7 +9,6 @@ use pyo3::types::PyBytes;
 use std::collections::BTreeSet;
 
 type Fields = Vec<(String, usize, Vec<u8>)>;
-type Row<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
 enum Extraction {
     First(Encoder),
@@ -65,36 +64,6 @@ impl IndexEncoder {
             entries.push(entry.to_vec())
         });
         entries
-    }
-
-    fn row_keys_of<'py>(&self, py: Python<'py>, entry_rows: Vec<Row<'py>>) -> Vec<Bound<'py, PyBytes>> {
-        entry_rows
-            .iter()
-            .map(|(entry, _)| PyBytes::new(py, &data_key(self.key_of(entry.as_bytes()))))
-            .collect()
-    }
-
-    fn match_rows<'py>(
-        &self,
-        py: Python<'py>,
-        entry_rows: Vec<Row<'py>>,
-        row_keys: Vec<Bound<'py, PyBytes>>,
-        stored: Vec<Option<Bound<'py, PyBytes>>>,
-    ) -> Option<(Vec<Row<'py>>, Vec<Bound<'py, PyBytes>>, usize)> {
-        if row_keys.len() != entry_rows.len() || stored.len() != entry_rows.len() {
-            return None;
-        }
-        let mut rows = Vec::with_capacity(entry_rows.len());
-        let mut positions = Vec::with_capacity(entry_rows.len());
-        let mut bytes = 0;
-        for (((entry, _), row_key), row) in entry_rows.iter().zip(row_keys).zip(stored) {
-            let entry = entry.as_bytes();
-            let row = row.filter(|row| self.has_entry(row_key.as_bytes(), row.as_bytes(), entry))?;
-            bytes += row.as_bytes().len();
-            positions.push(PyBytes::new(py, &entry[self.prefix.len()..]));
-            rows.push((row_key, row));
-        }
-        Some((rows, positions, bytes))
     }
 
     fn has_entry(&self, row_key: &[u8], row: &[u8], entry: &[u8]) -> bool {

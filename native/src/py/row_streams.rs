@@ -1,38 +1,107 @@
-//! `RowStream`: the rows of a RocksDB iterator (`engine/row_streams.py`). `RowMerge`: a k-way merge of streams.
+//! `RowStream`: the rows of one RocksDB iterator in one or more key ranges, merged by their tails.
+//! `flotta_replica/merged_keys.py` defines the result.
 //!
 //! Invariant: when an iterator ends, its status is checked. So a corrupt block is an error, and never the end.
 
+use crate::fast_path::query::after_prefix;
 use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyIterator, PyTuple};
+use pyo3::types::{PyBytes, PyIterator};
+use std::collections::VecDeque;
 use std::time::Instant;
 
-type Key<'py> = Bound<'py, PyBytes>;
+/// A range that is used more than the others reads ahead by up to this many keys.
+const READAHEAD_KEYS: usize = 32;
+
+pub type Bytes<'py> = Bound<'py, PyBytes>;
+/// A `KeyRanges`: the prefix, the heads, the bounds of the tails, and whether the order is reversed.
+type Ranges<'py> = (Bytes<'py>, Vec<Bytes<'py>>, Bytes<'py>, Bytes<'py>, bool);
 
 /// A `RdictIter` and its bound methods.
 struct Cursor {
     rows: Py<PyAny>,
     step: Py<PyAny>,
     key: Py<PyAny>,
-    value: Py<PyAny>,
-    /// The iterator points into these objects and into `end`, so they are dropped after it.
+    /// The iterator points into these objects, so they are dropped after it.
     _owners: Py<PyAny>,
-    end: Py<PyBytes>,
+}
+
+impl Cursor {
+    /// `None` at the end.
+    fn key<'py>(&self, py: Python<'py>) -> PyResult<Option<Bytes<'py>>> {
+        let key = self.key.bind(py).call0()?;
+        if key.is_none() {
+            self.rows.call_method0(py, intern!(py, "status"))?;
+            return Ok(None);
+        }
+        Ok(Some(key.cast_into()?))
+    }
+
+    /// Goes to the first key from `bound` on, or in reverse to the last one before it.
+    fn seek(&self, py: Python<'_>, bound: &[u8], reverse: bool) -> PyResult<()> {
+        let method = if reverse { intern!(py, "seek_for_prev") } else { intern!(py, "seek") };
+        self.rows.call_method1(py, method, (PyBytes::new(py, bound),))?;
+        if reverse && self.key(py)?.is_some_and(|key| key.as_bytes() == bound) {
+            self.step.call0(py)?;
+        }
+        Ok(())
+    }
+}
+
+/// The stored keys in [low, high).
+struct KeyRange {
+    low: Vec<u8>,
+    high: Vec<u8>,
+    tail_at: usize,
+    last_read: Option<Py<PyBytes>>,
+    is_exhausted: bool,
+    /// Read, but not returned yet.
+    keys: VecDeque<Py<PyBytes>>,
+    readahead: usize,
+}
+
+impl KeyRange {
+    /// The bound of the unread keys, on the side from which they are read.
+    fn unread_from(&self, py: Python<'_>, reverse: bool) -> Vec<u8> {
+        match &self.last_read {
+            Some(key) if reverse => key.as_bytes(py).to_vec(),
+            Some(key) => successor(key.as_bytes(py)),
+            None if reverse => self.high.clone(),
+            None => self.low.clone(),
+        }
+    }
+
+    /// Whether an iterator at this key has left the range behind. `None`: it is at its end.
+    fn is_passed(&self, key: Option<&[u8]>, reverse: bool) -> bool {
+        key.is_none_or(|key| if reverse { key < &self.low[..] } else { key >= &self.high[..] })
+    }
+
+    fn next_tail<'a>(&'a self, py: Python<'_>) -> Option<&'a [u8]> {
+        self.keys.front()?.as_bytes(py).get(self.tail_at..)
+    }
 }
 
 #[pyclass(module = "flotta_native")]
 pub struct RowStream {
     /// `None` after the last row or an error.
     cursor: Option<Cursor>,
-    start: Py<PyBytes>,
-    key_at: usize,
+    /// Others may move the iterator between two calls.
+    is_shared: bool,
+    /// The range at whose `last_read` the iterator stands.
+    stands_in: Option<usize>,
+    /// In the direction of the stream.
+    ranges: Vec<KeyRange>,
+    /// The ranges that have keys, sorted so that the next key is in the last.
+    queue: Vec<usize>,
+    /// The ranges that are read when the next key is needed, from the last to the first.
+    to_read: Vec<usize>,
+    last_tail: Option<Vec<u8>>,
+    space: Vec<u8>,
     reverse: bool,
     slow_ns: u128,
-    on_slow: Py<PyAny>,
+    on_slow: Option<Py<PyAny>>,
     errors: Py<PyAny>,
-    /// The last key that was returned.
-    previous: Option<Py<PyBytes>>,
 }
 
 #[pymethods]
@@ -42,34 +111,51 @@ impl RowStream {
     fn new(
         rows: Bound<'_, PyAny>,
         owners: Py<PyAny>,
-        start: Py<PyBytes>,
-        end: Py<PyBytes>,
-        key_at: usize,
-        reverse: bool,
+        is_shared: bool,
+        space: &[u8],
+        ranges: Ranges<'_>,
         slow_ns: u64,
-        on_slow: Py<PyAny>,
+        on_slow: Option<Py<PyAny>>,
         errors: Py<PyAny>,
     ) -> PyResult<Self> {
         let py = rows.py();
-        let step = if reverse { intern!(py, "prev") } else { intern!(py, "next") };
+        let (prefix, heads, start, end, reverse) = ranges;
+        let end = end.as_bytes();
+        let range_of = |head: &Bytes<'_>| {
+            let stem = [space, prefix.as_bytes(), head.as_bytes()].concat();
+            KeyRange {
+                low: [&stem, start.as_bytes()].concat(),
+                high: if end.is_empty() { after_prefix(&stem) } else { [&stem, end].concat() },
+                tail_at: stem.len(),
+                last_read: None,
+                is_exhausted: false,
+                keys: VecDeque::new(),
+                readahead: 1,
+            }
+        };
+        let mut ranges: Vec<_> = heads.iter().map(range_of).filter(|range| range.low < range.high).collect();
+        if reverse {
+            ranges.reverse();
+        }
         let cursor = Cursor {
-            step: rows.getattr(step)?.unbind(),
+            step: rows.getattr(if reverse { intern!(py, "prev") } else { intern!(py, "next") })?.unbind(),
             key: rows.getattr(intern!(py, "key"))?.unbind(),
-            value: rows.getattr(intern!(py, "value"))?.unbind(),
             rows: rows.unbind(),
             _owners: owners,
-            end,
         };
-        let slow_ns = slow_ns.into();
         Ok(RowStream {
             cursor: Some(cursor),
-            start,
-            key_at,
+            is_shared,
+            stands_in: None,
+            to_read: (0..ranges.len()).rev().collect(),
+            ranges,
+            queue: Vec::new(),
+            last_tail: None,
+            space: space.to_vec(),
             reverse,
-            slow_ns,
+            slow_ns: slow_ns.into(),
             on_slow,
             errors,
-            previous: None,
         })
     }
 
@@ -77,103 +163,140 @@ impl RowStream {
         stream
     }
 
-    fn __next__<'py>(&mut self, py: Python<'py>) -> PyResult<Option<(Key<'py>, Bound<'py, PyAny>)>> {
-        self.advance(py, |cursor| cursor.value.bind(py).call0())
+    fn __next__<'py>(&mut self, py: Python<'py>) -> PyResult<Option<(Bytes<'py>, Bytes<'py>)>> {
+        let Some(key) = self.next_key(py, 1)? else { return Ok(None) };
+        let value = self.value(&key)?;
+        self.pause();
+        Ok(Some((PyBytes::new(py, &key.as_bytes()[self.space.len()..]), value)))
     }
-}
-
-/// The keys of up to `count` further rows. A `RowStream` does not read their values.
-pub fn next_keys<'py>(rows: &Bound<'py, PyIterator>, count: usize) -> PyResult<Vec<Key<'py>>> {
-    let Ok(stream) = rows.cast::<RowStream>() else {
-        return rows.clone().take(count).map(|row| Ok(row?.get_item(0)?.cast_into()?)).collect();
-    };
-    let mut stream = stream.try_borrow_mut()?;
-    let mut keys = Vec::with_capacity(count);
-    while keys.len() < count {
-        let Some((key, ())) = stream.advance(rows.py(), |_| Ok(()))? else { break };
-        keys.push(key);
-    }
-    Ok(keys)
 }
 
 impl RowStream {
-    fn advance<'py, V>(
-        &mut self,
-        py: Python<'py>,
-        read_value: impl FnOnce(&Cursor) -> PyResult<V>,
-    ) -> PyResult<Option<(Key<'py>, V)>> {
-        let row = self.read_row(py, read_value);
-        match &row {
-            Ok(Some((key, _))) => self.previous = Some(key.clone().unbind()),
-            _ => self.cursor = None,
+    /// The next stored key. `wanted`: about how many will be taken, which decides how far ranges read ahead.
+    fn next_key<'py>(&mut self, py: Python<'py>, wanted: usize) -> PyResult<Option<Bytes<'py>>> {
+        let key = if self.ranges.len() == 1 { self.read_key(py, 0) } else { self.merge_key(py, wanted) };
+        if !matches!(key, Ok(Some(_))) {
+            self.cursor = None;
+            self.queue.clear();
+            self.to_read.clear();
         }
-        row.map_err(|error| self.translate(py, error))
+        key.map_err(|error| self.translate(py, error))
     }
 
-    fn read_row<'py, V>(
-        &self,
-        py: Python<'py>,
-        read_value: impl FnOnce(&Cursor) -> PyResult<V>,
-    ) -> PyResult<Option<(Key<'py>, V)>> {
-        let Some(cursor) = &self.cursor else { return Ok(None) };
-        let began = Instant::now();
-        match self.previous {
-            Some(_) => drop(cursor.step.bind(py).call0()?),
-            None => self.seek(py, cursor)?,
-        }
-        let took_ns = began.elapsed().as_nanos();
-        let stored_key = cursor.key(py)?;
-        if took_ns >= self.slow_ns {
-            self.report_slow_step(py, cursor, stored_key.as_ref().map(|key| key.as_bytes()), took_ns)?;
-        }
-        let Some(mut key) = stored_key else { return Ok(None) };
-        if self.reverse && key.as_bytes() < self.start.as_bytes(py) {
-            return Ok(None);
-        }
-        if self.key_at > 0 {
-            key = PyBytes::new(py, self.without_prefix(key.as_bytes()));
-        }
-        Ok(Some((key, read_value(cursor)?)))
+    /// Of the key that was returned last.
+    fn value<'py>(&mut self, key: &Bytes<'py>) -> PyResult<Bytes<'py>> {
+        self.read_value(key).map_err(|error| self.translate(key.py(), error))
     }
 
-    fn seek(&self, py: Python<'_>, cursor: &Cursor) -> PyResult<()> {
-        let rows = cursor.rows.bind(py);
-        if !self.reverse {
-            return rows.call_method1(intern!(py, "seek"), (&self.start,)).map(drop);
+    fn pause(&mut self) {
+        if self.is_shared {
+            self.stands_in = None;
         }
-        rows.call_method1(intern!(py, "seek_for_prev"), (&cursor.end,))?;
-        if cursor.key(py)?.is_some_and(|key| key.as_bytes() == cursor.end.as_bytes(py)) {
-            cursor.step.bind(py).call0()?;
+    }
+
+    fn read_value<'py>(&mut self, key: &Bytes<'py>) -> PyResult<Bytes<'py>> {
+        let py = key.py();
+        let cursor = self.cursor.as_ref().expect("the stream has just returned a key");
+        let current = self.stands_in.and_then(|place| self.ranges[place].last_read.as_ref());
+        if !current.is_some_and(|current| current.is(key)) {
+            self.stands_in = None;
+            cursor.seek(py, key.as_bytes(), false)?;
+            cursor.key(py)?;
+        }
+        Ok(cursor.rows.bind(py).call_method0(intern!(py, "value"))?.cast_into()?)
+    }
+
+    fn merge_key<'py>(&mut self, py: Python<'py>, wanted: usize) -> PyResult<Option<Bytes<'py>>> {
+        loop {
+            let share = wanted / (self.queue.len() + self.to_read.len()).max(1);
+            while let Some(place) = self.to_read.pop() {
+                self.read_ahead(py, place, share)?;
+                self.enqueue(py, place);
+            }
+            let Some(place) = self.queue.pop() else { return Ok(None) };
+            self.to_read.push(place);
+            let range = &mut self.ranges[place];
+            let key = range.keys.pop_front().expect("a range in the queue has keys").into_bound(py);
+            let tail = &key.as_bytes()[range.tail_at..];
+            if self.last_tail.as_deref() != Some(tail) {
+                tail.clone_into(self.last_tail.get_or_insert_default());
+                return Ok(Some(key));
+            }
+        }
+    }
+
+    fn read_ahead(&mut self, py: Python<'_>, place: usize, share: usize) -> PyResult<()> {
+        let range = &mut self.ranges[place];
+        if !range.keys.is_empty() {
+            return Ok(());
+        }
+        let count = range.readahead.max(share);
+        range.readahead = READAHEAD_KEYS.min(2 * count);
+        for _ in 0..count {
+            let Some(key) = self.read_key(py, place)? else { break };
+            self.ranges[place].keys.push_back(key.unbind());
         }
         Ok(())
     }
 
-    /// Reports the range without rows that lies between the previous row and `stored_key`.
+    fn enqueue(&mut self, py: Python<'_>, place: usize) {
+        let tail = self.ranges[place].next_tail(py);
+        if tail.is_some() {
+            let comes_later = |other: &usize| (self.ranges[*other].next_tail(py) > tail) != self.reverse;
+            self.queue.insert(self.queue.partition_point(comes_later), place);
+        }
+    }
+
+    /// The next key of one range.
+    fn read_key<'py>(&mut self, py: Python<'py>, place: usize) -> PyResult<Option<Bytes<'py>>> {
+        let range = &self.ranges[place];
+        let Some(cursor) = self.cursor.as_ref().filter(|_| !range.is_exhausted) else { return Ok(None) };
+        let began = Instant::now();
+        if self.stands_in == Some(place) {
+            cursor.step.bind(py).call0()?;
+        } else {
+            cursor.seek(py, &range.unread_from(py, self.reverse), self.reverse)?;
+        }
+        let took_ns = began.elapsed().as_nanos();
+        let key = cursor.key(py)?;
+        let key_bytes = key.as_ref().map(|key| key.as_bytes());
+        self.stands_in = Some(place);
+        if took_ns >= self.slow_ns {
+            self.report_slow_step(py, place, key_bytes, took_ns)?;
+            self.pause();
+        }
+        // Later ranges that this step has crossed are empty. A seek for each would pass the same tombstones again.
+        let reverse = self.reverse;
+        for range in self.ranges[place..].iter_mut().take_while(|range| range.is_passed(key_bytes, reverse)) {
+            range.is_exhausted = true;
+            self.stands_in = None;
+        }
+        let range = &mut self.ranges[place];
+        let key = key.filter(|_| !range.is_exhausted);
+        range.last_read = key.clone().map(Bound::unbind);
+        Ok(key)
+    }
+
+    /// Reports the keys without rows that lie between the range's last key and `key`.
     fn report_slow_step(
         &self,
         py: Python<'_>,
-        cursor: &Cursor,
-        stored_key: Option<&[u8]>,
+        place: usize,
+        key: Option<&[u8]>,
         took_ns: u128,
     ) -> PyResult<()> {
-        let start = self.start.as_bytes(py);
-        let end = cursor.end.as_bytes(py);
-        let previous = self.previous.as_ref().map(|key| key.as_bytes(py));
-        let low;
-        let high;
-        if self.reverse {
-            let own_key = stored_key.and_then(|key| key.strip_prefix(start.get(..self.key_at)?));
-            low = own_key.map(successor).unwrap_or_default();
-            high = previous.unwrap_or(self.without_prefix(end));
+        let Some(on_slow) = &self.on_slow else { return Ok(()) };
+        let range = &self.ranges[place];
+        let from = range.unread_from(py, self.reverse);
+        let own_key = key.filter(|key| key.starts_with(&self.space));
+        let (low, high) = if self.reverse {
+            (own_key.map_or_else(|| self.space.clone(), successor), from)
         } else {
-            low = previous.map_or_else(|| self.without_prefix(start).to_vec(), successor);
-            high = self.without_prefix(stored_key.unwrap_or(end));
-        }
-        self.on_slow.call1(py, (PyBytes::new(py, &low), PyBytes::new(py, high), took_ns as u64)).map(drop)
-    }
-
-    fn without_prefix<'a>(&self, stored_key: &'a [u8]) -> &'a [u8] {
-        stored_key.get(self.key_at..).unwrap_or_default()
+            (from, own_key.unwrap_or(&range.high).to_vec())
+        };
+        let without_space =
+            |bound: &[u8]| PyBytes::new(py, bound.get(self.space.len()..).unwrap_or_default());
+        on_slow.call1(py, (without_space(&low), without_space(&high), took_ns as u64)).map(drop)
     }
 
     fn translate(&self, py: Python<'_>, error: PyErr) -> PyErr {
@@ -187,76 +310,58 @@ impl RowStream {
     }
 }
 
-impl Cursor {
-    /// `None` at the end.
-    fn key<'py>(&self, py: Python<'py>) -> PyResult<Option<Key<'py>>> {
-        let key = self.key.bind(py).call0()?;
-        if key.is_none() {
-            self.rows.call_method0(py, intern!(py, "status"))?;
-            return Ok(None);
-        }
-        Ok(Some(key.cast_into()?))
-    }
-}
-
 fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// A stream and its next row.
-struct Head {
-    stream: Py<PyIterator>,
-    row: Py<PyTuple>,
-    key: Py<PyBytes>,
-    value_bytes: usize,
+/// Any iterator of rows. A `RowStream` reads a value only on demand, and leaves the space's prefix in its keys.
+pub enum Rows {
+    Stream(Py<RowStream>),
+    /// With the value of its last row.
+    Other(Py<PyIterator>, Option<Py<PyBytes>>),
 }
 
-#[pyclass(module = "flotta_native")]
-pub struct RowMerge {
-    /// Sorted so that the next row is the last.
-    heads: Vec<Head>,
-    /// The stream of the last row that was taken. It advances only when another row is needed.
-    taken_from: Option<Py<PyIterator>>,
-    reverse: bool,
-}
-
-#[pymethods]
-impl RowMerge {
-    #[new]
-    fn new(reverse: bool) -> Self {
-        RowMerge { heads: Vec::new(), taken_from: None, reverse }
-    }
-
-    fn add(&mut self, mut stream: Bound<'_, PyIterator>) -> PyResult<usize> {
-        let py = stream.py();
-        let Some(row) = stream.next() else { return Ok(0) };
-        let row = row?.cast_into::<PyTuple>()?;
-        let key = row.get_item(0)?.cast_into::<PyBytes>()?;
-        let value_bytes = row.get_item(1)?.cast_into::<PyBytes>()?.as_bytes().len();
-        let new_key = key.as_bytes();
-        let place = self.heads.partition_point(|head| (head.key.as_bytes(py) > new_key) != self.reverse);
-        let head = Head { stream: stream.unbind(), row: row.unbind(), key: key.unbind(), value_bytes };
-        self.heads.insert(place, head);
-        Ok(value_bytes)
-    }
-
-    fn take(
-        &mut self,
-        py: Python<'_>,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> PyResult<(Vec<Py<PyTuple>>, usize)> {
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        while rows.len() < rows_max && bytes <= bytes_max {
-            if let Some(stream) = self.taken_from.take() {
-                self.add(stream.into_bound(py))?;
-            }
-            let Some(head) = self.heads.pop() else { break };
-            rows.push(head.row);
-            bytes += head.value_bytes;
-            self.taken_from = Some(head.stream);
+impl Rows {
+    pub fn new(rows: Bound<'_, PyIterator>) -> Self {
+        match rows.cast::<RowStream>() {
+            Ok(stream) => Rows::Stream(stream.clone().unbind()),
+            Err(_) => Rows::Other(rows.unbind(), None),
         }
-        Ok((rows, bytes))
+    }
+
+    /// The length of the prefix that `next_key` leaves in each key.
+    pub fn space_bytes(&self, py: Python<'_>) -> usize {
+        match self {
+            Rows::Stream(stream) => stream.borrow(py).space.len(),
+            Rows::Other(..) => 0,
+        }
+    }
+
+    /// `wanted`: about how many keys will be taken.
+    pub fn next_key<'py>(&mut self, py: Python<'py>, wanted: usize) -> PyResult<Option<Bytes<'py>>> {
+        match self {
+            Rows::Stream(stream) => stream.borrow_mut(py).next_key(py, wanted),
+            Rows::Other(rows, last_value) => {
+                let Some(row) = rows.bind(py).clone().next() else { return Ok(None) };
+                let (key, value): (Bytes<'py>, Bytes<'py>) = row?.extract()?;
+                *last_value = Some(value.unbind());
+                Ok(Some(key))
+            }
+        }
+    }
+
+    /// Of the key that was returned last. Call it once at most.
+    pub fn value<'py>(&mut self, key: &Bytes<'py>) -> PyResult<Bytes<'py>> {
+        match self {
+            Rows::Stream(stream) => stream.borrow_mut(key.py()).value(key),
+            Rows::Other(_, value) => Ok(value.take().expect("a key was returned").into_bound(key.py())),
+        }
+    }
+
+    /// Call this before anything else reads the view that the rows are from.
+    pub fn pause(&self, py: Python<'_>) {
+        if let Rows::Stream(stream) = self {
+            stream.borrow_mut(py).pause();
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! `take_rows`: the rows that fit into a chunk of a scan. `armada_rows`: the rows that fit into a response to Armada's
 //! clients. `read_rows`: the inner loop of an ascending scan.
 
+use super::scan_reader::unknown_format;
 use crate::kv::armada::{pack, Chunk};
-use crate::kv::scan::{take, Capacity, Wanted};
+use crate::kv::scan::{take, Capacity, Form, Wanted};
 use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -25,14 +26,14 @@ pub fn take_rows<'py>(
     is_empty: bool,
     keys_only: bool,
     count_only: bool,
+    positions_only: bool,
     positions: Vec<Bound<'py, PyBytes>>,
 ) -> PyResult<Taken<'py>> {
     let positions: Vec<&[u8]> = positions.iter().map(|position| position.as_bytes()).collect();
-    let wanted = Wanted { group_ms, wall_ms, keys_only, count_only };
+    let wanted = Wanted { group_ms, wall_ms, form: Form::of(keys_only, count_only, positions_only) };
     let room = Capacity { rows: rows_left, bytes: bytes_left, is_empty };
     let slices = rows.iter().map(|(key, row)| (key.as_bytes(), row.as_bytes()));
-    let taken = take(slices, key_at, &owned, &positions, wanted, room)
-        .ok_or_else(|| PyValueError::new_err("a stored row has another format"))?;
+    let taken = take(slices, key_at, &owned, &positions, wanted, room).ok_or_else(unknown_format)?;
     Ok((PyBytes::new(py, &taken.block), taken.count, taken.bytes, taken.end, taken.overdue))
 }
 

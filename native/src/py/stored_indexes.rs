@@ -1,7 +1,7 @@
 //! Reads the stored entries of a shard's indexes through a Python function.
 
 use super::index::IndexEncoder;
-use super::row_streams::next_keys;
+use super::row_streams::Rows;
 use crate::kv::index_compares::{EntryCodec, Indexes};
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -33,8 +33,10 @@ impl<'a, 'py> StoredIndexes<'a, 'py> {
         let py = self.scan.py();
         let options = [(intern!(py, "reverse"), false)].into_py_dict(py)?;
         let rows = self.scan.call((PyBytes::new(py, low), PyBytes::new(py, high)), Some(&options))?;
-        let entries = next_keys(&rows.try_iter()?, limit)?;
-        Ok(entries.iter().map(|entry| entry.as_bytes().to_vec()).collect())
+        let mut rows = Rows::new(rows.try_iter()?);
+        let space_bytes = rows.space_bytes(py);
+        let keys = std::iter::from_fn(|| rows.next_key(py, limit).transpose());
+        keys.take(limit).map(|key| Ok(key?.as_bytes()[space_bytes..].to_vec())).collect()
     }
 }
 

@@ -40,7 +40,7 @@ from flotta_storage.node_network import NodeNetwork
 from flotta_storage.queues.stats_requests import QueueStatsRequests
 from flotta_storage.queues.take_requests import Takes
 from flotta_storage.queues.ticker import Ticker
-from flotta_storage.reads.fast_path_gets import FastPathGets
+from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
@@ -110,7 +110,7 @@ class RequestPath:
             bytes_max=settings.operation_bytes_max,
             has_spans=tracer is not None,
         )
-        self._gets = FastPathGets(replicas, stamps.of, budget, self.telemetry)
+        self._reads = FastPathReads(self._shards, self.telemetry, self._turns.soon)
         serve_links(
             network.links,
             self.handler,
@@ -119,7 +119,7 @@ class RequestPath:
             network.access,
             network.log_link_problem,
             self._puts,
-            self._gets,
+            self._reads,
         )
         self.telemetry.watch(budget, replicas, stamps, self._puts)
         self._history = HistoryUpkeep(settings, stamps.now_ms, metrics, account)
@@ -164,7 +164,7 @@ class RequestPath:
         host.on_fast_path(self.handler.fast_path_applied)
         host.on_undecided(self.handler.undecided_applied)
         host.serve_fast_path(self._puts, self._links.hub)
-        self._gets.attach(host)
+        self._reads.attach(scans)
         self.handler.open_lanes(self._puts)
         parts = request_parts(shards, self.handler.locked, calls, self._views, self._locks, self._watches, self._takes)
         self.handler.attach(reads, scans, parts)
@@ -192,7 +192,7 @@ class RequestPath:
         if self._takes is not None:
             self._takes.close()
         await self._connections.leave(_LEAVE_MS)
-        self._gets.detach()
+        self._reads.detach()
         self.handler.detach()
         if self._views is not None:
             self._views.close()
@@ -212,7 +212,7 @@ def request_parts(
     watches: ShardWatches,
     takes: Takes,
 ) -> dict[str, RequestPart]:
-    """The parts by the names that `request_kinds.py` gives them, without those for keys, merged scans and reservations,
+    """The parts by the names that `request_kinds.py` gives them, without those for keys, scans and reservations,
     which `RequestHandler` has itself."""
     return {
         "transactions": Transactions(shards, locked),

@@ -11,7 +11,8 @@ import pytest
 from flotta import AnyOf, InvalidArgumentError
 from flotta._core import offsets
 from flotta_gateway.core import scans
-from flotta_storage.indexes.index_cursor import IndexCursor
+from flotta_native import ScanReader
+from flotta_storage.scans import chunks
 
 from tests.harness.cluster.whole_cluster import running_in_thread
 
@@ -129,8 +130,13 @@ def test_snapshot_takes_all_options(table):
     table.delete("!later")
 
 
+def reader_without_rows(request, views, index, guarantee, streams, special_keys):
+    assert special_keys is not None
+    return ScanReader(request, views, index, guarantee, streams, special_keys)
+
+
 def test_counts_and_offsets_skip_expired_rows_without_reading_any(table, monkeypatch, skipping):
-    monkeypatch.delattr(IndexCursor, "_read_rows")
+    monkeypatch.setattr(chunks, "ScanReader", reader_without_rows)
     index = table.index("author")
     expected = by_time(lambda _, row: row.author == "ann")
     for query, result in (

@@ -157,7 +157,7 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
             fields = await _key_request(cluster, table, name.lower())
         case "SCAN" | "SCAN_VIEW" | "SCAN_EXTENDED" | "SCAN_EXTENDED_VIEW":
             fields = {"scan": {"start": ROW, "rows_max": 100, "bytes_max": 10_000}}
-        case "SCAN_SHARDS":
+        case "SCAN_SHARDS" | "SCAN_SHARDS_EXTENDED":
             epoch = cluster.state.shards[cluster.shard(table)].epoch
             fields = {"epoch": epoch, "scan": {"start": ROW, "rows_max": 100, "bytes_max": 10_000}}
         case "SCAN_INDEX" | "SCAN_INDEX_VIEW":

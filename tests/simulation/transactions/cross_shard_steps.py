@@ -99,7 +99,7 @@ def request_at(node, kind, key):
     if kind in (pb.SCAN_INDEX, pb.SCAN_INDEX_VIEW):
         scan |= {"index_id": 1, "start": b"-:#" + key, "end": b"-:#" + key + b"\0"}
         node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
-    if kind in (pb.SCAN_EXTENDED, pb.SCAN_EXTENDED_VIEW):
+    if kind in (pb.SCAN_EXTENDED, pb.SCAN_EXTENDED_VIEW, pb.SCAN_SHARDS_EXTENDED):
         scan |= {"index_id": 1, "heads": [b"-:#", b"s:other#"], "count_only": True}
         node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
     if kind in (pb.PREPARE_QUERIED, pb.DECIDE_QUERIED):
@@ -112,6 +112,7 @@ def request_at(node, kind, key):
         pb.SCAN_INDEX: {"scan": scan},
         pb.SCAN_EXTENDED: {"scan": scan},
         pb.SCAN_SHARDS: {"scan": scan},
+        pb.SCAN_SHARDS_EXTENDED: {"scan": scan},
         pb.CLEAR: {"scan": scan},
         pb.TXN: {"key": key, "message": Txn(success=[{"add": {"key": key, "number": 1}}])},
         pb.READ_TXN: {"key": key, "message": Txn(success=[{"get": {"key": key}}])},

@@ -126,7 +126,7 @@ def test_a_lookup_does_not_wait_for_scans(node, monkeypatch, size):
     for key in keys:
         node.cluster.run(putting(node, key, bytes(size)))
     (snapshot,) = node.cluster.run(opening(node)).snapshots
-    monkeypatch.setattr(ShardScanner, "_turn", lambda _: None)
+    monkeypatch.setattr(ShardScanner, "_run_pass", lambda _: None)
     request = ScanRequest(snapshot=snapshot, keys=keys)
     rows = []
     while True:

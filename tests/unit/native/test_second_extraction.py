@@ -27,7 +27,6 @@ def positions(value, *kinds, list_at=None, key=b"k", skips_queues=False):
     row = encode_row(1, 1, 1, 0, (value if isinstance(value, str) else json.dumps(value)).encode())
     entries = encoder.entries([(b"d" + key, row)])
     assert all(encoder.has_entry(b"d" + key, row, entry) for entry in entries)
-    assert encoder.row_keys_of([(entry, b"") for entry in entries]) == [b"d" + key] * len(entries)
     assert not encoder.has_entry(b"d" + key, row, b"s:other#" + key)
     return [entry.removesuffix(key) for entry in entries]
 

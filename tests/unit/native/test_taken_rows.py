@@ -20,7 +20,7 @@ def test_row_matches_the_protobuf_encoding(
     row = encode_row(version, created, updated, expires, value)
     for keys_only, fields in ((False, {"value": value}), (True, {"value_bytes": len(value)})):
         block, count, _, end, overdue = take_rows(
-            [(b"d" + key, row)], 1, [], 0, None, 1, 1 << 20, True, keys_only, False, []
+            [(b"d" + key, row)], 1, [], 0, None, 1, 1 << 20, True, keys_only, False, False, []
         )
         message = KeyValue(
             key=key, version=version, create_time_ms=created, update_time_ms=updated, expire_time_ms=expires, **fields
@@ -33,10 +33,10 @@ def test_rows_of_an_index_are_listed_under_their_own_positions() -> None:
     live = (b"dk", encode_row(1, 1, 1, 0, b"v"))
     expired = (b"dx", encode_row(1, 1, 1, 5, b"v"))
     positions = [b"a#k", b"b#x", b"c#k", b"d#k"]
-    block, *_ = take_rows([live, expired, live, live], 1, [], 9, None, 2, 1 << 20, True, False, False, positions)
+    block, *_ = take_rows([live, expired, live, live], 1, [], 9, None, 2, 1 << 20, True, False, False, False, positions)
     assert ScanPart.FromString(block).keys == [b"a#k", b"c#k"]
 
 
 def test_another_format_is_an_error() -> None:
     with pytest.raises(ValueError, match="another format"):
-        take_rows([(b"dk", b"\x02" + bytes(40))], 1, [], 0, None, 1, None, True, False, False, [])
+        take_rows([(b"dk", b"\x02" + bytes(40))], 1, [], 0, None, 1, None, True, False, False, False, [])

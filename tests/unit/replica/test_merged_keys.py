@@ -1,8 +1,10 @@
 """Merges of key ranges, on each engine."""
 
 from contextlib import closing
+from itertools import islice
 from random import Random
 
+from flotta_embedded.testing import SimEngine
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.merged_keys import KeyRanges
@@ -27,15 +29,15 @@ def test_merge_returns_each_tail_once_and_in_order(crashable):
             start = draw_tail(random)
             end = draw_tail(random)
             reverse = random.random() < 0.5
-            next_keys = view.merge_keys(KeyRanges(b"i", heads, start, end, reverse))
+            rows = view.stream_ranges(KeyRanges(b"i", heads, start, end, reverse))
             tails = {tail for head, tail in stored if head in heads and start <= tail and (not end or tail < end)}
             expected = sorted(tails, reverse=reverse)
             while expected:
                 count = random.choice((0, 1, 3, 40))
-                assert [key.partition(b"#")[2] for key in next_keys(count)] == expected[:count]
+                assert [key.partition(b"#")[2] for key, _ in islice(rows, count)] == expected[:count]
                 del expected[:count]
                 view.get(b"ic#")  # moves the iterator
-            assert next_keys(1) == []
+            assert next(rows, None) is None
 
 
 def test_merge_reports_tombstones_as_a_gap(tmp_path):
@@ -46,5 +48,13 @@ def test_merge_reports_tombstones_as_a_gap(tmp_path):
         gaps = Gaps()
         for _ in range(2):
             with closing(FrozenGapView(engine.freeze("s"), GapView(engine.view("s"), gaps), gaps)) as view:
-                assert view.merge_keys(KeyRanges(b"i", HEADS, b"", b""))(9) == [b"ib#", b"ib#z"]
+                assert [key for key, _ in view.stream_ranges(KeyRanges(b"i", HEADS, b"", b""))] == [b"ib#", b"ib#z"]
             assert gaps.after(deleted[0]) == b"ib#z"
+
+
+def test_simulated_view_keeps_its_earlier_method():
+    engine = SimEngine()
+    engine.create("s")
+    engine.write("s", [(b"ia#2", b""), (b"ib#1", b"")], ())
+    next_keys = engine.freeze("s").merge_keys(KeyRanges(b"i", HEADS, b"", b""))
+    assert [next_keys(1), next_keys(9)] == [[b"ib#1"], [b"ia#2"]]

@@ -35,6 +35,7 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.queues.take_requests import Takes
+from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.request_path import request_parts
@@ -183,6 +184,8 @@ class Setup:
         self.reads = TurnReads(work, self.turn.append)
         self.passes: list[Callable[[], None]] = []
         self.scans = ShardScanner(work, self.passes.append)
+        self.fast_path = FastPathReads(work, self.observer, self.turn.append)
+        self.fast_path.attach(self.scans)
         calls = Calls(work, None, at_once)
         later: Any = self.timers.append
         self.views = Views(work, self.scans, self.handler.pauses, lambda _, callback: later(callback))
@@ -240,6 +243,11 @@ class Setup:
         self.handler.handle(requests, self.into(results))
         self.end_turn()
         return sorted(results, key=lambda reply: reply.call)
+
+    def run_passes(self) -> None:
+        self.end_turn()
+        while self.passes:
+            self.passes.pop(0)()
 
     def end_turn(self) -> None:
         while self.turn:

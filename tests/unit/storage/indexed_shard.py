@@ -1,12 +1,14 @@
 """The state machine of a shard with one index, and every way to write to it."""
 
 import json
+from typing import NamedTuple
 
 from flotta_consensus.api import Members
 from flotta_embedded.testing import SimEngine
+from flotta_native import NodeScan
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta.calls_pb2 import CallRound
-from flotta_proto.flotta.storage_pb2 import ScanRange
+from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, SCAN_EXTENDED, Operation, ScanPart
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.machine import Machine
 from flotta_runtime import saved_rows
@@ -20,8 +22,9 @@ from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.indexes.catalog import IndexSpec
-from flotta_storage.indexes.index_cursor import IndexCursor
+from flotta_storage.reads.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.scans.chunks import open_chunk
 from flotta_storage.txns.txn_command import txn_payload
 
 from tests.unit.storage.split_children import REGISTRY, T0, VOTERS, entry
@@ -37,12 +40,24 @@ def txn_of(ttl_ms=0, **rows):
     return Txn(success=[{"put": {"key": k.encode(), "value": document(v), "ttl_ms": ttl_ms}} for k, v in rows.items()])
 
 
+def chunk_of(kind, scan, views):
+    first, *others = (view.state.shard_id for view in views)
+    request = Operation(kind=kind, scan=scan, shard_id=first, more_shard_ids=others, more_epochs=[0] * len(others))
+    return open_chunk(NodeScan.of(request.SerializeToString()), views, LINEARIZABLE)
+
+
+class QueryResult(NamedTuple):
+    part: ScanPart
+    locked: set[bytes]
+    is_overdue: bool
+
+
 class Shard:
-    def __init__(self, spec=None):
-        self.engine, self.log, self.now_ms = SimEngine(1), [], T0
-        rows = new_shard_rows("shard-0", "default", 0, 1, has_timed_ids=True)
-        self.machine = Machine.create(self.engine, "group-10", REGISTRY, members=Members(VOTERS), rows=rows)
-        self.replica = Replica("shard-0", 10, VOTERS[0], self.machine)
+    def __init__(self, spec=None, engine=None, index=0, count=1):
+        self.engine, self.log, self.now_ms = engine or SimEngine(1), [], T0
+        rows = new_shard_rows(f"shard-{index}", "default", index, count, has_timed_ids=True)
+        self.machine = Machine.create(self.engine, f"group-{10 + index}", REGISTRY, members=Members(VOTERS), rows=rows)
+        self.replica = Replica(f"shard-{index}", 10, VOTERS[0], self.machine)
         if spec:
             self.do(define_payload(1, [spec]))
             self.build()
@@ -93,13 +108,18 @@ class Shard:
         rows = [saved_rows.SavedRow(key=key.encode(), value=document(field), **times) for key, field in fields.items()]
         self.do(load_payload(self.now_ms, b"".join(map(saved_rows.encode_row, rows))))
 
-    def cursor(self, **fields):
-        scan = ScanRange(**{"rows_max": 1_000, "bytes_max": 1 << 20} | fields)
-        view, state = self.machine.view(), self.replica.state()
-        cursor = IndexCursor(view, state, self.index.spec, scan, self.now_ms, checks_locks=True)
-        while not cursor.ended:
-            cursor.step()
-        return cursor
+    def query(self, wall_ms=0, **fields):
+        """One chunk of the index, as if group time were `now_ms`."""
+        scan = {"index_id": self.index.spec.id, "rows_max": 1_000, "bytes_max": 1 << 20} | fields
+        view = open_view(self.replica, 0, lambda _: wall_ms)
+        view.group_ms = self.now_ms
+        chunk = chunk_of(SCAN_EXTENDED, scan, [view])
+        while not chunk.reader.ended:
+            chunk.step()
+        blocker = chunk.blocker()
+        part = ScanPart.FromString(chunk.reader.serialised())
+        chunk.close()
+        return QueryResult(part, set(blocker[1].reads if blocker else ()), chunk.overdue_view() is not None)
 
     def churn(self, random, steps):
         """Write in all ways, and yield after each step."""

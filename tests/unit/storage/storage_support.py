@@ -134,5 +134,7 @@ class ShardModel:
         assert isinstance(overlay, Layer)
         self.take(overlay)
 
-    def read(self, key: bytes, epoch: int = 0, wall_ms: int | None = None) -> bytes | Miss:
-        return read_many(self.view, [(key, epoch)], self.group_time_ms, wall_ms)[1][0]
+    def read(self, key: bytes, epoch: int = 0, wall_ms: int = 0) -> bytes | Miss:
+        if not self.state().admits(epoch, key):
+            return Miss.MOVED
+        return read_many(self.view, [key], self.group_time_ms, wall_ms)[0]

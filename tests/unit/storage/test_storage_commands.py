@@ -6,7 +6,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
-from flotta_storage.reads.row_reads import Miss, next_expiries_ms, read_many
+from flotta_storage.reads.row_reads import Miss, next_expiries_ms
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -157,8 +157,7 @@ def test_the_epoch_moves_only_when_the_voter_set_does() -> None:
     assert epoch_after(Members((2, 3, 5)), Members((3, 2, 5))) == 4  # the same set in another order
 
 
-def test_an_empty_replica_owns_nothing() -> None:
-    assert read_many(DictView({}), [(b"k", 0), (b"l", 1)], 0) == (None, [Miss.MOVED, Miss.MOVED])
+def test_an_empty_replica_has_no_record() -> None:
     assert read_state(DictView({})) is None
 
 

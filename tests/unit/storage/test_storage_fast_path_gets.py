@@ -14,10 +14,10 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import STRONG, Status
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.writes import write_payload
-from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import FRAME_BYTES, JOINED_BYTES, Connection
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS
+from flotta_storage.scans.scan_requests import PASS_MS, RUNNING_MAX
 
 from tests.unit.storage.handler_setup import Setup, Silent, get, put
 
@@ -29,8 +29,7 @@ class Gets:
 
     def __init__(self, setup: Setup) -> None:
         self.setup = setup
-        self.gets = FastPathGets(setup.replicas, setup.stamps.of, setup.budget, setup.observer)
-        self.gets.attach(setup.groups)
+        self.gets = setup.fast_path
         self.connection = Connection(setup.budget, Silent(), lambda: None)
 
     def take(self, requests: Sequence[pb.Operation], index: int = 0) -> tuple[list[pb.Reply], list[pb.Operation]]:
@@ -157,11 +156,11 @@ def test_rows_that_do_not_match_the_frame_are_an_error() -> None:
     assert GetRun.of(b"") is None and GetRun.of(b"\x0a") is None
 
 
-def test_scans_are_passed_on_with_their_frame_barriers() -> None:
+def test_scans_that_are_left_keep_their_frame_barriers() -> None:
     setup = Setup()
     link = Gets(setup)
     setup.run(put(b"k"))
-    scan = pb.Operation(call=7, kind=pb.SCAN, shard_id=SHARD, epoch=1, scan=pb.ScanRange(rows_max=9))
+    scan = pb.Operation(call=7, kind=pb.SCAN, shard_id=SHARD, epoch=1, scan=pb.ScanRange(rows_max=0))
     barriers = [pb.ReadBarrier(group_id=100, index=setup.groups.machine.applied_index())]
     for gets in ([], gets_of([b"k"])):
         frame = pb.OperationFrame(operations=[scan, *gets], barriers=barriers)
@@ -178,10 +177,12 @@ def take_scans(link: Gets, requests: Sequence[pb.Operation], ahead: int = 0) -> 
     """The replies, and the calls that are left for the request handler."""
     barrier = pb.ReadBarrier(group_id=100, index=link.setup.groups.machine.applied_index() + ahead)
     frame = pb.OperationFrame(operations=requests, barriers=[barrier])
-    assert link.gets.take_scans(frame, link.connection) == bool(frame.operations)
-    replies = pb.ReplyFrame.FromString(link.connection.take_serialised()).replies
+    left = pb.OperationFrame.FromString(link.gets.take(frame.SerializeToString(), link.connection))
+    link.setup.run_passes()
+    replies = list(pb.ReplyFrame.FromString(b"".join(iter(link.connection.take_serialised, b""))).replies)
+    replies += (link.connection.take() or pb.ReplyFrame()).replies
     link.connection.sent()
-    return list(replies), [request.call for request in frame.operations]
+    return replies, [request.call for request in left.operations]
 
 
 def test_both_paths_give_the_same_scans() -> None:
@@ -191,7 +192,6 @@ def test_both_paths_give_the_same_scans() -> None:
         setup.run(put(b"%02d" % number, chance.randbytes(number), ttl_ms=chance.choice([0, 500, 60_000])))
     setup.clock.advance(1_000)
     setup.run(put(b"another"))  # advances group time
-    answered = 0
     for _ in range(60):
         flag = chance.choice(["reverse", "keys_only", "count_only"])
         scan = pb.ScanRange(start=b"%02d" % chance.randrange(40), end=chance.choice([b"", b"30"]))
@@ -201,14 +201,11 @@ def test_both_paths_give_the_same_scans() -> None:
         setup.handler.handle(scans_of(scan), setup.into(expected))
         while setup.passes:
             setup.passes.pop(0)()
-        found, left = take_scans(link, scans_of(scan))
-        assert (found, left) in ((expected, []), ([], [0])), "expired rows may make a second step necessary"
-        answered += len(found)
-    assert answered > 30
+        assert take_scans(link, scans_of(scan)) == (expected, [])
     assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
 
 
-def test_complex_scans_are_left_to_the_request_handler() -> None:
+def test_scans_that_cannot_be_read_now_are_left_to_the_request_handler() -> None:
     setup = Setup()
     link = Gets(setup)
     for number in range(STEP_ROWS + 1):
@@ -216,38 +213,62 @@ def test_complex_scans_are_left_to_the_request_handler() -> None:
     setup.run(put(b"short", ttl_ms=500))
     setup.clock.advance(501)
     few = pb.ScanRange(rows_max=2, bytes_max=1_000)
-    long, overdue = pb.ScanRange(rows_max=999, bytes_max=1 << 17), pb.ScanRange(start=b"s", rows_max=2, bytes_max=99)
+    long, overdue = (
+        pb.ScanRange(end=b"a", rows_max=999, bytes_max=1 << 17),
+        pb.ScanRange(start=b"s", rows_max=2, bytes_max=99),
+    )
     requests = scans_of(long, few, overdue, few, few, pb.ScanRange(bytes_max=9), few, few, few, few)
     requests[3].epoch, requests[4].shard_id = 7, "shard-9"
     found, left = take_scans(link, requests)
-    assert ([reply.call for reply in found], left) == ([1, 6, 7, 8, 9], [0, 2, 3, 4, 5])
+    assert ([reply.call for reply in found], left) == ([1, 6, 7, 8, 9, 0], [2, 3, 4, 5]), (
+        "the long one ends in the queue"
+    )
     assert take_scans(link, scans_of(few), ahead=1) == ([], [0]), "the state may miss something"
     assert setup.groups.caught_up == [100]
     (replica,) = setup.replicas
     with mock.patch.object(Replica, "state", return_value=replace(replica.state(), stage=Stage.SEALED)):  # type: ignore[type-var]
         assert take_scans(link, scans_of(few)) == ([], [0])
-    setup.budget.answered(0, 0, held=setup.budget.bytes_max // 2)
+    setup.budget.answered(0, 0, held=setup.budget.bytes_max // 2 + 1)
     assert take_scans(link, scans_of(few)) == ([], [0]), "scans have half of the budget"
 
 
 @pytest.mark.parametrize(
-    ("fields", "value_bytes", "answered"),
-    [
-        ({"rows_max": 2}, 1, 32),
-        ({"rows_max": STEP_ROWS // 2}, 1, 16),
-        ({"rows_max": 1_000}, 1, 8),
-        ({"rows_max": 2, "keys_only": True}, 1, 8),
-        ({"rows_max": 2}, STEP_BYTES // 2, 16),
-    ],
+    ("rows", "value_bytes", "answered"), [(1, 1, 128), (STEP_ROWS // 2, 1, 16), (1, STEP_BYTES // 2, 16)]
 )
-def test_the_scans_of_a_frame_take_a_bounded_number_of_steps(fields: dict, value_bytes: int, answered: int) -> None:
+def test_arriving_scans_take_a_bounded_number_of_steps_in_a_turn(rows: int, value_bytes: int, answered: int) -> None:
     setup = Setup(bytes_max=64 << 20)
     link = Gets(setup)
-    payload = write_payload(1, b"key", bytes(value_bytes), False, 1, 0, 0, False, "")
     machine = setup.groups.machine
-    machine.apply_many([LogEntry(machine.applied_index() + 1, 2, EntryKind.NORMAL, payload)])
-    _, left = take_scans(link, scans_of(*[pb.ScanRange(bytes_max=STEP_BYTES, **fields)] * 40))
-    assert left == list(range(answered, 40))
+    for number in range(rows):
+        payload = write_payload(1, b"%d" % number, bytes(value_bytes), False, 1, 0, 0, False, "")
+        machine.apply_many([LogEntry(machine.applied_index() + 1, 2, EntryKind.NORMAL, payload)])
+    requests = scans_of(*[pb.ScanRange(rows_max=1_000, bytes_max=STEP_BYTES)] * 10)
+    assert sum(len(link.take(requests)[0]) for _ in range(20)) == answered
+    setup.end_turn()
+    assert len(link.take(requests)[0]) == len(requests)
+
+
+def test_no_further_scan_of_a_frame_begins_after_the_time_of_a_pass() -> None:
+    setup = Setup()
+    setup.run(put(b"key", ttl_ms=60_000))
+    with mock.patch.object(setup.stamps, "of", side_effect=lambda _: setup.clock.advance(PASS_MS) or 1):
+        _, left = take_scans(Gets(setup), scans_of(*[pb.ScanRange(rows_max=2, bytes_max=999)] * 3))
+    assert left == [1, 2]
+
+
+def test_long_scans_continue_in_the_state_in_which_they_began() -> None:
+    setup = Setup(requests_max=1_000)
+    link = Gets(setup)
+    keys = [b"%03d" % number for number in range(2 * STEP_ROWS)]
+    setup.run(*map(put, keys))
+    requests = scans_of(*[pb.ScanRange(rows_max=999, bytes_max=1 << 17)] * (RUNNING_MAX + 1))
+    assert link.take(requests) == ([], requests[RUNNING_MAX:]), "the open chunks are bounded"
+    setup.run(*(pb.Operation(kind=pb.DELETE, key=key) for key in keys))
+    setup.run_passes()
+    replies = link.connection.take().replies
+    assert [pb.ScanPart.FromString(reply.value).keys for reply in replies] == [keys] * RUNNING_MAX
+    link.connection.sent()
+    assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
 
 
 def test_a_scan_for_a_closed_connection_returns_its_budget() -> None:

@@ -1,5 +1,6 @@
 """Index queries that the native router makes have the ranges, tokens and rows of those in Python."""
 
+import zlib
 from datetime import UTC, date, datetime
 from random import Random
 from uuid import UUID
@@ -7,7 +8,7 @@ from uuid import UUID
 import pytest
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.indexes.queries import range_of
+from flotta_cluster.indexes.queries import ranges_of
 from flotta_cluster.indexes.values import encode_part
 from flotta_consensus.api import EntryKind, LogEntry
 from flotta_gateway.faces.flotta.scans import token_of
@@ -15,11 +16,9 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
-from flotta_storage.core.keys import data_key
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.indexes.catalog import IndexPhase, IndexSpec
-from flotta_storage.indexes.index_cursor import IndexCursor
-from flotta_storage.scans.merged_cursor import MergedCursor
+from flotta_storage.indexes.catalog import IndexSpec
+from flotta_storage.requests.replies import unknown_kind
 
 from tests.unit.storage.merging_nodes import KEYS, MergingNodes, keys_in
 
@@ -33,6 +32,7 @@ SAMPLES = {
     ("e", 5): [date(2024, 2, 29)],
     ("f", 6): [datetime(2024, 2, 29, 1, 2, 3, 4, UTC)],
     ("g", 7): [UUID(int=255)],
+    ("h", 10): ["Ann", "ann", "ZOË #{%}"],
     ("$tag", 1): ["ann", "x{a b}", b"{s:\xff#}", "a}", ""],
 }
 
@@ -40,7 +40,8 @@ SAMPLES = {
 class QueriedNodes(MergingNodes):
     def __init__(self, shards, nodes):
         super().__init__(shards, nodes)
-        self.router.serve(["/flotta.indexes.v1.IndexQueries/Query"])
+        self.router.serve(["/flotta.indexes.v1.IndexQueries/QueryExtended"])
+        self.query = {}
         self.route(shards, indexes={"i": (7, [("a", 2)], b"definition")})
 
     def apply(self, payload):
@@ -49,7 +50,7 @@ class QueriedNodes(MergingNodes):
 
     def offer(self, **fields):
         return self.router.offer(
-            1, 0, QueryRequest(table="default", index="i", scan=fields).SerializeToString(), now_us=0
+            1, 0, QueryRequest(table="default", index="i", scan=fields, **self.query).SerializeToString(), now_us=0
         )
 
 
@@ -74,55 +75,39 @@ def test_pages_follow_the_index(shards, nodes):
     assert not world.page(limit=1).has_invalid_rows
     world.put(b"misfit", b'{"a": "text"}')
     assert world.page(limit=1).has_invalid_rows and world.page(count_only=True).has_invalid_rows
-    if (shards, nodes) == (8, 1):
-        assert world.page(lambda: world.put(b"new", b"{}")) is None
+    if nodes == 1:
+        page = world.page(lambda: world.put(expected[-1], b"{}"))
+        assert keys_in([page])[-1] == expected[-1], "later steps read the rows of the first one's state"
 
 
-@pytest.mark.parametrize("padding", [0, 20_000])
-def test_both_cursors_read_the_same_chunks_of_an_index(padding):
-    world = QueriedNodes(1, 1)
-    (replica,) = world.replicas
-    random = Random(padding)
-    spec = IndexSpec(7, "i", False, (("a", 2, b""),))
-    for key in KEYS[:60]:
-        value = b'{"a": %d}' % random.randrange(9) + b" " * random.randint(0, padding)
-        world.put(key, value, ttl_ms=random.choice([0, 500, 60_000]))
-    world.apply(define_payload(1, [spec]))
-    while replica.indexes().by_id[7].phase is not IndexPhase.READY:
-        world.apply(build_payload(0, 7))
-    world.advance(1_000)
-    world.put(b"new", b"{}")  # advances group time
-    now_ms = replica.machine.group_time_ms()
-    for _ in range(60):
-        scan = pb.ScanRange(index_id=7, start=encode_part("", random.randrange(5)), reverse=random.random() < 0.5)
-        scan.rows_max = random.choice([1, 15, 16, 20, 1_000])
-        scan.bytes_max = random.choice([1, 300, 50_000, 1 << 20])
-        setattr(scan, random.choice(["keys_only", "count_only"]), random.random() < 0.3)
-        single = IndexCursor(replica.machine.view(), replica.state(), spec, scan, now_ms)
-        while not single.ended:
-            single.step()
-        merged = MergedCursor([replica], [1], scan, pb.LINEARIZABLE, lambda _: now_ms)
-        while not merged.step():
-            pass
-        expected = pb.ScanPart.FromString(single.serialised())
-        found = pb.ScanPart.FromString(b"".join(merged.blocks))
-        assert (found.keys, found.entries) == (expected.keys, expected.entries)
-        assert (merged.part.count, merged.part.rest) == (expected.count, expected.rest)
-
-
-@pytest.mark.parametrize("shards", [2, 8])
-@pytest.mark.parametrize("is_missing", [False, True])
-def test_a_stale_entry_is_left_to_python(shards, is_missing):
-    world = QueriedNodes(shards, 2)
+@pytest.mark.parametrize(("shards", "nodes"), [(1, 1), (8, 3)])
+def test_any_of_merges_its_values_in_all_shards(shards, nodes):
+    world = QueriedNodes(shards, nodes)
+    for key in KEYS:
+        world.put(key, b'{"a": %d}' % (int(key) % 13))
     world.apply(define_payload(1, [IndexSpec(7, "i", False, (("a", 2, b""),))]))
-    world.apply(build_payload(0, 7))
-    world.put(b"row", b'{"a": 1}')
-    assert keys_in([world.page()]) == [b"row"]
-    view = world.replicas[shard_index(b"row", shards)].machine.view()
-    other = None if is_missing else view.get(data_key(b"row")).replace(b'"a": 1', b'"a": 2')
-    view.get = lambda _: other
-    view.multi_get = lambda keys: [other] * len(keys)
-    assert world.page() is None
+    for _ in range(2):
+        world.apply(build_payload(0, 7))
+    heads = [encode_part("", value) for value in (2, 5, 11)]
+    world.query = {"values": [b""], "any_of": [{"values": [*heads[::-1], heads[0]]}]}
+    expected = [key for key in KEYS if int(key) % 13 in (2, 5, 11)]
+    assert keys_in(world.pages(limit=17)) == expected == keys_in(world.pages(reverse=True, limit=17))[::-1]
+    assert [world.page(count_only=True, count_limit=limit).count for limit in (0, 9)] == [len(expected), 9]
+    token_head = b"7:%08x:" % zlib.crc32(b"\n".join(heads))
+    assert world.page(limit=1).next_page_token == token_head + token_of(ScanRequest(), expected[1])
+
+
+def test_a_node_without_merged_any_of_still_gets_other_merged_scans():
+    world = QueriedNodes(2, 1)
+    world.query = {"values": [b""], "any_of": [{"values": [encode_part("", 1)]}]}
+    assert world.offer()
+    ((link, frame),) = world.router.take_frames()
+    (sent,) = pb.OperationFrame.FromString(frame).operations
+    world.router.replied(link, pb.ReplyFrame(replies=[unknown_kind(sent)]).SerializeToString(), 0)
+    assert [response for _, response, _ in world.router.take_done()] == [None]
+    assert not world.offer()
+    world.query = {}
+    assert world.offer()
 
 
 def test_router_takes_only_queries_with_the_range_that_python_computes():
@@ -135,26 +120,34 @@ def test_router_takes_only_queries_with_the_range_that_python_computes():
             part[at : at + random.randrange(2)] = random.choices(b"079afAZs#%~+-\xff", k=random.randrange(2))
         return bytes(part)
 
-    for call in range(4_000):
+    for call in range(6_000):
         fields = random.sample(list(SAMPLES), 3)
         index = IndexDefinition(fields=[{"path": path, "type": kind} for path, kind in fields[:2]])
         world.route(4, True, indexes={"i": (7, fields[:2], b"")})
         count = random.randrange(3)
-        bounds = {name: part_for(fields[count]) for name in ("start", "end") if random.random() < 0.3}
+        bounds = {name: part_for(fields[count]) for name in ("start", "end", "prefix") if random.random() < 0.2}
         query = QueryRequest(table="default", index="i", values=map(part_for, fields[:count]), **bounds)
+        for place in range(count + (random.random() < 0.05)):
+            if random.random() < 0.3:
+                query.any_of.add(field=place, values=[part_for(fields[place]) for _ in range(random.randrange(4))])
+                if place < count and random.random() < 0.95:
+                    query.values[place] = b""
         query.all_fields = random.random() < 0.1
         is_taken = world.router.offer(call, 0, query.SerializeToString(), now_us=0)
         try:
-            start, end, tag = range_of(index, query)
+            heads, start, end = ranges_of(index, query)
         except InvalidArgument:
             refused += 1
             assert not is_taken, query
             continue
-        assert is_taken or start >= end > b"" or ("$tag", 1) in fields, query
+        assert is_taken or start >= end > b"" or not heads or ("$tag", 1) in fields, query
         for _, frame in world.router.take_frames():
             (sent,) = pb.OperationFrame.FromString(frame).operations
             assert (sent.scan.start, sent.scan.end, sent.scan.index_id) == (start, end, 7)
-            assert sent.kind == (pb.SCAN_INDEX if tag else pb.SCAN_SHARDS)
+            (tag,) = set(heads.values())
+            kinds = (pb.SCAN_EXTENDED, pb.SCAN_SHARDS_EXTENDED) if query.any_of else (pb.SCAN_INDEX, pb.SCAN_SHARDS)
+            assert sent.kind == kinds[not tag]
+            assert sent.scan.heads == (list(heads) if query.any_of else [])
             assert not tag or sent.shard_id == f"shard-{shard_index(tag, 4)}"
             taken += 1
         world.router.forget(call, 0)

@@ -6,7 +6,6 @@ from random import Random
 import pytest
 from flotta_consensus.api import NoFailpoints
 from flotta_proto.flotta.mirror_pb2 import Step
-from flotta_proto.flotta.storage_pb2 import ScanPart
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.calls.calls_command import RoundKind
 from flotta_storage.core import keys
@@ -78,8 +77,8 @@ def test_early_and_late_children_are_equal():
     assert not late.do(define_payload(2, []))
     late.build()
     assert list(map(content, make(late.engine, late.machine))) == list(map(content, children))
-    visible = late.cursor().part.count
-    assert late.do(prune_payload(0)).rows and late.cursor().part.count == visible
+    visible = late.query().part.count
+    assert late.do(prune_payload(0)).rows and late.query().part.count == visible
     for machine in (late.machine, *children):
         check_entries(machine)
         assert machine.kept_row(keys.SHARD_KEY)[0] > FORMAT_TIMED_IDS_LEDGER
@@ -160,7 +159,7 @@ def test_open_part_locks_its_old_and_new_values():
         assert shard.txn(y=field).vote == shard.call("y", field).vote == vote.revision
         assert shard.prepare(y=field).is_locked
     ranges = [(b"s:a", b"s:b"), (b"s:b", b"s:c"), (b"s:c", b"")]
-    assert [shard.cursor(start=start, end=end).locked_keys() for start, end in ranges] == [[b"x"], [], [b"x"]]
+    assert [shard.query(start=start, end=end).locked for start, end in ranges] == [{b"x"}, set(), {b"x"}]
     shard.finish(vote)
     assert [shard.put("y", field, request_id=field).kind for field in "ac"] == [WriteKind.OK, WriteKind.VIOLATION]
 
@@ -200,13 +199,12 @@ def test_pages_return_each_live_row_once(reverse, limits):
     shard.now_ms += 1
     seen, rest = [], b""
     while rest or not seen:
-        cursor = shard.cursor(reverse=reverse, **limits, **{"end" if reverse else "start": rest})
-        part = ScanPart.FromString(cursor.serialised())
+        part = shard.query(reverse=reverse, **limits, **{"end" if reverse else "start": rest}).part
         seen += zip(part.keys, [KeyValue.FromString(row).key.decode() for row in part.entries], strict=True)
         rest = part.rest
     assert seen == sorted(((f"s:{field}#{key}".encode(), key) for key, field in rows.items()), reverse=reverse)
-    assert shard.cursor(count_only=True).part.count == 300
-    assert ScanPart.FromString(shard.cursor(start=b"!", end=b'"').serialised()).keys == [b"!bad"]
+    assert shard.query(count_only=True).part.count == 300
+    assert shard.query(start=b"!", end=b'"').part.keys == [b"!bad"]
 
 
 async def test_digest_finds_a_stale_entry():
@@ -217,7 +215,7 @@ async def test_digest_finds_a_stale_entry():
     after = await digest(shard.replica)
     assert (before.wrong_index, after.wrong_index) == ("", "index 'name'")
     assert before.indexes_sha256 != after.indexes_sha256
-    assert shard.cursor().part.count == 1
+    assert shard.query().part.count == 1
 
 
 STRICT = PLAIN._replace(rules=SecondRules(is_strict=True))
@@ -296,8 +294,8 @@ def test_range_over_a_list_returns_a_row_at_each_item(reverse):
     shard.put("b", ["y", "z"])
     shard.now_ms += 2
     expected = sorted([b"s:x#a", b"s:y#b", b"s:z#a", b"s:z#b"], reverse=reverse)
-    assert list(ScanPart.FromString(shard.cursor(reverse=reverse).serialised()).keys) == expected
-    part = ScanPart.FromString(shard.cursor(reverse=reverse, rows_max=3).serialised())
+    assert list(shard.query(reverse=reverse).part.keys) == expected
+    part = shard.query(reverse=reverse, rows_max=3).part
     assert (list(part.keys), part.rest) == (expected[:3], expected[3] + b"\x00" * reverse)
 
 

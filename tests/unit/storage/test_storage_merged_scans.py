@@ -11,7 +11,8 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.scans import merged_cursor
+from flotta_storage.requests.deadlines import Deadlines
+from flotta_storage.scans import chunks
 
 from tests.unit.storage.handler_setup import Setup
 from tests.unit.storage.merging_nodes import KEYS, MergingNodes, keys_in
@@ -48,7 +49,8 @@ def test_nodes_return_little_more_than_the_page():
 
 
 @pytest.mark.parametrize("count_only", [False, True])
-def test_later_steps_read_the_same_state(count_only):
+def test_later_steps_read_the_same_state(count_only, monkeypatch):
+    monkeypatch.setattr(chunks, "STEP_KEYS", 100)
     world = MergingNodes(nodes=1)
     page = world.page(lambda: [world.put(b"new%d" % number, b"") for number in range(8)], count_only=count_only)
     assert page.count == len(KEYS)
@@ -59,38 +61,39 @@ def test_a_slow_node_returns_the_rows_so_far(reverse):
     world = MergingNodes(nodes=1)
     pages = world.pages(after_step=lambda: world.advance(60_000), reverse=reverse)
     assert len(pages) > 1 and keys_in(pages) == sorted(KEYS, reverse=reverse)
-    assert world.page(lambda: world.advance(60_000), count_only=True) is None
 
 
-@pytest.mark.parametrize("slow_shard", ["shard-0", "shard-1"])
-def test_counts_are_declined_while_single_shards_count_slowly(slow_shard):
-    world = MergingNodes(2, 1)
-    (node,) = world.nodes
-    count = pb.Operation(kind=pb.SCAN, shard_id=slow_shard, scan=pb.ScanRange(rows_max=10_000, count_only=True))
-    node.handler.handle([count], node.into([]), 0, ())
-    while node.passes:
-        world.advance(60)
-        node.passes.pop(0)()
+@pytest.mark.parametrize(("late_ms", "count"), [(600, len(KEYS)), (750, None)])
+def test_a_count_that_has_begun_gets_more_time(monkeypatch, late_ms, count):
+    monkeypatch.setattr(chunks, "STEP_KEYS", 50)
+    world = MergingNodes(nodes=1)
+    delays = iter([late_ms])
+    with mock.patch.object(Deadlines, "of", return_value=1_000):
+        page = world.page(lambda: world.advance(next(delays, 0)), count_only=True)
+    assert (page and page.count) == count
+
+
+def test_a_count_that_has_waited_too_long_does_not_begin():
+    world = MergingNodes(nodes=1)
+    world.nodes[0].groups.on_barrier = lambda: world.advance(60_000)
     assert world.page(count_only=True) is None
-    assert keys_in(world.pages()) == sorted(KEYS)
-    world.advance(1_000)
-    assert world.page(count_only=True).count == len(KEYS)
+    assert [(reply.code, reply.value) for reply in world.replies] == [(Status.RATE_LIMITED, b"")]
 
 
-def test_a_range_with_too_many_rows_is_declined_also_by_a_fast_node():
+@pytest.mark.parametrize(("shards", "nodes"), [(1, 1), (8, 1), (8, 3)])
+@pytest.mark.parametrize("limit", [1, 150, len(KEYS), len(KEYS) + 1, 1 << 63])
+def test_a_count_ends_at_its_limit(shards, nodes, limit):
+    world = MergingNodes(shards, nodes)
+    page = world.page(count_only=True, count_limit=limit)
+    assert (page.count, page.next_page_token) == (min(limit, len(KEYS)), b"")
+    assert sum(pb.ScanPart.FromString(reply.value).count for reply in world.replies) <= 1.5 * limit + 2
+
+
+def test_a_count_that_a_node_ends_below_the_limit_is_left_to_python():
     world = MergingNodes(2, 2)
-    added = 3 * merged_cursor.COUNTED_ROWS_MAX
-    for number in range(added):
-        world.put(b"new%d" % number, b"")
-    node = world.nodes[0]
-    count = pb.Operation(kind=pb.SCAN, shard_id="shard-0", scan=pb.ScanRange(rows_max=10_000, count_only=True))
-    node.handler.handle([count], node.into([]), 0, ())
-    while node.passes:
-        node.passes.pop(0)()
-    assert world.page(count_only=True) is None
-    assert world.page(prefix=b"new100", count_only=True).count == 11
-    world.advance(1_000)
-    assert world.page(count_only=True).count == len(KEYS) + added
+    for key in [key for key in (b"x%d" % number for number in range(400)) if key_hash(key) % 2][:150]:
+        world.put(key, b"")
+    assert world.page(prefix=b"x", count_only=True, count_limit=200) is None
 
 
 def test_each_row_expires_by_the_time_of_its_shard():
@@ -100,10 +103,10 @@ def test_each_row_expires_by_the_time_of_its_shard():
     assert world.page(prefix=b"x").count == 2
     world.advance(501)
     world.put(b"x2", b"")  # to the shard of x0
-    assert world.page(prefix=b"x") is None
     assert keys_in(world.pages(prefix=b"x", options={"consistency": EVENTUAL})) == [b"x1", b"x2"]
-    world.put(b"x3", b"")
-    assert keys_in(world.pages(prefix=b"x")) == [b"x2", b"x3"]
+    groups = world.nodes[0].groups
+    groups.machine = world.replicas[key_hash(b"x1") % 2].machine
+    assert keys_in(world.pages(prefix=b"x")) == [b"x2"] and len(groups.proposals) == 1
 
 
 @pytest.mark.parametrize(
@@ -123,12 +126,6 @@ def test_a_map_from_before_a_split_hides_no_rows():
     world = MergingNodes()
     world.route(4)
     assert world.page() is None
-
-
-@pytest.mark.parametrize("limit", ["COUNTED_ROWS_MAX", "SCAN_BYTES_MAX"])
-def test_too_much_work_is_left_to_python(limit, monkeypatch):
-    monkeypatch.setattr(merged_cursor, limit, 40)
-    assert MergingNodes().page(count_only=True) is None
 
 
 def test_each_shard_needs_an_applied_barrier():

@@ -2,22 +2,21 @@
 
 from dataclasses import replace
 from random import Random
-from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 from flotta_cluster.indexes.values import encode_part
 from flotta_consensus.api import EntryKind, LogEntry, StateCorrupt
+from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_storage.core.keys import data_key
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.writes import write_payload
+from flotta_storage.cross_shard.part_commands import prepare_payloads
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.indexes.catalog import IndexPhase, IndexSpec, SecondRules
-from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import Connection
-from flotta_storage.scans.scan_cursor import SCAN_BYTES_MAX, STEP_BYTES, STEP_ROWS
+from flotta_storage.scans.scan_checks import SCAN_BYTES_MAX
 
 from tests.unit.storage.handler_setup import Setup, Silent
 
@@ -29,8 +28,6 @@ class Node:
         self.setup = Setup(bytes_max=64 << 20)
         (self.replica,) = self.setup.replicas
         self.machine = self.replica.machine
-        self.gets = FastPathGets(self.setup.replicas, self.setup.stamps.of, self.setup.budget, self.setup.observer)
-        self.gets.attach(self.setup.groups)
         self.connection = Connection(self.setup.budget, Silent(), lambda: None)
         self.put(b"first", b'{"a": 1}')
         self.apply(define_payload(1, [IndexSpec(7, "i", False, (("a", 2, b""),), rules)]))
@@ -49,11 +46,13 @@ class Node:
         frame = pb.OperationFrame(operations=requests, barriers=[barrier])
         for call, request in enumerate(frame.operations):
             request.call = call
-        assert self.gets.take_scans(frame, self.connection) == bool(frame.operations)
+        frame.ParseFromString(self.setup.fast_path.take(frame.SerializeToString(), self.connection))
+        self.setup.run_passes()
         replies = {}
         while serialised := self.connection.take_serialised():
             replies |= {reply.call: reply for reply in pb.ReplyFrame.FromString(serialised).replies}
-            self.connection.sent()
+        replies |= {reply.call: reply for reply in (self.connection.take() or pb.ReplyFrame()).replies}
+        self.connection.sent()
         assert sorted([*replies, *(request.call for request in frame.operations)]) == list(range(len(requests)))
         return replies
 
@@ -75,9 +74,9 @@ def random_query(random):
         start=random.choice([b"", b"!", encode_part("", random.randrange(5))]),
         end=random.choice([b"", encode_part("", random.randrange(9))]),
         reverse=random.random() < 0.5,
-        keys_only=random.random() < 0.3,
+        **{random.choice(["keys_only", "count_only"]): random.random() < 0.4},
         rows_max=random.choice([1, 15, 16, 20, 1_000]),
-        bytes_max=random.choice([1, 300, 50_000, 1 << 20]),
+        bytes_max=random.choice([0, 1, 300, 50_000, 1 << 20]),
     )
 
 
@@ -98,7 +97,7 @@ def test_both_paths_give_the_same_replies(rules, padding, ttl_ms):
             requests[call].call = call
             assert reply == node.handle(requests[call])
             answered += 1
-    assert answered > 30 if ttl_ms else answered == 60
+    assert answered > 50
     assert (node.setup.budget.requests, node.setup.budget.bytes) == (0, 0)
 
 
@@ -110,15 +109,13 @@ def test_both_paths_give_the_same_replies(rules, padding, ttl_ms):
         {"index_id": 8},
         {"rows_max": 0},
         {"rows_max": 1 << 31},
-        {"bytes_max": 0},
         {"bytes_max": SCAN_BYTES_MAX + 1},
         {"start": bytes(10_000)},
-        {"count_only": True},
-        {"heads": [b"i:a1#"]},
-        {"keys_only": True, "positions_only": True},
+        {"heads": [b"i:a2#", b"i:a1#"]},
+        {"positions_only": True},
     ],
 )
-def test_an_unusual_query_is_left_to_the_request_handler(fields):
+def test_an_invalid_query_is_left_to_the_request_handler(fields):
     node = Node()
     assert list(node.take(query(), query(**fields), query())) == [0, 2]
     assert node.replica.reads == 2
@@ -130,36 +127,31 @@ def test_an_unusual_shard_is_left_to_the_request_handler():
     assert not node.take(query(), ahead=1)
     assert node.setup.groups.caught_up == [100]
     sealed = replace(node.replica.state(), stage=Stage.SEALED)
-    for method, result in {"state": sealed, "open_split": object(), "ledger": SimpleNamespace(parts=[1])}.items():
+    for method, result in {"state": sealed, "open_split": object()}.items():
         with mock.patch.object(Replica, method, return_value=result):
             assert not node.take(query()), method
     assert node.take(query())
-    node.setup.budget.answered(0, 0, held=node.setup.budget.bytes_max // 2)
+    node.setup.budget.answered(0, 0, held=node.setup.budget.bytes_max // 2 + 1)
     assert not node.take(query()), "scans have half of the budget"
 
 
-@pytest.mark.parametrize("rules", [None, SecondRules()])
-def test_an_unusual_row_is_left_to_the_request_handler(rules):
-    node = Node(rules)
-    view = node.machine.view()
-    moved = view.get(data_key(b"first")).replace(b'"a": 1', b'"a": 2')
-    for outcome in ([None], [moved], StateCorrupt("a bad block")):
-        with mock.patch.object(view, "multi_get", side_effect=[outcome]):
-            assert not node.take(query())
+def test_a_corrupt_or_overdue_row_is_left_to_the_request_handler():
+    node = Node()
+    with mock.patch.object(node.machine.view(), "multi_get", side_effect=StateCorrupt("a bad block")):
+        assert not node.take(query())
     node.put(b"short", b'{"a": 2}', ttl_ms=500)
     assert node.take(query())
     node.setup.clock.advance(501)
-    assert not node.take(query()), "only the clock has expired a row"
-    node.put(b"!q{jobs}", b'{"a": 0}')
-    assert not node.take(query(rows_max=1))
+    assert not node.take(query()) and not node.take(query(count_only=True))
 
 
-@pytest.mark.parametrize(
-    ("rows", "padding", "answered"), [(1, 0, 32), (STEP_ROWS // 2, 0, 16), (2, STEP_BYTES // 2, 16), (STEP_ROWS, 0, 0)]
-)
-def test_queries_and_scans_share_the_steps_of_a_frame(rows, padding, answered):
+@pytest.mark.parametrize("count_only", [False, True])
+def test_an_open_part_stops_only_the_queries_that_it_changes(count_only):
     node = Node()
-    for number in range(rows - 1):
-        node.put(b"%d" % number, b'{"a": 1}' + b" " * padding)
-    requests = [query(rows_max=1_000)] * 20 + [query(kind=pb.SCAN, index_id=0)] * 20
-    assert list(node.take(*requests)) == list(range(answered))
+    node.put(b"other", b'{"a": 3}')
+    txn = {"success": [{"put": {"key": b"first", "value": b'{"a": 5}'}}]}
+    prepare = cross.Prepare(attempt={"id": bytes(16)}, group=100, epoch=1, txn=txn)
+    node.apply(prepare_payloads[2](node.setup.stamps.now_ms(), prepare.SerializeToString()))
+    heads = [encode_part("", value) for value in (1, 3, 5)]
+    replies = node.take(*(query(kind=pb.SCAN_EXTENDED, heads=[head], count_only=count_only) for head in heads))
+    assert {call: pb.ScanPart.FromString(reply.value).count for call, reply in replies.items()} == {1: 1}

@@ -24,8 +24,7 @@ from flotta_storage.core.rows import encode_row, header_of
 from flotta_storage.cross_shard import home_commands, simple_parts
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads, stored_part
-from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, IndexSpec, SecondRules, ShardIndex
-from flotta_storage.indexes.index_cursor import entry_bounds
+from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, IndexSpec, SecondRules, ShardIndex, entry_bounds
 from flotta_storage.txns.txn_command import txn_payload
 
 NOW_MS = 1_700_000_000_000

@@ -2,7 +2,7 @@
 
 import pytest
 from flotta_cluster.permissions import Right
-from flotta_cluster.requests.request_kinds import KEYS, KINDS, MERGED_SCANS, AtLock, RequestKind
+from flotta_cluster.requests.request_kinds import KEYS, KINDS, SCANS, AtLock, RequestKind
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
@@ -13,7 +13,7 @@ TOY = 99
 
 def test_every_request_kind_has_a_row_and_a_handler():
     assert set(KINDS) == set(pb.OperationKind.values()) - {pb.OPERATION_UNSPECIFIED}
-    parts = {kind.part for kind in KINDS.values()} - {KEYS, MERGED_SCANS}
+    parts = {kind.part for kind in KINDS.values()} - {KEYS, SCANS}
     assert parts == set(Setup().handler.parts)
 
 

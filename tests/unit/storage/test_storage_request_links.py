@@ -12,14 +12,14 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import Links, hello_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access, token_metadata
-from flotta_storage.reads.fast_path_gets import FastPathGets
-from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import STOPPING, Answer, Connections
 from flotta_storage.requests.request_links import PURPOSE, UNCOUNTED_BYTES, refusal, serve_links
 
 from tests.harness.network.fake_hub import FakeHub
 from tests.harness.waiting import until
+from tests.unit.storage import handler_setup
 from tests.unit.storage.handler_setup import Silent
 
 HELLO = hello_of(token_metadata("secret"))
@@ -55,7 +55,7 @@ class Setup:
         self.connections = Connections(self.budget, Silent())
         self.reports: list[str] = []
         handler: Any = self.handler
-        gets = FastPathGets(ReplicaTable(), lambda _: 0, self.budget, Silent())
+        gets = FastPathReads(handler_setup.Setup().shards, Silent(), self.turns.soon)
         serve_links(
             *(
                 self.links,

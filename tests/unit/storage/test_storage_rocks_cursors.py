@@ -12,7 +12,7 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
-from flotta_storage.scans.scan_cursor import Cursor, StreamCursor
+from flotta_storage.scans.scan_cursor import Cursor
 
 ROWS = 600
 
@@ -54,17 +54,3 @@ def test_scan_reads_no_rows_beyond_its_limit(engine, limit, reverse):
     before = engine.scan_counts().returned
     assert len(list(engine.view("s").scan(b"", None, limit=limit, reverse=reverse))) == limit
     assert engine.scan_counts().returned - before <= limit + 2
-
-
-@pytest.mark.parametrize("reverse", [False, True])
-@pytest.mark.parametrize("value_bytes", [1, 5_000])
-def test_stream_counts_the_state_in_which_it_was_opened(engine, value_bytes, reverse):
-    rows = new_shard_rows("shard-0", "default", 0, 1)
-    machine = Machine.create(engine, "s", new_registry(), members=Members((1,)), rows=rows)
-    put_rows(machine, range(0, 2 * ROWS, 2), value_bytes)
-    scan = ScanRange(rows_max=10_000, count_only=True, reverse=reverse)
-    cursor = StreamCursor(machine.view(), read_state(machine.view()), scan, 1, None)
-    put_rows(machine, range(1, 2 * ROWS, 2), value_bytes)
-    while not cursor.ended:
-        cursor.step()
-    assert (cursor.part.count, cursor.part.rest) == (ROWS, b"")

@@ -16,6 +16,7 @@ from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import Stage, new_shard_state
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans import scan_cursor
+from flotta_storage.scans.chunks import NativeChunk
 from flotta_storage.scans.scan_cursor import STEP_ROWS, Cursor
 from flotta_storage.scans.scan_requests import RUNNING_MAX
 from hypothesis import given
@@ -238,14 +239,14 @@ def test_strong_scan_waits_for_a_barrier_and_reports_its_state() -> None:
 
 def test_corruption_and_faults_are_reported_and_other_scans_continue(monkeypatch: pytest.MonkeyPatch) -> None:
     setup, steps = filled(), iter([StateCorrupt("a bad block"), ValueError("ours")])
-    step = Cursor.step
+    step = NativeChunk.step
 
-    def failing(cursor: Cursor) -> None:
+    def failing(chunk: NativeChunk) -> float:
         if (error := next(steps, None)) is not None:
             raise error
-        step(cursor)
+        return step(chunk)
 
-    monkeypatch.setattr(Cursor, "step", failing)
+    monkeypatch.setattr(NativeChunk, "step", failing)
     results: list[pb.Reply] = []
     setup.handler.handle([scan(shard_id="shard-0") for _ in range(3)], setup.into(results))
     setup.passes.pop(0)()
@@ -265,31 +266,6 @@ def test_count_leaves_out_the_keys_of_other_shards(monkeypatch, stage, open_spli
     monkeypatch.setattr(Replica, "open_split", lambda _: open_split)
     (reply,) = ended(setup, scan(count_only=True, rows_max=1_000))
     assert pb.ScanPart.FromString(reply.value).count == 150
-
-
-@pytest.mark.parametrize(("start", "waited_ms", "waits"), [(b"", 0, True), (b"0", 0, False), (b"", 600, False)])
-def test_count_waits_for_one_of_the_same_range_while_it_has_time(start, waited_ms, waits) -> None:
-    rows = 20 * STEP_ROWS
-    setup = filled(rows)
-    fields = {"shard_id": "shard-0", "count_only": True, "rows_max": 10_000, "deadline_ms": 1_000}
-    results: list[pb.Reply] = []
-
-    def run_passes(count: int) -> None:
-        for _ in range(count):
-            if setup.passes:
-                setup.passes.pop(0)()
-
-    setup.handler.handle([scan(**fields)], setup.into(results))
-    run_passes(15)
-    setup.handler.handle([scan(start=start, **{**fields, "deadline_ms": 4_000})], setup.into(results))
-    run_passes(4)
-    setup.clock.advance(waited_ms)
-    run_passes(10)
-    assert len(results) == (0 if waits else 1)
-    run_passes(20)
-    first, second = (pb.ScanPart.FromString(reply.value) for reply in results)
-    assert (first.count == rows) == (not waited_ms)
-    assert second.count == rows
 
 
 def test_weak_scans_need_no_barrier() -> None:
@@ -333,18 +309,18 @@ def test_scan_takes_one_step_per_pass_and_interleaves_with_reads() -> None:
     assert [len(keys_of(reply)) for reply in results] == [4 * STEP_ROWS] * (RUNNING_MAX + 3)
 
 
-@pytest.mark.parametrize(("rows", "step_ms", "answered"), [(1, 0, 16), (20, 0, 6), (100, 0, 1), (1, 2, 2)])
+@pytest.mark.parametrize(("rows", "step_ms", "answered"), [(1, 0, 16), (20, 0, 7), (127, 0, 1), (1, 2, 2)])
 def test_short_steps_share_a_pass(rows: int, step_ms: int, answered: int) -> None:
     setup = filled(STEP_ROWS)
-    step = Cursor.step
+    step = NativeChunk.step
 
-    def timed_step(cursor: Cursor) -> None:
+    def timed_step(chunk: NativeChunk) -> float:
         setup.clock.advance(step_ms)
-        step(cursor)
+        return step(chunk)
 
     results: list[pb.Reply] = []
     setup.handler.handle([scan(shard_id="shard-0", rows_max=rows) for _ in range(20)], setup.into(results))
-    with patch.object(Cursor, "step", timed_step):
+    with patch.object(NativeChunk, "step", timed_step):
         setup.passes.pop(0)()
     assert len(results) == answered
     while setup.passes:

@@ -27,7 +27,6 @@ from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.metrics import row_counts
 from flotta_storage.metrics.row_counts import STEP_BYTES, STEP_ROWS, CountPass
 from flotta_storage.metrics.size_reports import SizeReporter, UsageMeter
-from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.connection import Connection
 
@@ -275,10 +274,10 @@ def test_reads_are_counted_once_on_each_path():
     scan = storage_pb2.Operation(kind=storage_pb2.SCAN, scan=storage_pb2.ScanRange(rows_max=1, bytes_max=100))
     setup.run(put(), get(), get(b"absent"), scan)
     assert replica.reads == 3
-    plain = FastPathGets(setup.replicas, setup.stamps.of, setup.budget, setup.observer)
-    plain.attach(setup.groups)
     barrier = storage_pb2.ReadBarrier(group_id=100, index=replica.machine.applied_index())
     gets = [get(call=call, shard_id="shard-0", epoch=epoch) for call, epoch in enumerate((1, 1, 7))]
     frame = storage_pb2.OperationFrame(operations=gets, barriers=[barrier]).SerializeToString()
-    assert plain.take(frame, Connection(setup.budget, Silent(), lambda: None))  # that with the wrong epoch is left
+    assert setup.fast_path.take(
+        frame, Connection(setup.budget, Silent(), lambda: None)
+    )  # that with the wrong epoch is left
     assert replica.reads == 5

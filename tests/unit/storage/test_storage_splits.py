@@ -93,8 +93,8 @@ def test_split_entry_changes_only_ownership() -> None:
     assert open_split.children[0].voters(VOTERS) == (replica_id(1, 53), replica_id(2, 53), replica_id(3, 53))
     for key in keys_there:
         mine = key_hash(key) % 6 == 1
-        (_, (old,)), (_, (now,)) = (read_many(shard.view, [(key, epoch)], T0) for epoch in (1, 0))
-        assert old is Miss.MOVED, "a client that still routes by the old epoch"
+        (now,) = read_many(shard.view, [key], T0, owner=shard.state())
+        assert shard.read(key, epoch=1) is Miss.MOVED, "a client that still routes by the old epoch"
         assert (now is Miss.MOVED) is not mine
         (late, bare) = shard.write(Write(key, b"x", epoch=1), Write(key, b"v-" + key), at_ms=T0)
         assert late.kind is WriteKind.SHARD_MOVED

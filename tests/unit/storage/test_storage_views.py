@@ -6,17 +6,19 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.storage_pb2 import OPEN_VIEW, Operation, Reply
 from flotta_storage.views.view_requests import Views
 
 from tests.harness.storage.log_commands import decode_command
+from tests.unit.storage.indexed_shard import Shard
 
 NOW_MS = 1_000_000
 FIRST_WRITE_MS = 999_000
 
 
-def test_snapshot_racing_the_first_write_advances_time_to_the_present() -> None:
+def test_snapshot_racing_the_first_write_advances_time_to_the_present(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise it would show a row that has expired since."""
     time_ms, stamps, replies = 0, [], list[Reply]()
 
@@ -26,9 +28,9 @@ def test_snapshot_racing_the_first_write_advances_time_to_the_present() -> None:
         time_ms = max(FIRST_WRITE_MS, stamps[-1])  # the write was committed, and is applied before this entry
         done([Committed(len(stamps), 1, None)])
 
-    machine = SimpleNamespace(group_time_ms=lambda: time_ms, freeze=lambda: None)
-    state = SimpleNamespace(sealed=False, epoch=1, shard_index=0, shard_count=1)
-    replica = SimpleNamespace(group=7, machine=machine, state=lambda: state, applied_revision=lambda: len(stamps))
+    replica = Shard().replica
+    state = replica.state()
+    monkeypatch.setattr(replica.machine, "group_time_ms", lambda: time_ms)
     shards: Any = SimpleNamespace(
         groups=SimpleNamespace(now_ms=lambda: 5, propose_many_with=propose),
         admit=lambda request, has_key: SimpleNamespace(replica=replica, state=state),

@@ -93,7 +93,7 @@ def ranges_of(index: IndexDefinition, query: QueryRequest) -> QueryRanges:
 
 
 def range_of(index: IndexDefinition, query: QueryRequest) -> IndexRange:
-    """Like `ranges_of`, for a query without `any_of`. It defines the range of the native router."""
+    """Like `ranges_of`, for a query without `any_of`."""
     (only,) = ranges_of(index, query).ranges()
     return only
 

@@ -36,15 +36,16 @@ class RequestKind(NamedTuple):
 
 
 KEYS: Final = "keys"
-MERGED_SCANS: Final = "merged scans"
+SCANS: Final = "scans"
 KINDS: Final[dict[int, RequestKind]] = {
     pb.GET: RequestKind(KEYS, Right.READ, AtLock.WAITS),
     pb.PUT: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
     pb.DELETE: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
-    pb.SCAN: RequestKind(KEYS, Right.READ, AtLock.WAITS),
-    pb.SCAN_INDEX: RequestKind(KEYS, Right.READ, AtLock.WAITS),
-    pb.SCAN_EXTENDED: RequestKind(KEYS, Right.READ, AtLock.WAITS),
-    pb.SCAN_SHARDS: RequestKind(MERGED_SCANS, Right.READ, AtLock.REPORTS),
+    pb.SCAN: RequestKind(SCANS, Right.READ, AtLock.WAITS),
+    pb.SCAN_INDEX: RequestKind(SCANS, Right.READ, AtLock.WAITS),
+    pb.SCAN_EXTENDED: RequestKind(SCANS, Right.READ, AtLock.WAITS),
+    pb.SCAN_SHARDS: RequestKind(SCANS, Right.READ, AtLock.REPORTS),
+    pb.SCAN_SHARDS_EXTENDED: RequestKind(SCANS, Right.READ, AtLock.REPORTS),
     pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.TRANSACTIONS),
     pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, feature=Feature.TRANSACTIONS),
     pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, feature=Feature.CALLS),

@@ -19,7 +19,7 @@ from time import perf_counter_ns
 from typing import Final
 
 from flotta_replica.api import FrozenEngineView, LiveEngineView, Row, View
-from flotta_replica.merged_keys import KeyRanges, NextKeys, merge_scans
+from flotta_replica.merged_keys import KeyRanges, merge_scans
 
 GAPS_MAX: Final = 256  # most gaps that are remembered for one replica
 TOMBSTONE_NS: Final = 100  # the time that a scan takes to pass one deleted row
@@ -267,6 +267,10 @@ class GapView:
         frozen = FrozenGaps(self._gaps, self)
         return self._view.scan(low, high, reverse=reverse, gaps=lambda: frozen)
 
+    def stream_ranges(self, ranges: KeyRanges) -> Iterator[Row]:
+        (head,) = ranges.heads
+        return self.stream(*ranges.bounds_of(head), reverse=ranges.reverse)
+
     def _check_gap(self, writes: int, low: bytes, high: bytes, took_ns: int) -> None:
         """A scan finds out whether tombstones made a step slow, and not the disk or the scheduler."""
         if took_ns >= UNREPEATED_NS and writes == self._gaps.writes:
@@ -341,12 +345,12 @@ class FrozenGapView:
     def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
         return self._view.scan(low, high, reverse=reverse, limit=limit, gaps=lambda: self._gaps)
 
-    def merge_keys(self, ranges: KeyRanges) -> NextKeys:
+    def stream_ranges(self, ranges: KeyRanges) -> Iterator[Row]:
         """The engine's merge knows no gaps, so scans replace it where they save more than they cost."""
         if self._gaps.worth_ns(*ranges.outer_bounds()) > LONG_SEARCH_NS + SCAN_NS * len(ranges.heads):
             return merge_scans(self, ranges)
-        return self._view.merge_keys(ranges, partial(self._check_gap, reverse=ranges.reverse))
+        return self._view.stream_ranges(ranges, self._check_gap)
 
-    def _check_gap(self, low: bytes, high: bytes, *, reverse: bool) -> None:
+    def _check_gap(self, low: bytes, high: bytes, _took_ns: int) -> None:
         """As in `GapView`."""
-        next(self.scan(low, high, reverse=reverse, limit=1), None)
+        next(self.scan(low, high, limit=1), None)

@@ -14,14 +14,14 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Any
 
-from flotta_native import KeyMerge
+from flotta_native import RowStream
 from rocksdict import ColumnFamily, Rdict, RdictIter, ReadOptions
 
 from flotta_replica.api import GapSource, Row, SlowStep
 from flotta_replica.engine.block_scans import scan_down, scan_up
 from flotta_replica.engine.read_errors import ReadErrors
-from flotta_replica.engine.row_streams import stream_rows
-from flotta_replica.merged_keys import KeyRanges, NextKeys, SlowRange
+from flotta_replica.engine.row_streams import SLOW_STEP_NS, stream_rows
+from flotta_replica.merged_keys import KeyRanges
 
 BLOCK_ROWS = 256  # a block is held in memory
 FIRST_BLOCK_ROWS = 4  # for scans without a limit, which often end early
@@ -190,18 +190,9 @@ class RocksFrozenView:
             return iter(())
         return chain.from_iterable(self._blocks(low, high, limit, gaps, reverse=reverse))
 
-    def merge_keys(self, ranges: KeyRanges, on_slow: SlowRange | None = None) -> NextKeys:
-        merge = KeyMerge(self._space_prefix(), *ranges)
-
-        def next_keys(count: int) -> list[bytes]:
-            with self._lock, self._errors.reading("scanning a frozen view"):
-                keys, slow_ranges = merge.take(self._live(), count)
-            if on_slow is not None:
-                for low, high in slow_ranges:
-                    on_slow(low, high)
-            return keys
-
-        return next_keys
+    def stream_ranges(self, ranges: KeyRanges, on_slow: SlowStep | None = None) -> Iterator[Row]:
+        owners = (self, self._family)
+        return RowStream(self._live(), owners, True, self._space_prefix(), ranges, SLOW_STEP_NS, on_slow, self._errors)
 
     def close(self) -> None:
         with self._lock:

@@ -34,9 +34,9 @@ def stream_rows(
     """Implements `LiveEngineView.stream`. Holding the `location` of a small space keeps its rows there."""
     prefix = b"" if location is None else location.prefix
     end, options = _upper_bound(prefix + high)
-    owners = (family, location)
-    rows = family.iter(options)
-    return RowStream(rows, owners, prefix + low, end, len(prefix), reverse, SLOW_STEP_NS, on_slow, errors)
+    owners = (family, location, end)
+    ranges = (b"", [b""], low, high, reverse)
+    return RowStream(family.iter(options), owners, False, prefix, ranges, SLOW_STEP_NS, on_slow, errors)
 
 
 @lru_cache(maxsize=1)  # the streams of a merge are opened one after the other

@@ -28,7 +28,7 @@ impl<T> Router<T> {
             request.kind = page.kind();
             vec![(link, route.clone(), page.range(1.0))]
         } else {
-            request.kind = Kind::ScanShards;
+            request.kind = page.merged_kind();
             let (nodes, layout) = group_by_node(table, &request, &mut self.links)?;
             let ranges = page.spread(&nodes, layout, &self.pages)?;
             let route = |head| Arc::new(Route { head, ..Route::default() });

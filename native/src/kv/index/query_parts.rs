@@ -3,6 +3,21 @@
 use super::{put_float, put_integer, put_text_part, put_uuid, times, LETTERS, NULL};
 use crate::limits::INDEXED_BYTES_MAX;
 
+/// Numbers of `kvdb.coordinator.IndexField.Type`.
+const STR: usize = 1;
+const STR_IGNORE_CASE: usize = 10;
+
+/// The part as a field of this type stores it. `None`: the field cannot have it.
+pub fn stored_part(kind: usize, part: &[u8]) -> Option<Vec<u8>> {
+    if kind != STR_IGNORE_CASE || part == NULL {
+        return is_part(kind, part).then(|| part.to_vec());
+    }
+    let text = decode_text(part).filter(|_| is_part(STR, part))?;
+    let mut folded = Vec::with_capacity(part.len());
+    put_text_part(&mut folded, &text.to_ascii_lowercase())?;
+    Some(folded)
+}
+
 /// Whether a field of this type can have the part.
 pub fn is_part(kind: usize, part: &[u8]) -> bool {
     let [letter, b':', body @ .., b'#'] = part else { return false };

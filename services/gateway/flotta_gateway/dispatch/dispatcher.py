@@ -38,6 +38,7 @@ from flotta_proto.flotta.storage_pb2 import (
     PUT,
     READ_TXN,
     SCAN,
+    SCAN_EXTENDED,
     SCAN_INDEX,
     TXN,
     Operation,
@@ -62,7 +63,7 @@ from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.tracing import CallTracer
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
-FAST_PATH_KINDS = (GET, PUT, DELETE, SCAN, SCAN_INDEX, TXN, PREPARE, DECIDE, DECIDE_QUERIED)
+FAST_PATH_KINDS = (GET, PUT, DELETE, SCAN, SCAN_INDEX, SCAN_EXTENDED, TXN, PREPARE, DECIDE, DECIDE_QUERIED)
 _SENT_BY_ROUTER = retry.AttemptHistory(
     in_doubt=True
 )  # the history of a call while the native router waits for its reply

@@ -20,7 +20,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_native import FastPathRouter
-from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_INDEX
+from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_EXTENDED, SCAN_INDEX
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_runtime.metrics import LATENCY_BUCKETS_S
 from flotta_runtime.security.credentials import KnownCredential
@@ -92,7 +92,7 @@ class FastPathRequests:
         self.router.allow(
             presented,
             call.table,
-            writes=call.kind not in (GET, SCAN, SCAN_INDEX) and call.right is not Right.READ,
+            writes=call.kind not in (GET, SCAN, SCAN_INDEX, SCAN_EXTENDED) and call.right is not Right.READ,
             quota=None if quota is None else (quota, now_ms),
             valid_ms=credentials.valid_ms(presented),
             now_us=self.now_us(),

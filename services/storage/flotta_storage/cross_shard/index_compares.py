@@ -23,8 +23,7 @@ from flotta_storage.core.key_locks import writers_of
 from flotta_storage.core.ledger import Ledger
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.indexes.catalog import IndexPhase, IndexSpec, encoder_of, read_catalog
-from flotta_storage.indexes.index_cursor import entry_bounds
+from flotta_storage.indexes.catalog import IndexPhase, IndexSpec, encoder_of, entry_bounds, read_catalog
 from flotta_storage.indexes.invalid_rows import has_queue_entries
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_steps import RANGE_ROWS_MAX, READ_BYTES_MAX, StepFailure

@@ -23,8 +23,7 @@ from flotta_storage.core.entry_ranges import EntryRange, EntryRanges
 from flotta_storage.core.key_locks import query_lock_key
 from flotta_storage.core.ledger import Ledger
 from flotta_storage.core.rows import READ_AT_ONCE
-from flotta_storage.indexes.catalog import IndexCatalog, Rows
-from flotta_storage.indexes.index_cursor import entry_bounds
+from flotta_storage.indexes.catalog import IndexCatalog, Rows, entry_bounds
 
 
 class QueryLock(NamedTuple):

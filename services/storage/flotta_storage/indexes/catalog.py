@@ -35,6 +35,11 @@ def entry_prefix(index_id: int) -> bytes:
     return keys.ENTRY_PREFIX + index_id.to_bytes(8, "big")
 
 
+def entry_bounds(index_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    prefix = entry_prefix(index_id)
+    return prefix + (start or FIRST_VALID), prefix + (end or POSITIONS_END)
+
+
 class IndexPhase(enum.IntEnum):
     """As in `IndexReport`."""
 

@@ -1,1 +1,1 @@
-"""Reads of single keys: what they promise, and how they are answered."""
+"""What reads promise, when a shard may answer them, and the reads of single keys."""

@@ -1,8 +1,4 @@
-"""Reads many keys at once, and checks in the same state that the shard still owns them. Pure.
-
-Invariant: the shard's record and the rows come from one multi-get over one state. So no row is returned under an epoch
-or an ownership that had ended when it was read.
-"""
+"""Reads the rows of many keys at once. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from flotta_replica.api import View
 from flotta_storage.core import keys
 from flotta_storage.core.dedup import next_out_of_window_ms
 from flotta_storage.core.rows import header_of
-from flotta_storage.core.shard_state import ShardState, decode_state
+from flotta_storage.core.shard_state import ShardState
 from flotta_storage.split.open_splits import held_since_ms
 
 
@@ -26,40 +22,31 @@ class Miss(enum.Enum):
     OVERDUE = 3
 
 
-Wanted = tuple[bytes, int]
-"""A key, and the epoch by which the reader was routed; 0: it knows none."""
-
-
 def read_many(
-    view: View, wanted: Sequence[Wanted], group_time_ms: int, wall_ms: int | None = None
-) -> tuple[ShardState | None, list[bytes | Miss]]:
-    """The stored row or a Miss for each key, and the shard's record; None: the replica is empty, and all keys are
-    MOVED.
+    view: View, wanted: Sequence[bytes], group_time_ms: int, wall_ms: int = 0, owner: ShardState | None = None
+) -> list[bytes | Miss]:
+    """The stored row or a Miss for each key. `owner`: for a reader that knows no epoch, the shard's record in the view.
 
-    Group time alone decides what is absent. With `wall_ms`, rows that have expired by this clock alone are OVERDUE.
+    Group time alone decides what is absent. Rows that have expired only by `wall_ms` are OVERDUE.
     """
-    raw_state, *raw_rows = view.multi_get([keys.SHARD_KEY, *(keys.data_key(key) for key, _ in wanted)])
-    if raw_state is None:
-        return None, [Miss.MOVED] * len(wanted)
-    state = decode_state(raw_state)
     found: list[bytes | Miss] = []
-    for (key, epoch), row in zip(wanted, raw_rows, strict=True):
-        if not state.admits(epoch, key):
+    for key, row in zip(wanted, view.multi_get([keys.data_key(key) for key in wanted]), strict=True):
+        if owner is not None and not owner.owns(key):
             found.append(Miss.MOVED)
         elif row is None:
             found.append(Miss.ABSENT)
         else:
             found.append(_living(row, group_time_ms, wall_ms))
-    return state, found
+    return found
 
 
-def _living(row: bytes, group_time_ms: int, wall_ms: int | None) -> bytes | Miss:
+def _living(row: bytes, group_time_ms: int, wall_ms: int) -> bytes | Miss:
     header = header_of(row)
     if not header.expire_ms:
         return row
     if header.expired(group_time_ms):
         return Miss.ABSENT
-    if wall_ms is not None and header.expired(wall_ms):
+    if header.expired(wall_ms):
         return Miss.OVERDUE
     return row
 

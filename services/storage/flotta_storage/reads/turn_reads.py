@@ -1,4 +1,4 @@
-"""Reads of single keys, except most plain gets (`fast_path_gets.py`). Those of a shard in one turn that need a read
+"""Reads of single keys, except most plain gets (`fast_path_reads.py`). Those of a shard in one turn that need a read
 barrier share one.
 
 Invariants:
@@ -14,18 +14,19 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby, islice
 from typing import Final
 
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
-from flotta_storage.core.key_locks import writers_of
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency, demand
+from flotta_storage.reads.read_gate import Closed, open_view
 from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -74,7 +75,7 @@ class TurnReads:
         if index:
             if replica.machine.applied_index() < index:
                 self._groups.catch_up(replica.group)
-            if replica.machine.applied_index() >= index:
+            if not isinstance(open_view(replica, 0, barrier=index), Closed):
                 confirmed = [_Read(request, STRONG, answer, size) for request, size in reads]
                 self._read(replica, confirmed, self._shards.stamps.of(replica))
                 return
@@ -125,8 +126,7 @@ class TurnReads:
         """Read in slices, so that many large values never lie in memory together. `wall_ms`: if rows have expired by
         this clock, group time is moved past their expiry before they are read; None: group time alone decides."""
         overdue: list[_Read] = []
-        for start in range(0, len(reads), SLICE_READS):
-            some = reads[start : start + SLICE_READS]
+        for some in _slices(reads):
             if self._shards.budget.full:
                 _answer([(read, replies.rate_limited(read.request)) for read in some])
             else:
@@ -135,20 +135,21 @@ class TurnReads:
             self._expire(replica, overdue, wall_ms or 0)
 
     def _read_slice(self, replica: Replica, reads: list[_Read], wall_ms: int | None) -> list[_Read]:
-        """Answer reads, and return those whose rows have to be expired first."""
-        machine = replica.machine
-        wanted = [(read.request.key, read.request.epoch) for read in reads]
+        """Answer reads that have one epoch, and return those whose rows have to be expired first."""
+        epoch = reads[0].request.epoch
+        if isinstance(view := open_view(replica, epoch), Closed):
+            _answer([(read, replies.moved(read.request, self._shards.hints)) for read in reads])
+            return []
+        wanted = [read.request.key for read in reads]
         try:
-            _, rows = read_many(machine.view(), wanted, machine.group_time_ms(), wall_ms)
-            writers = None
-            if replica.ledger().parts:
-                writers = writers_of(machine.view(), [key for key, _ in wanted], machine.group_time_ms())
+            rows = read_many(view.rows, wanted, view.group_ms, wall_ms or 0, None if epoch else view.state)
+            writers = view.writers_of(wanted) if view.checks_locks else None
         except StateCorrupt:
             if len(reads) > 1:  # probably only one of the rows is corrupt
                 return [found for read in reads for found in self._read_slice(replica, [read], wall_ms)]
             _answer([(reads[0], replies.unreadable(reads[0].request, replica))])
             return []
-        revision = replica.applied_revision()
+        revision = view.revision
         overdue: list[_Read] = []
         answered: list[tuple[_Read, Reply]] = []
         for place, (read, row) in enumerate(zip(reads, rows, strict=True)):
@@ -203,6 +204,13 @@ class TurnReads:
 
     def _refuse(self, reads: list[_Read], outcome: Rejected | Unknown) -> None:
         _answer([(read, replies.without_result(read.request, outcome, self._shards.hints)) for read in reads])
+
+
+def _slices(reads: list[_Read]) -> Iterator[list[_Read]]:
+    """The reads of a slice have the same epoch."""
+    for _, alike in groupby(reads, lambda read: read.request.epoch):
+        while some := list(islice(alike, SLICE_READS)):  # each slice continues the group
+            yield some
 
 
 def _must_wait(read: _Read, row: bytes | Miss) -> bool:

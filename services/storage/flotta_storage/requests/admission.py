@@ -1,4 +1,4 @@
-"""Decides which gets, puts, deletes and scans a shard takes, and makes the replies to the others, which never reach the
+"""Decides which gets, puts and deletes a shard takes, and makes the replies to the others, which never reach the
 log. Versions are compared later. Many plain puts and gets do not pass here (`request_handler.py`)."""
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import Final
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX
 from flotta_consensus.api import AnswerPlan
-from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
 
 from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core import limits as checks
@@ -19,11 +19,9 @@ from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted, scan_bytes
+from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.scan_cursor import check_scan
 
-_SCANS: Final = (SCAN, SCAN_INDEX, SCAN_EXTENDED)
 _NO_CONDITIONS: Final = (0, 0, False)
 _SHORT_ID: Final = REQUEST_ID_BYTES_MAX // 4
 """A character has at most four bytes, so an id of at most this many characters is never too long."""
@@ -32,9 +30,6 @@ _SHORT_ID: Final = REQUEST_ID_BYTES_MAX // 4
 def check_request(request: Operation, limits: Limits, read_only: Refusal | None = None) -> Refusal | None:
     """The first field that is invalid for every shard of the table."""
     kind = request.kind
-    if kind in _SCANS:
-        refusal = check_scan(request.scan) or checks.check_shard_id(request.shard_id)
-        return refusal or checks.check_read(request.consistency, request.read_mode)
     refusal = checks.check_key(request.key) or checks.check_shard_id(request.shard_id)
     if refusal is not None:
         return refusal
@@ -79,7 +74,6 @@ class Proposal:
 @dataclass(slots=True)
 class AdmissionResult:
     reads: list[Admitted] = field(default_factory=list)
-    scans: list[Admitted] = field(default_factory=list)
     proposals: dict[int, Proposal] = field(default_factory=dict)  # by their timeout in milliseconds
     refused: list[Reply] = field(default_factory=list)
     gate: WriteGate | None = None  # None: there was no write
@@ -100,9 +94,6 @@ class Admission:
         keys = [request.key for request in requests]
         for request, key, is_owned in zip(requests, keys, state.own(keys), strict=True):
             kind = request.kind
-            if kind in _SCANS:
-                self._admit_scan(request, state, result.scans, result.refused)
-                continue
             value = request.value
             epoch = request.epoch
             size = len(key) + len(value) + OVERHEAD_BYTES
@@ -148,18 +139,6 @@ class Admission:
                 proposal.payloads.append(payload)
                 proposal.size += size
         return result
-
-    def _admit_scan(self, request: Operation, state: ShardState, scans: list[Admitted], refused: list[Reply]) -> None:
-        """A scan has no key that the shard could own. So its epoch decides; without one the shard answers, and the
-        reply says which keys it owns. A sealed shard owns none, and refuses all scans."""
-        epoch = request.epoch
-        size = scan_bytes(request)
-        if check_request(request, self._shards.limits) is not None or (epoch and epoch != state.epoch) or state.sealed:
-            refused.append(self.refusal(request, state))
-        elif not self._shards.budget.take_of_half(size):
-            refused.append(replies.rate_limited(request))
-        else:
-            scans.append((request, size))
 
     def refusal(
         self, request: Operation, state: ShardState | None, gate: WriteGate | None = None, *, splitting: bool = False

@@ -3,7 +3,7 @@ Python. The Raft host answers puts, and transactions of a few puts, whose result
 *undecided*: Python answers them once it has applied them.
 
 The host also does the read barriers of most plain gets, whose rows Python then reads
-(`reads/fast_path_gets.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
+(`reads/fast_path_reads.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
 after a second at the latest, unless Python renews it because it is in use. The shard's write gate decides
 whether it opens, and what it takes (`core/write_gate.py`).
 

@@ -1,6 +1,6 @@
 """The replies of storage nodes, and which code each outcome has.
 
-Most replies to plain gets and puts are not made here, but by the native code (`reads/fast_path_gets.py`,
+Most replies to plain gets and puts are not made here, but by the native code (`reads/fast_path_reads.py`,
 `early_answers.py`). They must have the same fields as those made here. `txns/txn_replies.py` makes the replies to
 transactions that have an outcome.
 

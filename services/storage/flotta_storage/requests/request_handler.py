@@ -1,12 +1,12 @@
 """The path of requests through a storage node, from the incoming frame to the replies: `RequestHandler.handle`.
 
-Gets, puts, deletes and scans are grouped by shard and checked (`admission.py`). If their deadlines are close, the
+Gets, puts and deletes are grouped by shard and checked (`admission.py`). If their deadlines are close, the
 writes of a shard are proposed to its log in one call, and its STRONG gets share a read barrier (`reads/turn_reads.py`).
 Requests of another kind go to the part of the node that `request_kinds.py` names for it. Unknown kinds
 are refused.
 
 Many writes and plain gets never come here. While the lane of their shard is open (`fast_path_lanes.py`), the Raft host
-takes most puts, deletes and simple transactions by itself, and `reads/fast_path_gets.py` answers most of the gets. A
+takes most puts, deletes and simple transactions by itself, and `reads/fast_path_reads.py` answers most reads. A
 check or a count that is only here or in `txns/txn_requests.py` misses them.
 
 Invariant: each request gets exactly one reply.
@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from flotta_cluster.requests.request_kinds import KEYS, KINDS, MERGED_SCANS
+from flotta_cluster.requests.request_kinds import KEYS, KINDS, SCANS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
 from flotta_native import FastPathLanes, simple_txn_keys
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
@@ -98,7 +98,7 @@ class RequestHandler:
         before this returns.
 
         `link`: the native link that the frame came by, on which the Raft host may answer puts itself; 0: none.
-        `barriers`: read barriers that are done already for the gets of this frame."""
+        `barriers`: read barriers that are done already for the reads of this frame."""
         self._observer.frame(len(requests))
         if self._tracer is not None:
             traced = self._tracer.around(requests, answer)
@@ -130,14 +130,14 @@ class RequestHandler:
                 answer([replies.unknown_kind(request)], 0)
         # By group: the entry that a state must have to answer reads of this frame. The highest index counts.
         read_indexes = dict(sorted([(barrier.group_id, barrier.index) for barrier in barriers])) if barriers else {}
-        if merged := by_part.pop(MERGED_SCANS, None):
-            serving.scans.merged.take(merged, answer, read_indexes, self._lanes.open_for_gets if self._lanes else None)
+        lanes = self._lanes if link else None
+        if scans := by_part.pop(SCANS, None):
+            serving.scans.take(scans, answer, read_indexes, lanes.open_for_gets if lanes else None)
         for part, for_part in by_part.items():
             self.parts[part].take(for_part, answer)
 
         refused: list[Reply] = []
         stamps = FrameStamps(shards.stamps)
-        lanes = self._lanes if link else None
         if lanes is not None and by_part:
             self._open_for_txns(lanes, [*by_part.get("transactions", ()), *by_part.get("parts", ())], stamps)
         for shard_id, for_shard in by_shard.items():
@@ -151,7 +151,7 @@ class RequestHandler:
             refused += admitted.refused
             if link and admitted.proposals:  # before the reads, which may have entries applied
                 self._prepare_fast_path(link, replica, state, admitted, stamps)
-            if admitted.reads or admitted.scans:
+            if admitted.reads:
                 read_index = read_indexes.get(replica.group, 0)
                 self._start_reads(serving, replica, admitted, answer, read_index, lanes)
             for timeout_ms, proposal in admitted.proposals.items():
@@ -178,13 +178,10 @@ class RequestHandler:
         read_index: int,
         lanes: FastPathControl | None,
     ) -> None:
-        replica.reads += len(admitted.reads) + len(admitted.scans)
+        replica.reads += len(admitted.reads)
         if lanes is not None and not read_index and self._shards.groups.is_leader(replica.group):
             lanes.open_for_gets(replica)
-        if admitted.reads:
-            readers.gets.add(replica, admitted.reads, answer, read_index)
-        if admitted.scans:
-            readers.scans.add(replica, admitted.scans, answer, read_index)
+        readers.gets.add(replica, admitted.reads, answer, read_index)
 
     def _open_for_txns(self, lanes: FastPathControl, requests: Sequence[Operation], stamps: FrameStamps) -> None:
         """Open the lanes of shards that admit a simple transaction, or a part of one across shards, now."""

@@ -1,8 +1,8 @@
 """Native links of gateways: frames of requests in, frames of replies out, without a task in between.
 
 Frames go to the request handler as they are polled, and all replies of a turn leave in one call. `FastPathLanes` and
-`FastPathGets` answer plain puts and gets before it, if they can. The handler gets the rest, which may include plain
-puts and gets. Invariants:
+`FastPathReads` answer plain puts and reads before it, if they can. The handler gets the rest, which may include plain
+puts and reads. Invariants:
 - A link is accepted only with the internal token. A gateway sends no request before that, so a refused link leaves none
   in doubt.
 - Replies that the native side has not sent yet count in the node's budget if more than `UNCOUNTED_BYTES` of a link
@@ -21,7 +21,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner, Links, metadata_of
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access
 
-from flotta_storage.reads.fast_path_gets import FastPathGets
+from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.requests.closed_tables import Handler, checks_credentials
 from flotta_storage.requests.connection import STOPPING, Connections
 
@@ -51,10 +51,10 @@ def serve_links(
     access: Access,
     report: Callable[[str], None],
     puts: FastPathLanes,
-    gets: FastPathGets,
+    reads: FastPathReads,
 ) -> None:
     """Accept gateways' links from now on. `unchecked` takes the requests of gateways that check no credentials. `puts`
-    and `gets` see the frames of all other gateways before `handler`. `report` gets a line for each refusal, unless the
+    and `reads` see the frames of all other gateways before `handler`. `report` gets a line for each refusal, unless the
     node is stopping."""
 
     def take(link: int, hello: bytes, peer: Any) -> None:
@@ -64,7 +64,7 @@ def serve_links(
             if checks:
                 puts.add_link(link)
             chosen = handler if checks else unchecked
-            links.accept(link, b"", _RequestLink(link, links, chosen, connections, puts, gets if checks else None))
+            links.accept(link, b"", _RequestLink(link, links, chosen, connections, puts, reads if checks else None))
             return
         links.refuse(link, reason)
         if reason is not STOPPING:
@@ -81,11 +81,11 @@ class _RequestLink(LinkOwner):
         handler: Handler,
         connections: Connections,
         puts: FastPathLanes,
-        gets: FastPathGets | None,
+        reads: FastPathReads | None,
     ) -> None:
         self._link = link
         self._puts = puts
-        self._gets = gets
+        self._reads = reads
         self._hub = links.hub
         self._handler = handler
         self._connections = connections
@@ -95,13 +95,11 @@ class _RequestLink(LinkOwner):
         self._timer: asyncio.TimerHandle | None = None
 
     def frame(self, data: bytes) -> None:
-        if self._gets is not None:
-            data = self._gets.take(data, self._connection)
+        if self._reads is not None:
+            data = self._reads.take(data, self._connection)
             if not data:
                 return
         frame = pb.OperationFrame.FromString(data)
-        if frame.barriers and self._gets is not None and not self._gets.take_scans(frame, self._connection):
-            return
         if frame.counted:
             self._connection.counted(frame.counted)
         self._handler.handle(frame.operations, self._connection.answer, self._link, frame.barriers)

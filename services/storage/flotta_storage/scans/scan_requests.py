@@ -1,146 +1,267 @@
-"""Scans, a few rows in each pass of the event loop, so that other requests are not blocked.
+"""The node's one queue of scans. They take a step at a time, so that other requests are not blocked.
 
-Each request asks one shard for one chunk of a scan. Invariants:
-- A STRONG chunk comes from a state that was frozen after a read barrier, which began after the request had arrived. It
-  has no row that had expired by then, by the clocks as this node knows them.
-- In that state, no key of the chunk is locked exclusively. Session and bounded scans wait only for the parts that are
-  open when they first meet a lock, because a follower cannot keep new ones away.
-- Other requests wait for the rows of one full step at most, besides `fast_path_scans.py` and `merged_scans.py`.
+Each request asks for one chunk, of one shard or merged from several. Invariants:
+- A STRONG chunk reads each shard after a read barrier, which began after the request had arrived. It has no row that
+  had expired by then, by the clocks as this node knows them.
+- In the states that it has read, no key of the chunk is locked exclusively. Session and bounded scans wait only for the
+  parts that are open when they first meet a lock, because a follower cannot keep new ones away. A merged chunk reports
+  a lock, and the gateway then asks each shard.
+- A pass of the event loop begins no queued step after the work of one. A turn begins no arriving scan after that of
+  `ARRIVAL_STEPS`.
 - A lookup of a few keys in a snapshot is served at once, like gets, and ends after one step.
-- After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then.
-- The numbers of frozen views and of waiting scans are bounded.
+- After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then. A part
+  of a merged count is useless, so such a count does not begin then, and gets more time if it has begun.
+- The numbers of open chunks and of waiting scans are bounded.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
-from flotta_proto.flotta.storage_pb2 import (
-    ANY,
-    SCAN_EXTENDED,
-    SCAN_EXTENDED_VIEW,
-    SCAN_INDEX,
-    SCAN_INDEX_VIEW,
-    Operation,
-    Reply,
-)
-from flotta_replica.api import FrozenView
+from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
+from flotta_native import NodeScan
+from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, Operation, Reply
 
-from flotta_storage.core.key_locks import Footprint, first_unreadable
-from flotta_storage.core.keys import NAMED_END
-from flotta_storage.core.limits import Refusal
-from flotta_storage.core.shard_state import Stage
+from flotta_storage.core.key_locks import ALL_KEYS, Footprint
+from flotta_storage.core.limits import Refusal, check_read, check_shard_id
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.indexes.catalog import read_catalog
-from flotta_storage.indexes.entry_cursor import IndexState, open_index_cursor
-from flotta_storage.indexes.index_cursor import readable_index
-from flotta_storage.indexes.invalid_rows import count_invalid_rows
-from flotta_storage.indexes.ranges_cursor import entries_end
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
+from flotta_storage.reads.read_gate import Closed, ShardView, open_view
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.budget import Admitted
-from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.budget import scan_bytes
+from flotta_storage.requests.connection import Answer, Connection
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.merged_scans import MergedScans
-from flotta_storage.scans.scan_cursor import STEP_ROWS, Cursor, StreamCursor, end_of
-from flotta_storage.views.client_view import ClientView, KeyFilter
+from flotta_storage.scans import chunks
+from flotta_storage.scans.chunks import Chunk, ChunkRefused, NativeChunk, open_chunk
+from flotta_storage.scans.scan_checks import MERGED_KINDS, check_scan_request
+from flotta_storage.scans.scan_cursor import STEP_ROWS
+from flotta_storage.views.client_view import ClientView
 
-RUNNING_MAX: Final = 4  # each holds a frozen view
+RUNNING_MAX: Final = 4  # each has an open chunk
 WAITING_MAX: Final = 1_024
 LOOKUP_KEYS_MAX: Final = 32
-STEP_COST_MIN: Final = 8  # in rows
+ARRIVAL_STEPS: Final = 8
+STEP_COST_MIN: Final = 1 / 16
+SHORT_STEP_DIVISOR: Final = 4
 PASS_MS: Final = 4  # no further step begins after this time, because even a few rows can be large or hard to find
+
+OpenView = Callable[[str, int], ShardView | Closed]
+"""Opens a shard for a STRONG read that was routed by this epoch."""
 
 
 @dataclass(slots=True, eq=False)
 class _Scan:
-    """One piece of a scan, where its reply goes, and the bytes that it took of the budget."""
+    """One request, where its reply goes, and the bytes that it took of the budget."""
 
-    replica: Replica
     request: Operation
+    epochs: dict[Replica, int]  # its shards, in the order of the request
     demand: Demand
     answer: Answer
     size: int
     stop_ms: int  # when it is to end, on the host's clock
-    wall_ms: int | None = None
-    view: FrozenView | None = None
-    cursor: Cursor | None = None
+    last_ms: int  # when it gives up
+    barriers_left: int = 0  # negative once one has failed
+    chunk: Chunk | None = None
     kept: ClientView | None = None  # the view that a client has opened, if this reads one
-    locked: bytes | None = None  # the first key of the range that is locked in the view
     has_waited: bool = False  # for a lock
+    expired: set[Replica] = field(default_factory=set)  # their group time has been moved on for this scan
+
+    @property
+    def is_merged_count(self) -> bool:
+        return self.request.scan.count_only and self.request.kind in MERGED_KINDS
 
 
 class ShardScanner:
-    """Takes checked scans. `later` runs a function in the next pass of the event loop."""
+    """`later` runs a function in the next pass of the event loop."""
 
     def __init__(self, shards: ShardAccess, later: Later) -> None:
         self._shards = shards
         self._groups = shards.groups
         self._later = later
-        self.merged = MergedScans(shards, later)
         self._running: deque[_Scan] = deque()
         self._waiting: deque[_Scan] = deque()
+        self._arrival_steps = 0.0  # taken by `begin_at_once` in this turn
         self._scheduled = False
         self._closed = False
 
-    def add(self, replica: Replica, scans: Sequence[Admitted], answer: Answer, read_index: int = 0) -> None:
-        """Begin scans. Each has taken room in the budget for its request. `read_index`: the result of a
-        read barrier that began after they had arrived; 0: there was none."""
-        now_ms = self._groups.now_ms()
-        demands = [demand_of(request) for request, _ in scans]
-        if replica.machine.applied_index() < read_index or any(wanted is not STRONG for wanted in demands):
-            self._groups.catch_up(replica.group)
-        has_barrier = 0 < read_index <= replica.machine.applied_index()
-        for (request, size), wanted in zip(scans, demands, strict=True):
-            timeout_ms = self._shards.deadlines.of(request)
-            scan = _Scan(replica, request, wanted, answer, size, now_ms + timeout_ms // 2)
-            if scan.demand.met_locally(replica.applied_revision(), self._groups.last_barrier_ms(replica.group), now_ms):
+    def take(
+        self,
+        requests: Sequence[Operation],
+        answer: Answer,
+        read_indexes: Mapping[int, int],
+        open_lane: Callable[[Replica], None] | None,
+    ) -> None:
+        """`read_indexes`: by group, the results of read barriers that began after the requests had arrived."""
+        for request in requests:
+            if isinstance(epochs := self._admit(request), Reply):
+                answer([epochs], 0)
+                continue
+            scan = self._new_scan(request, epochs, answer, scan_bytes(request))
+            behind = self._needing_barriers(scan, read_indexes)
+            if not behind:
                 self._queue(scan)
-            elif has_barrier:
-                self._begin(scan)
-            elif wanted is not STRONG and (refusal := self._shards.refuse_if_behind(request, replica)):
+            elif scan.demand is not STRONG and (refusal := self._refuse_if_behind(request, behind)):
                 self._answer(scan, refusal)
             else:
-                self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
+                scan.barriers_left = len(behind)
+                timeout_ms = self._shards.deadlines.of(request)
+                for replica in behind:
+                    if open_lane is not None and self._groups.is_leader(replica.group):
+                        open_lane(replica)
+                    self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
+
+    def begin_at_once(
+        self, operations: Sequence[bytes], open_shard: OpenView, connection: Connection
+    ) -> tuple[list[int], int]:
+        """Take the first steps of serialised STRONG scans that have had their barriers. Returns the places of those
+        that are left for `take`, and how many of the others have their reply already."""
+        if not self._shards.budget.has_room_for_rows(0):
+            return list(range(len(operations))), 0
+        until_ms = self._groups.now_ms() + PASS_MS if len(operations) > 1 else 0
+        opened: dict[tuple[str, int], ShardView] = {}
+        left = []
+        frames = []
+        for place, operation in enumerate(operations):
+            if place and self._groups.now_ms() >= until_ms:
+                self._arrival_steps = ARRIVAL_STEPS
+            chunk = self._first_step(operation, open_shard, opened) if self._arrival_steps < ARRIVAL_STEPS else None
+            if chunk is None:
+                left.append(place)
+                continue
+            if chunk.reader.ended:
+                frames.append(chunk.reader.serialised(as_frame=True))
+                chunk.close()
+            elif not self._adopt(Operation.FromString(operation), chunk, connection.answer):
+                chunk.close()
+                left.append(place)
+                continue
+            for view in chunk.views:
+                view.replica.reads += 1
+        if frames:
+            connection.answer_frames(frames, len(frames))
+        return left, len(frames)
+
+    def end_turn(self) -> None:
+        """Call this after the last `begin_at_once` of a turn."""
+        self._arrival_steps = 0
 
     def add_kept(self, view: ClientView, request: Operation, size: int, answer: Answer) -> None:
-        """Begin a scan of a view that a client has opened. The reply ends this use of the view."""
-        scan = _Scan(view.replica, request, demand_of(request), answer, size, self._groups.now_ms(), kept=view)
+        """Begin a checked scan of a view that a client has opened. The reply ends this use of the view."""
+        scan = self._new_scan(request, {view.replica: 0}, answer, size)
+        scan.kept = view
         if 0 < len(request.keys) <= LOOKUP_KEYS_MAX and not self._closed:
-            self._advance(scan)  # it has no time for a second step
+            scan.stop_ms = self._groups.now_ms()  # it has no time for a second step
+            self._advance(scan)
         else:
-            scan.stop_ms += self._shards.deadlines.of(request) // 2
             self._queue(scan)
 
     def close(self) -> None:
         """Refuse all scans that are not done, and all later ones."""
         self._closed = True
-        self.merged.close()
         for scan in (*self._running, *self._waiting):
             self._answer(scan, replies.unavailable(scan.request, NOT_SERVING))
         self._running.clear()
         self._waiting.clear()
 
-    def _after_barrier(self, scan: _Scan, outcome: ReadOutcome) -> None:
-        if isinstance(outcome, ReadReady):
-            self._begin(scan)
-        else:
-            self._refuse(scan, outcome)
+    def _admit(self, request: Operation) -> dict[Replica, int] | Reply:
+        """Takes room in the budget."""
+        shards = self._shards
+        refusal = check_scan_request(request) or check_shard_id(request.shard_id)
+        if refusal := refusal or check_read(request.consistency, request.read_mode):
+            return replies.refused(request, refusal)
+        epochs = {}
+        for shard_id, epoch in _parsed(request).shards:
+            replica = shards.replicas.of_shard(shard_id)
+            if replica is None or open_view(replica, epoch) is Closed.MOVED:
+                return replies.moved(request, shards.hints)
+            epochs[replica] = epoch
+        if not shards.budget.take_of_half(scan_bytes(request)):
+            return replies.rate_limited(request)
+        for replica in epochs:
+            replica.reads += 1
+        return epochs
 
-    def _begin(self, scan: _Scan) -> None:
-        """Queue a scan whose read barrier is done."""
-        if scan.demand.guarantee is ReadConsistency.LINEARIZABLE:
-            scan.wall_ms = self._shards.stamps.of(scan.replica)
-        self._queue(scan)
+    def _new_scan(self, request: Operation, epochs: dict[Replica, int], answer: Answer, size: int) -> _Scan:
+        stop_ms = self._groups.now_ms() + self._shards.deadlines.of(request) // 2
+        return _Scan(request, epochs, demand_of(request), answer, size, stop_ms, self._shards.wait_until_ms(request))
+
+    def _needing_barriers(self, scan: _Scan, read_indexes: Mapping[int, int]) -> list[Replica]:
+        groups = self._groups
+        behind = []
+        for replica in scan.epochs:
+            index = read_indexes.get(replica.group, 0)
+            if scan.demand is not STRONG or replica.machine.applied_index() < index:
+                groups.catch_up(replica.group)
+            last_barrier_ms = groups.last_barrier_ms(replica.group)
+            if scan.demand.met_locally(replica.applied_revision(), last_barrier_ms, groups.now_ms()):
+                continue
+            if isinstance(open_view(replica, 0, barrier=index), Closed):
+                behind.append(replica)
+        return behind
+
+    def _refuse_if_behind(self, request: Operation, replicas: list[Replica]) -> Reply | None:
+        refusals = (self._shards.refuse_if_behind(request, replica) for replica in replicas)
+        return next((refusal for refusal in refusals if refusal is not None), None)
+
+    def _after_barrier(self, scan: _Scan, outcome: ReadOutcome) -> None:
+        scan.barriers_left -= 1
+        if not isinstance(outcome, ReadReady) and scan.barriers_left >= 0:
+            scan.barriers_left = -1
+            self._answer(scan, replies.without_result(scan.request, outcome, self._shards.hints))
+        elif not scan.barriers_left:
+            self._queue(scan)
+
+    def _first_step(
+        self, operation: bytes, open_shard: OpenView, opened: dict[tuple[str, int], ShardView]
+    ) -> NativeChunk | None:
+        """None: the scan has to wait or to be refused. `opened`: by shard and epoch, the views of the frame so far."""
+        if (request := NodeScan.of(operation)) is None:
+            return None
+        views = []
+        for shard in request.shards:
+            if shard not in opened:
+                view = open_shard(*shard)
+                if not isinstance(view, ShardView) or not chunks.is_native(view):
+                    return None
+                opened[shard] = view
+            views.append(opened[shard])
+        may_be_discarded = request.rows_max >= STEP_ROWS and not self._has_free_place()
+        chunk = None
+        try:
+            chunk = NativeChunk(request, views, LINEARIZABLE)
+            self._arrival_steps += max(STEP_COST_MIN, chunk.step(SHORT_STEP_DIVISOR if may_be_discarded else 1))
+            reader = chunk.reader
+            is_blocked = reader.checks_locks and reader.ended and chunk.blocker() is not None
+            if reader.overdue_shard is None and not is_blocked:
+                return chunk
+        except (ChunkRefused, StateCorrupt, ValueError):  # `_advance` meets it again, and reports it
+            self._arrival_steps += 1
+        if chunk is not None:
+            chunk.close()
+        return None
+
+    def _has_free_place(self) -> bool:
+        return len(self._running) + len(self._waiting) < RUNNING_MAX
+
+    def _adopt(self, request: Operation, chunk: Chunk, answer: Answer) -> bool:
+        """Let a chunk that has begun at once take its further steps in the queue."""
+        size = scan_bytes(request)
+        if not self._has_free_place() or not self._shards.budget.take_of_half(size):
+            return False
+        scan = self._new_scan(request, {view.replica: view.state.epoch for view in chunk.views}, answer, size)
+        chunk.freeze()
+        scan.chunk = chunk
+        self._running.append(scan)
+        self._schedule()
+        return True
 
     def _queue(self, scan: _Scan) -> None:
         if self._closed:
@@ -154,235 +275,149 @@ class ShardScanner:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._later(self._turn)
+            self._later(self._run_pass)
 
-    def _turn(self) -> None:
-        """Short steps share a pass. A small page takes one in each shard, and more in a shard that still has the
-        rows of its children. With a pass for each, it would take as long as dozens of requests on a busy node."""
+    def _run_pass(self) -> None:
+        """Short steps share a pass. With a pass for each, a page of many shards would take as long as dozens of
+        requests on a busy node."""
         self._scheduled = False
         until_ms = self._groups.now_ms() + PASS_MS
-        rows_left = STEP_ROWS
+        steps = 0.0
         try:
-            while (scan := self._next_scan()) is not None and (cost := _step_cost(scan)) <= rows_left:
-                rows_left -= cost
-                self._advance(self._running.popleft())
-                if self._groups.now_ms() >= until_ms:
-                    break
+            while (self._running or self._waiting) and steps < 1 and self._groups.now_ms() < until_ms:
+                while self._waiting and len(self._running) < RUNNING_MAX:
+                    self._running.append(self._waiting.popleft())
+                steps += max(STEP_COST_MIN, self._advance(self._running.popleft()))
         finally:
             if self._running or self._waiting:
                 self._schedule()
 
-    def _next_scan(self) -> _Scan | None:
-        while self._waiting and len(self._running) < RUNNING_MAX:
-            self._running.append(self._waiting.popleft())
-        if not self._running:
-            return None
-        self._synchronize_counts()
-        return self._running[0]
-
-    def _synchronize_counts(self) -> None:
-        """A count that has time gives its turn to one of the same range that is behind it. They then advance together,
-        and all but the first find the rows in the CPU's cache."""
-        first = self._running[0]
-        if not isinstance(first.cursor, StreamCursor) or self._groups.now_ms() >= first.stop_ms:
-            return
-        for place, other in enumerate(self._running):
-            is_behind = other.cursor is not None and other.cursor.part.count + STEP_ROWS < first.cursor.part.count
-            if is_behind and other.replica is first.replica and other.request.scan == first.request.scan:
-                self._running[0] = other
-                self._running[place] = first
-                return
-
-    def _advance(self, scan: _Scan) -> None:
+    def _advance(self, scan: _Scan) -> float:
+        """Take one step, and return how much of a full one it was."""
+        request = scan.request
         try:
-            if self._step(scan):
+            chunk = scan.chunk or self._open_chunk(scan)
+            if isinstance(chunk, Reply):
+                self._answer(scan, chunk)
+                return 0
+            scan.chunk = chunk
+            share = chunk.step()
+            if self._groups.now_ms() >= (scan.last_ms if scan.is_merged_count else scan.stop_ms):
+                chunk.reader.stop()
+            if chunk.reader.ended:
+                self._end(scan, chunk)
+            else:
+                chunk.freeze()
                 self._running.append(scan)
+            return share
         except StateCorrupt:
-            self._answer(scan, replies.unreadable(scan.request, scan.replica))
+            self._answer(scan, replies.unreadable(request, next(iter(scan.epochs))))
+            return 1
         except Exception as error:  # the node's own error: the sender gets a reply, and other scans continue
-            self._answer(scan, replies.failed(scan.request, f"the storage node failed: {type(error).__name__}"))
+            self._answer(scan, replies.failed(request, f"the storage node failed: {type(error).__name__}"))
             raise
 
-    def _step(self, scan: _Scan) -> bool:
-        """Take one step; False when the scan has its answer or waits for the log."""
-        if scan.cursor is None and not self._shards.budget.has_room_for_rows(scan.size):
-            self._answer(scan, replies.rate_limited(scan.request))
-            return False
-        cursor = scan.cursor or self._open_cursor(scan)
-        if cursor is None:
-            return False
-        cursor.step()
-        if cursor.overdue:
-            _release_view(scan)
-            self._expire(scan)
-            return False
-        if self._groups.now_ms() >= scan.stop_ms:
-            cursor.stop()
-        if not cursor.ended:
-            arrived_ms = scan.stop_ms - self._shards.deadlines.of(scan.request) // 2
-            self.merged.note_shard_scan(scan.request, self._groups.now_ms() - arrived_ms, cursor.part.count)
-            return True
-        if (locked := _locked_footprint(scan, cursor)) is not None:
-            if scan.kept is not None:
-                refusal = Refusal("view", "an undecided transaction had locked a row of the snapshot", unmet=True)
-                self._answer(scan, replies.refused(scan.request, refusal))
-                return False
-            _release_view(scan)
-            self._wait(scan, locked)
-            return False
-        part = cursor.part
-        reply = replies.done(scan.request, cursor.serialised(), revision=part.revision, guarantee=part.guarantee)
-        self._answer(scan, reply)
-        return False
-
-    def _open_cursor(self, scan: _Scan) -> Cursor | None:
-        """A cursor over the present state; None: the scan got its reply, because this state cannot answer it."""
-        replica = scan.replica
+    def _open_chunk(self, scan: _Scan) -> Chunk | Reply:
+        """A chunk of the present states, or the reply that refuses the scan."""
         request = scan.request
-        kept = scan.kept
-        if kept is not None and _reads_index(request):
-            return self._open_kept_index(scan, kept)
-        if kept is not None:
-            rows = KeyFilter(kept.frozen, request.keys) if request.keys else kept.frozen
-            if kept.strict_ledger is not None:
-                start = request.scan.start
-                end = request.scan.end
-                reverse = request.scan.reverse
-                scan.locked = first_unreadable(rows, kept.strict_ledger, start, end, kept.time_ms, reverse=reverse)
-            cursor = scan.cursor = Cursor(rows, kept.state, request.scan, kept.time_ms)
-            cursor.part.revision = kept.revision
-            cursor.part.guarantee = ANY
-            return cursor
+        is_late = scan.is_merged_count and self._groups.now_ms() >= scan.stop_ms
+        if is_late or not self._shards.budget.has_room_for_rows(scan.size):
+            return replies.rate_limited(request)
         try:
-            view = scan.view = replica.machine.freeze_below(_view_end(scan))
-        except KeyError:  # the replica was removed meanwhile
-            self._answer(scan, replies.moved(request, self._shards.hints))
-            return None
-        state = replica.state()
-        if state is None or state.sealed or (request.epoch and request.epoch != state.epoch):
-            self._answer(scan, replies.moved(request, self._shards.hints))
-            return None
-        revision = replica.applied_revision()
-        if revision < scan.demand.session_revision:
-            self._answer(scan, replies.unreached(request, revision))
-            return None
-        guarantee = scan.demand.guarantee
-        wanted = request.scan
-        scan.locked = None
-        live = replica.machine.view()
-        ledger = replica.ledger()
-        now_ms = replica.machine.group_time_ms()
-        may_pass = guarantee is ReadConsistency.EVENTUAL or scan.has_waited
-        checks_locks = bool(ledger.parts) and (guarantee is ReadConsistency.LINEARIZABLE or not may_pass)
-        if not _reads_index(request):
-            if checks_locks:
-                scan.locked = first_unreadable(live, ledger, wanted.start, wanted.end, now_ms, reverse=wanted.reverse)
-            if wanted.count_only and state.stage is Stage.SERVES and replica.open_split() is None:
-                cursor = StreamCursor(live, state, wanted, now_ms, scan.wall_ms)
-            else:
-                cursor = Cursor(view, state, wanted, now_ms, scan.wall_ms)
-        elif spec := readable_index(replica.indexes(), wanted):
-            cursor = open_index_cursor(IndexState(view, live, state, spec, now_ms, scan.wall_ms, checks_locks), wanted)
-            cursor.part.has_invalid_rows = replica.has_invalid_rows(spec, state.table)
+            if scan.kept is not None:
+                parsed = _parsed(request)
+                return open_chunk(parsed, [scan.kept.shard], ANY, request.keys if parsed.index_id is None else ())
+            if isinstance(views := self._open_views(scan), Reply):
+                return views
+            return open_chunk(_parsed(request), views, replies.GUARANTEES[scan.demand.guarantee])
+        except ChunkRefused as reason:
+            if scan.kept is None:
+                return replies.unavailable(request, str(reason))
+            text = "the index was not built yet when the snapshot was taken"
+            return replies.refused(request, Refusal("view", text, unmet=True))
+
+    def _open_views(self, scan: _Scan) -> list[ShardView] | Reply:
+        shards = self._shards
+        is_strong = scan.demand.guarantee is ReadConsistency.LINEARIZABLE
+        passes_locks = scan.demand.guarantee is ReadConsistency.EVENTUAL or (scan.has_waited and not is_strong)
+        views = []
+        for replica, epoch in scan.epochs.items():
+            stamp_ms = shards.stamps.of if is_strong and replica not in scan.expired else None
+            view = open_view(replica, epoch, stamp_ms, passes_locks=passes_locks)
+            if isinstance(view, Closed) or shards.replicas.of_group(replica.group) is not replica:
+                return replies.moved(scan.request, shards.hints)
+            if view.revision < scan.demand.session_revision:
+                return replies.unreached(scan.request, view.revision)
+            views.append(view)
+        return views
+
+    def _end(self, scan: _Scan, chunk: Chunk) -> None:
+        request = scan.request
+        if (overdue := chunk.overdue_view()) is not None:
+            _close_chunk(scan)
+            self._expire(scan, overdue.replica, overdue.wall_ms())
+        elif (blocker := chunk.blocker()) is None:
+            guarantee = replies.GUARANTEES[scan.demand.guarantee] if scan.kept is None else ANY
+            revision = chunk.views[0].revision
+            self._answer(scan, replies.done(request, chunk.reader.serialised(), revision=revision, guarantee=guarantee))
+        elif scan.kept is not None:
+            refusal = Refusal("view", "an undecided transaction had locked a row of the snapshot", unmet=True)
+            self._answer(scan, replies.refused(request, refusal))
+        elif request.kind in MERGED_KINDS:
+            self._answer(scan, replies.locked(request))
         else:
-            self._answer(scan, replies.unavailable(request, f"the index is not built yet in {replica.shard_id}"))
-            return None
-        scan.cursor = cursor
-        cursor.part.revision = revision
-        cursor.part.guarantee = replies.GUARANTEES[scan.demand.guarantee]
-        return cursor
+            view, locked = blocker
+            _close_chunk(scan)
+            self._wait(scan, view.replica, locked)
 
-    def _open_kept_index(self, scan: _Scan, kept: ClientView) -> Cursor | None:
-        wanted = scan.request.scan
-        has_locks = bool(kept.strict_ledger and kept.strict_ledger.parts)
-        if (spec := readable_index(read_catalog(kept.frozen), wanted)) is None:
-            refusal = Refusal("view", "the index was not built yet when the snapshot was taken", unmet=True)
-            self._answer(scan, replies.refused(scan.request, refusal))
-            return None
-        index = IndexState(kept.frozen, kept.frozen, kept.state, spec, kept.time_ms, None, has_locks)
-        cursor = scan.cursor = open_index_cursor(index, wanted)
-        cursor.part.has_invalid_rows = bool(count_invalid_rows(kept.frozen, spec, kept.state.table, limit=1))
-        cursor.part.revision = kept.revision
-        cursor.part.guarantee = ANY
-        return cursor
-
-    def _wait(self, scan: _Scan, wanted: Footprint) -> None:
+    def _wait(self, scan: _Scan, replica: Replica, locked: Footprint) -> None:
         """Start again when the keys are unlocked."""
 
         def done(blocked: Blocked | None) -> None:
             if blocked is not None:
-                self._answer(scan, self._shards.locked(scan.request, scan.replica, blocked))
+                self._answer(scan, self._shards.locked(scan.request, replica, blocked))
             else:
                 scan.has_waited = True
                 self._queue(scan)
 
-        until_ms = scan.stop_ms + self._shards.deadlines.of(scan.request) // 4
-        if scan.demand.guarantee is ReadConsistency.LINEARIZABLE:
-            self._shards.parking.until_unlocked(scan.replica, wanted, until_ms, done)
-        else:
-            self._shards.parking.until_settled(scan.replica, until_ms, done)
+        if scan.demand.guarantee is not ReadConsistency.LINEARIZABLE:
+            self._shards.parking.until_settled(replica, scan.last_ms, done)
+            return
+        # Any key can move into a range of an index, so only a claim on all keys keeps new parts from starving a query.
+        is_starving = scan.has_waited and not locked.scans and not replica.holds.is_stuck
+        wanted = Footprint(scans=[ALL_KEYS]) if is_starving else locked
+        self._shards.parking.until_unlocked(replica, wanted, scan.last_ms, done)
 
-    def _expire(self, scan: _Scan) -> None:
+    def _expire(self, scan: _Scan, replica: Replica, wall_ms: int) -> None:
         """Move group time past the expiry of the rows that were found, as for other reads (`reads/turn_reads.py`), and
         start again."""
 
         def done(outcomes: list[Outcome]) -> None:
             (outcome,) = outcomes
             if isinstance(outcome, Committed):
-                scan.wall_ms = None
+                scan.expired.add(replica)
                 self._queue(scan)
             else:
-                self._refuse(scan, outcome)
+                self._answer(scan, replies.without_result(scan.request, outcome, self._shards.hints))
 
-        payload = expire_payload(scan.wall_ms or 0, 0)
         timeout_ms = self._shards.deadlines.of(scan.request)
-        self._groups.propose_many_with(scan.replica.group, [payload], done, timeout_ms)
-
-    def _refuse(self, scan: _Scan, outcome: Rejected | Unknown) -> None:
-        self._answer(scan, replies.without_result(scan.request, outcome, self._shards.hints))
+        self._groups.propose_many_with(replica.group, [expire_payload(wall_ms, 0)], done, timeout_ms)
 
     def _answer(self, scan: _Scan, reply: Reply) -> None:
-        _release_view(scan)
+        _close_chunk(scan)
+        if scan.kept is not None:
+            scan.kept.give_back()
         scan.answer([reply], scan.size)
 
 
-def _step_cost(scan: _Scan) -> int:
-    """About the most rows that the scan's next step reads."""
-    request = scan.request
-    rows = request.scan.rows_max if scan.cursor is None else scan.cursor.rows_wanted()
-    if scan.kept is not None and request.keys:
-        rows = min(rows, len(request.keys))
-    return min(STEP_ROWS, max(STEP_COST_MIN, rows))
+def _parsed(request: Operation) -> NodeScan:
+    request.DiscardUnknownFields()  # the native code reads only some wire types
+    if (parsed := NodeScan.of(request.SerializeToString())) is None:
+        raise ValueError("the native code refuses a scan that has passed its checks")
+    return parsed
 
 
-def _reads_index(request: Operation) -> bool:
-    if request.kind in (SCAN_EXTENDED, SCAN_EXTENDED_VIEW):
-        return bool(request.scan.index_id)
-    return request.kind in (SCAN_INDEX, SCAN_INDEX_VIEW)
-
-
-def _view_end(scan: _Scan) -> bytes:
-    """The key below which the scan finds all that it reads."""
-    wanted = scan.request.scan
-    if not _reads_index(scan.request):
-        return end_of(wanted)
-    return NAMED_END if scan.replica.ledger().parts else entries_end(wanted)
-
-
-def _locked_footprint(scan: _Scan, cursor: Cursor) -> Footprint | None:
-    """The keys that an ended chunk has to wait for, if it has met a lock."""
-    if scan.locked is not None and cursor.has_passed(scan.locked):
-        return Footprint(scans=[cursor.covered()])
-    if not (locked := cursor.locked_keys()):
-        return None
-    # Any key can move into a range of an index, so only a claim on all keys keeps new parts from starving the query.
-    is_starving = scan.has_waited and not scan.replica.holds.is_stuck
-    return Footprint(scans=[(b"", b"")]) if is_starving else Footprint(reads=set(locked))
-
-
-def _release_view(scan: _Scan) -> None:
-    view, scan.view, scan.cursor = scan.view, None, None
-    if view is not None:
-        view.close()
-    if scan.kept is not None:
-        scan.kept.give_back()
+def _close_chunk(scan: _Scan) -> None:
+    if scan.chunk is not None:
+        scan.chunk.close()
+        scan.chunk = None

@@ -26,6 +26,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.key_locks import Footprint, footprint_of
 from flotta_storage.core.limits import Refusal, check_conditions
 from flotta_storage.cross_shard.parking import blocking_vote
+from flotta_storage.reads.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted
@@ -157,14 +158,12 @@ class Transactions:
 
     def _read_one(self, replica: Replica, view: FrozenView, request: Operation, now_ms: int) -> Reply:
         shards = self._shards
-        state = replica.state()
-        group_ms = replica.machine.group_time_ms()
-        if state is None or not state.admits(request.epoch, request.key):
+        shard = open_view(replica, request.epoch)
+        if isinstance(shard, Closed) or not shard.state.admits(request.epoch, request.key):
             return replies.moved(request, shards.hints)
         wall_ms = shards.stamps.of(replica, now_ms)
-        revision = replica.applied_revision()
-        found = read_txn(view, state, Txn.FromString(request.value), revision, group_ms, wall_ms)
-        return txn_reply(request, found, shards.hints, now_ms, group_ms)
+        found = read_txn(view, shard.state, Txn.FromString(request.value), shard.revision, shard.group_ms, wall_ms)
+        return txn_reply(request, found, shards.hints, now_ms, shard.group_ms)
 
     def _checked(self, request: Operation) -> Reply | _CheckedTxn:
         """The replica that may do the transaction, and whether it needs an entry in the log; otherwise the reply that

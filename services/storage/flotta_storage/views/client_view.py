@@ -7,26 +7,26 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
 
-from flotta_replica.api import FrozenView
+from flotta_replica.api import FrozenView, View
 
 from flotta_storage.core.keys import DATA_PREFIX, LOCK_PREFIX
-from flotta_storage.core.ledger import Ledger
-from flotta_storage.core.shard_state import ShardState
+from flotta_storage.reads.read_gate import ShardView
 from flotta_storage.replicas.replica_table import Replica
 
 
 @dataclass(slots=True, eq=False)
 class ClientView:
     frozen: FrozenView
-    replica: Replica
-    state: ShardState
-    time_ms: int  # group time, which decides what has expired
-    revision: int
+    shard: ShardView  # of `frozen`
     opened_ms: int
     read_ms: int
-    strict_ledger: Ledger | None = None  # only of a strict view, in which locked rows cannot be read
+    is_strict: bool  # locked rows cannot be read
     readers: int = 0
     is_closing: bool = False
+
+    @property
+    def replica(self) -> Replica:
+        return self.shard.replica
 
     def take(self, now_ms: int) -> None:
         self.readers += 1
@@ -49,7 +49,7 @@ class ClientView:
 class KeyFilter:
     """A view whose scans find only the rows and locks of some keys, with one lookup for each."""
 
-    def __init__(self, view: FrozenView, keys: Iterable[bytes]) -> None:
+    def __init__(self, view: View, keys: Iterable[bytes]) -> None:
         self.get = view.get
         self.multi_get = view.multi_get
         self._keys = sorted({prefix + key for key in keys for prefix in (DATA_PREFIX, LOCK_PREFIX)})

@@ -36,12 +36,13 @@ from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.reads.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, scan_bytes
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.scan_cursor import check_scan
+from flotta_storage.scans.scan_checks import check_scan
 from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.views.client_view import ClientView
 from flotta_storage.views.write_pauses import WritePauses
@@ -164,20 +165,20 @@ class Views:
         self._freeze(request, replica, answer, None if is_here else Blocked())
 
     def _freeze(self, request: Operation, replica: Replica, answer: Answer, blocked: Blocked | None) -> None:
-        state = replica.state()
         if blocked is not None:
             self._refuse(request, replica, answer, self._shards.locked(request, replica, blocked))
             return
-        if self._closed or state is None or state.sealed or (request.epoch and request.epoch != state.epoch):
+        shard = open_view(replica, request.epoch, passes_locks=not request.pause_ms)
+        if self._closed or isinstance(shard, Closed):
             self._refuse(request, replica, answer, replies.moved(request, self._shards.hints))
             return
         self._opening -= 1
         now_ms = self._groups.now_ms()
-        machine = replica.machine
-        revision = replica.applied_revision()
-        view = ClientView(machine.freeze(), replica, state, machine.group_time_ms(), revision, now_ms, now_ms)
-        if request.pause_ms:
-            view.strict_ledger = replica.ledger()
+        state = shard.state
+        revision = shard.revision
+        frozen = replica.machine.freeze()
+        view = ClientView(frozen, shard.with_rows(frozen), now_ms, now_ms, is_strict=request.pause_ms > 0)
+        if view.is_strict:
             view.read_ms -= IDLE_MS - 2 * WRITE_PAUSE_MS_MAX  # expires early unless it is confirmed
         self._open[request.view] = view
         self._schedule()
@@ -199,11 +200,11 @@ class Views:
         def done(state: ShardState | Reply) -> None:
             view.replica.holds.end(request.view)
             ledger = view.replica.ledger()
-            is_same = isinstance(state, ShardState) and state.epoch == view.state.epoch
-            if is_same and view.strict_ledger is not None and self._is_unchanged(view):
+            is_same = isinstance(state, ShardState) and state.epoch == view.shard.state.epoch
+            if is_same and view.is_strict and self._is_unchanged(view):
                 view.read_ms, time_ms = self._groups.now_ms(), view.replica.machine.group_time_ms()
-                answer([replies.done(request, time_ms.to_bytes(8) if time_ms > view.time_ms else b"")], 0)
-            elif is_same and view.strict_ledger is None and not ledger.parts and ledger.last_revision <= view.revision:
+                answer([replies.done(request, time_ms.to_bytes(8) if time_ms > view.shard.group_ms else b"")], 0)
+            elif is_same and not view.is_strict and not ledger.parts and ledger.last_revision <= view.shard.revision:
                 answer([replies.done(request)], 0)
             else:
                 text = f"{request.shard_id} has changed since its view, or cannot reach a quorum"
@@ -214,8 +215,9 @@ class Views:
     def _is_unchanged(self, view: ClientView) -> bool:
         """Whether the shard's rows and locks have stayed those of the view."""
         history = self._shards.replicas.histories.of(view.replica.group)
-        has_same_rows = history is not None and history.since <= view.revision and not history.after(view.revision)
-        return has_same_rows and view.replica.ledger().last_revision <= view.revision
+        revision = view.shard.revision
+        has_same_rows = history is not None and history.since <= revision and not history.after(revision)
+        return has_same_rows and view.replica.ledger().last_revision <= revision
 
     def _close_view(self, number: int) -> None:
         view = self._open.pop(number, None)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner
 from flotta_sim.wires import REFUSED, End, Endpoint, Wires
-from flotta_storage.reads.fast_path_gets import FastPathGets
+from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.requests.connection import Connections
 from flotta_storage.requests.request_handler import RequestHandler
 
@@ -29,7 +29,7 @@ class GatewayLink:
         connections: Connections,
         number: int,
         sort: Callable[[int, bytes], bytes],
-        gets: FastPathGets,
+        gets: FastPathReads,
     ) -> None:
         """`sort`: takes a frame first, and returns what of it is for the others."""
         self._end = end
@@ -54,8 +54,6 @@ class GatewayLink:
         """Requests for the handler."""
         data = self._gets.take(data, self._connection)
         frame = pb.OperationFrame.FromString(data)
-        if frame.barriers and not self._gets.take_scans(frame, self._connection):
-            return
         self._handler.handle(frame.operations, self._connection.answer, self._number, frame.barriers)
 
     def _wake(self) -> None:

@@ -50,7 +50,7 @@ from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.queues.take_requests import Takes
 from flotta_storage.queues.ticker import Ticker
-from flotta_storage.reads.fast_path_gets import FastPathGets
+from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.records import NodeRecords
@@ -140,7 +140,7 @@ class StorageProcess(ClusterNode):
         self.stamps = self._stamps()
         self.handler: RequestHandler | None = None
         self.connections: Connections | None = None
-        self.gets: FastPathGets
+        self.gets: FastPathReads
         self.links: dict[int, tuple[End, GatewayLink]] = {}  # of gateways
         self.history_files: tuple[Files, FileLimits] | None = None  # used from the next start on
         self.puts = FastPathLanes()
@@ -271,7 +271,7 @@ class StorageProcess(ClusterNode):
         )
         self.handler = handler = RequestHandler(work, uncounted)
         self.connections = Connections(budget, uncounted)
-        self.gets = FastPathGets(replicas, stamps.of, budget, uncounted)
+        self.gets = FastPathReads(work, uncounted, turns.soon)
         shards = ShardsService(handler, handler, replicas, self.connections, self.stamps)
         add_ShardsServicer_to_server(shards, self.server)
         backups = BackupsService(replicas, hints, stamps.of)
@@ -311,7 +311,7 @@ class StorageProcess(ClusterNode):
             supervisor.spawn("schedules", Ticker(work, backend.notices).run())
         backend.host.on_fast_path(handler.fast_path_applied)
         backend.host.on_undecided(self._counted(handler.undecided_applied))
-        self.gets.attach(backend.host)
+        self.gets.attach(scans)
         handler.open_lanes(_LanesByHand(self))
         handler.attach(reads, scans, request_parts(work, handler.locked, calls, views, locks, watches, takes))
         self.serves = True

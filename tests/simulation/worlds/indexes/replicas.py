@@ -13,9 +13,10 @@ from flotta_consensus.api import LogEntry
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
 from flotta_storage.core.rows import RowHeader, header_of, value_of
-from flotta_storage.indexes import build_commands, builder, entry_cursor, index_cursor
+from flotta_storage.indexes import build_commands, builder, index_cursor
 from flotta_storage.indexes.catalog import IndexPhase, ShardIndex
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.scans import chunks
 
 from tests.harness.storage.index_oracle import Entry, complete, encode, extract
 from tests.simulation.worlds.cluster.world import ClusterWorld
@@ -24,14 +25,17 @@ from tests.simulation.worlds.indexes.schema import INDEXES, LOADED_KEYS
 
 @contextmanager
 def small_steps(seed: int) -> Iterator[None]:
-    """Builds and queries of a few rows take several steps, so that writes and faults meet them."""
+    """Builds and queries of a few rows take several steps, so that writes and faults meet them. In a third of the
+    seeds, Python's cursors read all shards."""
     rng = stream(seed, "indexes/steps")
     step_rows = rng.choice((2, 5))
     with (
         patch.multiple(builder, STEP_ROWS=step_rows, SHORT_STEP_ROWS=step_rows, PAUSE_MS=rng.choice((2, 30))),
         patch.object(build_commands, "STEP_ENTRIES", rng.choice((2, build_commands.STEP_ENTRIES))),
         patch.object(index_cursor, "STEP_ROWS", rng.choice((3, index_cursor.STEP_ROWS))),
-        patch.multiple(entry_cursor, STEP_ENTRIES=rng.choice((2, 100)), SPECIAL_KEYS_MAX=rng.choice((2, 100, 100))),
+        patch.multiple(chunks, STEP_KEYS=rng.choice((2, 100)), SPECIAL_KEYS_MAX=rng.choice((2, 100, 100))),
+        patch.object(chunks, "STEP_ROWS", rng.choice((3, chunks.STEP_ROWS))),
+        patch.object(chunks, "is_native", rng.choice((chunks.is_native, chunks.is_native, lambda _: False))),
         patch.object(offsets, "SMALL_OFFSET_MAX", 0),  # or the SDK would drop these few rows, and no shard skip any
     ):
         yield

@@ -21,6 +21,7 @@ from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteResult
 from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.reads.read_gate import Closed, open_view
 from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.replicas.replica_table import Replica
 
@@ -61,10 +62,13 @@ class NodeTime:
         self.replicas: dict[int, Replica] = {}
 
     def stamp_ms(self, group: int, machine: Machine) -> int:
+        return self.stamps.of(self.replica(group, machine))
+
+    def replica(self, group: int, machine: Machine) -> Replica:
         known = self.replicas.get(group)
         if known is None or known.machine is not machine:
             known = self.replicas[group] = Replica(f"group-{group}", group, 0, machine)
-        return self.stamps.of(known)
+        return known
 
 
 class ProcessClock:
@@ -186,14 +190,18 @@ class ShardService:
 
         def look(machine: Machine, may_wait: bool) -> None:
             wall_ms = self.time.stamp_ms(group, machine)
-            state, (found,) = read_many(
-                machine.view(), [(key, epoch)], machine.group_time_ms(), wall_ms if may_wait else None
-            )
+            view = open_view(self.time.replica(group, machine), epoch)
+            if isinstance(view, Closed):
+                found: bytes | Miss = Miss.MOVED
+            else:
+                owner = None if epoch else view.state
+                (found,) = read_many(view.rows, [key], view.group_ms, wall_ms if may_wait else 0, owner)
             if found is Miss.OVERDUE:
                 payload = expire_payload(wall_ms, careful=wall_ms % 2 == 0, timed_ids=wall_ms % 5 == 0)
                 self._propose(group, machine, payload, timeout_ms, lambda reply: after_time(machine, reply))
                 return
             index = machine.applied_index()
+            state = read_state(machine.view())
             if found is Miss.MOVED:
                 result: Any = MOVED
             elif isinstance(found, Miss):

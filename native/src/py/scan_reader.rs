@@ -1,0 +1,532 @@
+//! `ScanReader`: one chunk of a scan, a query or a count, over one or more shards, in bounded steps.
+//! `scans/scan_cursor.py` and `indexes/index_cursor.py` define the result for one shard.
+//!
+//! The rows of several shards are merged by position. They are counted one shard after the other, so the `rest` of such
+//! a count only shows that it is incomplete.
+//!
+//! Invariants, which the caller ensures: each shard owns all its rows, and each step gets views of the states that the
+//! streams show.
+
+use super::index::IndexEncoder;
+use super::node_scan::NodeScan;
+use super::row_streams::{Bytes, Rows};
+use crate::fast_path::node_scan;
+use crate::fast_path::query::after_prefix;
+use crate::kv::index::QUEUE_PREFIX;
+use crate::kv::scan::{Capacity, Form, Taken};
+use crate::kv::stored::{data_key, Head, DATA};
+use crate::limits::READ_AT_ONCE;
+use crate::proto::{bytes_field_len, pack, put_bytes, put_head, put_number};
+use crate::schema::{code, reply, reply_frame, scan_part};
+use pyo3::exceptions::PyValueError;
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::types::{IntoPyDict, PyBytes, PyIterator, PyList};
+use std::collections::{HashMap, HashSet};
+
+/// A seek takes about as long as this many steps to the next key.
+const SEEK_KEYS: usize = 8;
+/// The positions of invalid rows sort before this.
+const FIRST_VALID: &[u8] = b"-";
+const POSITIONS_END: &[u8] = b"\xff";
+
+/// A `ShardView` of `reads/read_gate.py`.
+type View<'py> = Bound<'py, PyAny>;
+/// An `OpenIndex`: the definition, the encoder, whether it skips queues, and whether it has invalid rows.
+type OpenIndex<'py> = (Bound<'py, PyAny>, Py<IndexEncoder>, bool, bool);
+
+/// `SpecialKeys` of `scans/special_keys.py`.
+#[derive(Default, FromPyObject)]
+pub struct SpecialKeys {
+    expired_ms: HashMap<Vec<u8>, u64>,
+    locked: HashSet<Vec<u8>>,
+}
+
+struct Shard {
+    rows: Rows,
+    space_bytes: usize,
+    has_begun: bool,
+    group_ms: u64,
+    /// Looked up at the first row that needs it, because most rows never expire.
+    wall_ms: Option<u64>,
+    checks_locks: bool,
+    special: SpecialKeys,
+    /// The entries of locked rows.
+    locked: Vec<Vec<u8>>,
+}
+
+/// A key of a shard's stream: that of a row, or an entry of the index.
+struct Found {
+    shard: usize,
+    stored: Py<PyBytes>,
+    space_bytes: usize,
+    position_at: usize,
+    /// Where the user's key begins, once it is in a batch. `None`: the index must not show this row of a queue.
+    key_at: Option<usize>,
+    row: Option<Py<PyBytes>>,
+}
+
+impl Found {
+    fn without_space<'a>(&'a self, py: Python<'_>) -> &'a [u8] {
+        &self.stored.as_bytes(py)[self.space_bytes..]
+    }
+
+    fn position<'a>(&'a self, py: Python<'_>) -> &'a [u8] {
+        &self.stored.as_bytes(py)[self.position_at..]
+    }
+
+    fn user_key<'a>(&'a self, py: Python<'_>) -> Option<&'a [u8]> {
+        Some(&self.stored.as_bytes(py)[self.key_at?..])
+    }
+}
+
+#[derive(Default)]
+struct Work {
+    rows: usize,
+    bytes: usize,
+    keys: usize,
+}
+
+struct Step {
+    done: Work,
+    max: Work,
+}
+
+impl Step {
+    fn is_over(&self) -> bool {
+        self.done.rows >= self.max.rows
+            || self.done.bytes >= self.max.bytes
+            || self.done.keys >= self.max.keys
+    }
+
+    fn keys_left(&self) -> usize {
+        self.max.keys.saturating_sub(self.done.keys)
+    }
+
+    fn share(&self) -> f64 {
+        let Step { done, max } = self;
+        let pairs = [(done.rows, max.rows), (done.bytes, max.bytes), (done.keys, max.keys)];
+        pairs.iter().map(|(done, max)| *done as f64 / *max as f64).fold(0.0, f64::max)
+    }
+}
+
+#[pyclass(module = "flotta_native")]
+pub struct ScanReader {
+    shards: Vec<Shard>,
+    /// The fields of the `flotta.storage.v1.ScanPart` that describe the states.
+    part_tail: Vec<u8>,
+    /// Likewise, of the `flotta.storage.v1.Reply`.
+    reply_head: Vec<u8>,
+    /// `None`: the order is that of the keys.
+    encoder: Option<Py<IndexEncoder>>,
+    skips_queues: bool,
+    ranges: usize,
+    /// The key parts that each entry has before its position.
+    head_parts: usize,
+    reverse: bool,
+    form: Form,
+    /// False: `SpecialKeys` say all that the rows would.
+    reads_rows: bool,
+    /// The next key of some shards, sorted so that the next of all is the last.
+    queue: Vec<Found>,
+    /// The other shards that may have keys. They are read from the last to the first.
+    to_read: Vec<usize>,
+    room: Capacity,
+    taken: Taken,
+    skipped: usize,
+    last_passed: Option<Found>,
+    #[pyo3(get)]
+    rest: Vec<u8>,
+    #[pyo3(get)]
+    ended: bool,
+    #[pyo3(get)]
+    overdue_shard: Option<usize>,
+    #[pyo3(get)]
+    checks_locks: bool,
+}
+
+#[pymethods]
+impl ScanReader {
+    #[new]
+    fn new<'py>(
+        request: Bound<'py, NodeScan>,
+        views: Vec<View<'py>>,
+        index: Option<OpenIndex<'py>>,
+        guarantee: u64,
+        streams: Option<Vec<Bound<'py, PyIterator>>>,
+        special_keys: Option<Vec<SpecialKeys>>,
+    ) -> PyResult<Self> {
+        let py = request.py();
+        let scan = &request.get().0;
+        let (encoder, skips_queues, has_invalid_rows) = match index {
+            Some((_, encoder, skips_queues, has_invalid_rows)) => {
+                (Some(encoder), skips_queues, has_invalid_rows)
+            }
+            None => (None, false, false),
+        };
+        let streams = match streams {
+            None if scan.head_count == 0 => live_streams(scan, &views, encoder.as_ref().map(Py::get))?,
+            streams => streams.unwrap_or_default(),
+        };
+        let reads_rows = special_keys.is_none();
+        let has_keys =
+            special_keys.as_ref().is_none_or(|keys| keys.len() == views.len() && !scan.form.has_rows());
+        if views.len() != scan.shards.len() || streams.len() != views.len() || !has_keys {
+            return Err(PyValueError::new_err("the views, streams or special keys do not fit the request"));
+        }
+        let mut special_keys = special_keys.into_iter().flatten();
+        let mut shards = Vec::with_capacity(views.len());
+        for (view, stream) in views.iter().zip(streams) {
+            let rows = Rows::new(stream);
+            shards.push(Shard {
+                space_bytes: rows.space_bytes(py),
+                rows,
+                has_begun: false,
+                group_ms: view.getattr(intern!(py, "group_ms"))?.extract()?,
+                wall_ms: None,
+                checks_locks: view.getattr(intern!(py, "checks_locks"))?.extract()?,
+                special: special_keys.next().unwrap_or_default(),
+                locked: Vec::new(),
+            });
+        }
+        let (reply_head, mut part_tail) = describe_states(scan, &views, guarantee)?;
+        put_number(&mut part_tail, scan_part::HAS_INVALID_ROWS, has_invalid_rows.into());
+        Ok(ScanReader {
+            to_read: (0..shards.len()).rev().collect(),
+            checks_locks: shards.iter().any(|shard| shard.checks_locks),
+            shards,
+            part_tail,
+            reply_head,
+            encoder,
+            skips_queues,
+            ranges: scan.head_count.max(1),
+            head_parts: scan.head_parts,
+            reverse: scan.reverse,
+            form: scan.form,
+            reads_rows,
+            queue: Vec::new(),
+            room: Capacity {
+                rows: scan.rows_max,
+                bytes: (scan.bytes_max > 0).then_some(scan.bytes_max),
+                is_empty: true,
+            },
+            taken: Taken::default(),
+            skipped: 0,
+            last_passed: None,
+            rest: Vec::new(),
+            ended: false,
+            overdue_shard: None,
+        })
+    }
+
+    fn step(
+        &mut self,
+        py: Python<'_>,
+        views: Vec<View<'_>>,
+        rows_max: usize,
+        bytes_max: usize,
+        keys_max: usize,
+        divisor: usize,
+    ) -> PyResult<f64> {
+        let [rows, bytes, keys] = [rows_max, bytes_max, keys_max].map(|max| max.div_ceil(divisor));
+        let mut step = Step { done: Work::default(), max: Work { rows, bytes, keys } };
+        while !self.ended && !step.is_over() {
+            self.count_plain_keys(py, &mut step)?;
+            let mut batch = self.take_batch(py, &mut step)?;
+            self.shards.iter().for_each(|shard| shard.rows.pause(py));
+            if self.encoder.is_some() && self.reads_rows {
+                self.read_rows(py, &views, &mut batch, &mut step)?;
+            }
+            self.add_batch(py, &views, batch)?;
+            self.ended |= self.queue.is_empty() && self.to_read.is_empty();
+        }
+        Ok(step.share() / divisor as f64)
+    }
+
+    fn stop(&mut self, py: Python<'_>) {
+        if let Some(last) = self.last_passed.as_ref().filter(|_| !self.ended) {
+            self.rest = [last.position(py), if self.reverse { &[] } else { &[0] }].concat();
+            self.ended = true;
+        }
+    }
+
+    fn locked_entries(&self, place: usize) -> Vec<Vec<u8>> {
+        self.shards[place].locked.clone()
+    }
+
+    #[pyo3(signature = (*, as_frame=false))]
+    fn serialised<'py>(&self, py: Python<'py>, as_frame: bool) -> PyResult<Bytes<'py>> {
+        let mut part = Vec::with_capacity(self.rest.len() + self.part_tail.len() + 16);
+        put_number(&mut part, scan_part::COUNT, self.taken.count as u64);
+        put_bytes(&mut part, scan_part::REST, &self.rest);
+        part.extend_from_slice(&self.part_tail);
+        let part_bytes = self.taken.block.len() + part.len();
+        let mut frame_head = Vec::new();
+        if as_frame {
+            frame_head.reserve(self.reply_head.len() + 16);
+            let reply_bytes = self.reply_head.len() + bytes_field_len(reply::VALUE, part_bytes);
+            put_head(&mut frame_head, reply_frame::REPLIES, reply_bytes);
+            frame_head.extend_from_slice(&self.reply_head);
+            put_head(&mut frame_head, reply::VALUE, part_bytes);
+        }
+        PyBytes::new_with(py, frame_head.len() + part_bytes, |mut out| {
+            for piece in [&frame_head, &self.taken.block, &part] {
+                let (target, after) = out.split_at_mut(piece.len());
+                target.copy_from_slice(piece);
+                out = after;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl ScanReader {
+    /// Counts the keys of shards in which each key is a live, unlocked row. Nothing but their number matters here.
+    fn count_plain_keys(&mut self, py: Python<'_>, step: &mut Step) -> PyResult<()> {
+        if self.form != Form::Count || self.reads_rows || self.skips_queues || !self.queue.is_empty() {
+            return Ok(());
+        }
+        while let Some(&place) = self.to_read.last() {
+            let special = &self.shards[place].special;
+            let is_plain = special.expired_ms.is_empty() && special.locked.is_empty();
+            if !is_plain || self.room.rows == 0 || step.is_over() {
+                break;
+            }
+            match self.next_of(py, place, self.room.rows.min(step.keys_left()), step)? {
+                Some(found) => {
+                    self.room.rows -= 1;
+                    self.taken.count += 1;
+                    self.last_passed = Some(found);
+                }
+                None => drop(self.to_read.pop()),
+            }
+        }
+        Ok(())
+    }
+
+    /// The next key of one shard. `wanted`: about how many will follow.
+    fn next_of(
+        &mut self,
+        py: Python<'_>,
+        place: usize,
+        wanted: usize,
+        step: &mut Step,
+    ) -> PyResult<Option<Found>> {
+        let shard = &mut self.shards[place];
+        step.done.keys += if shard.has_begun { 1 } else { SEEK_KEYS * self.ranges };
+        shard.has_begun = true;
+        let Some(stored) = shard.rows.next_key(py, wanted)? else { return Ok(None) };
+        let prefix = self.encoder.as_ref().map_or(DATA, |encoder| encoder.get().prefix());
+        let with_head = &stored.as_bytes()[shard.space_bytes + prefix.len()..];
+        let position = with_head.splitn(self.head_parts + 1, |byte| *byte == b'#').last().unwrap_or_default();
+        let position_at = stored.as_bytes().len() - position.len();
+        let space_bytes = shard.space_bytes;
+        Ok(Some(Found {
+            shard: place,
+            stored: stored.unbind(),
+            space_bytes,
+            position_at,
+            key_at: None,
+            row: None,
+        }))
+    }
+
+    /// The next key of the scan. `None`: there is none, or the step is over before each shard was read.
+    fn next_key(&mut self, py: Python<'_>, wanted: usize, step: &mut Step) -> PyResult<Option<Found>> {
+        let is_count = self.form == Form::Count;
+        let share = if is_count { wanted } else { wanted / self.shards.len() };
+        while let Some(&place) = self.to_read.last().filter(|_| !is_count || self.queue.is_empty()) {
+            if step.is_over() {
+                return Ok(None);
+            }
+            self.to_read.pop();
+            if let Some(found) = self.next_of(py, place, share, step)? {
+                let comes_later = |other: &Found| (other.position(py) > found.position(py)) != self.reverse;
+                self.queue.insert(self.queue.partition_point(comes_later), found);
+            }
+        }
+        let next = self.queue.pop();
+        self.to_read.extend(next.as_ref().map(|found| found.shard));
+        Ok(next)
+    }
+
+    /// Takes one key more than fit, which shows where the rest begins. In the order of the keys, they have their rows.
+    fn take_batch(&mut self, py: Python<'_>, step: &mut Step) -> PyResult<Vec<Found>> {
+        let step_left = if self.reads_rows { step.max.rows - step.done.rows } else { step.keys_left() };
+        let wanted = (self.room.rows + 1).max(self.skipped).min(step_left);
+        let has_entries = self.encoder.is_some();
+        let count = if has_entries && self.reads_rows { wanted.min(READ_AT_ONCE) } else { wanted };
+        let mut batch = Vec::new();
+        while batch.len() < count {
+            let Some(mut found) = self.next_key(py, wanted - batch.len(), step)? else { break };
+            found.key_at = self.key_at(py, &found);
+            step.done.rows += usize::from(self.reads_rows);
+            if self.reads_rows && !has_entries {
+                let row = self.shards[found.shard].rows.value(found.stored.bind(py))?;
+                step.done.bytes += row.as_bytes().len();
+                found.row = Some(row.unbind());
+            }
+            batch.push(found);
+        }
+        Ok(batch)
+    }
+
+    fn key_at(&self, py: Python<'_>, found: &Found) -> Option<usize> {
+        let Some(encoder) = &self.encoder else { return Some(found.position_at) };
+        let key = encoder.get().key_of(found.without_space(py));
+        let is_shown = !self.skips_queues || !key.starts_with(QUEUE_PREFIX);
+        is_shown.then(|| found.stored.as_bytes(py).len() - key.len())
+    }
+
+    /// Reads the rows and the locks of entries, with one call for each shard.
+    fn read_rows(
+        &mut self,
+        py: Python<'_>,
+        views: &[View<'_>],
+        batch: &mut [Found],
+        step: &mut Step,
+    ) -> PyResult<()> {
+        for (place, view) in views.iter().enumerate() {
+            let own = batch.iter().enumerate().filter(|(_, found)| found.shard == place);
+            let (places, keys): (Vec<usize>, Vec<&[u8]>) =
+                own.filter_map(|(at, found)| Some((at, found.user_key(py)?))).unzip();
+            if keys.is_empty() {
+                continue;
+            }
+            if self.shards[place].checks_locks {
+                let user_keys = PyList::new(py, keys.iter().map(|key| PyBytes::new(py, key)))?;
+                let votes: Vec<u64> =
+                    view.call_method1(intern!(py, "writers_of"), (user_keys,))?.extract()?;
+                let locked = places.iter().zip(votes).filter(|(_, vote)| *vote != 0);
+                self.shards[place].locked.extend(locked.map(|(at, _)| batch[*at].without_space(py).to_vec()));
+            }
+            let row_keys = PyList::new(py, keys.iter().map(|key| PyBytes::new(py, &data_key(key))))?;
+            let rows =
+                view.getattr(intern!(py, "rows"))?.call_method1(intern!(py, "multi_get"), (row_keys,))?;
+            for (at, row) in places.into_iter().zip(rows.extract::<Vec<Option<Py<PyBytes>>>>()?) {
+                step.done.bytes += row.as_ref().map_or(0, |row| row.as_bytes(py).len());
+                batch[at].row = row;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_batch(&mut self, py: Python<'_>, views: &[View<'_>], batch: Vec<Found>) -> PyResult<()> {
+        let rows = batch
+            .iter()
+            .filter_map(|found| Some((found.without_space(py), found.row.as_ref()?.as_bytes(py))));
+        self.taken.reserve(self.form, rows);
+        let mut buffer = Vec::new();
+        for found in batch {
+            self.add(&views[found.shard], &found, &mut buffer)?;
+            if self.ended {
+                break;
+            }
+            self.last_passed = Some(Found { row: None, ..found });
+        }
+        Ok(())
+    }
+
+    /// Adds a row to the chunk, skips it, or ends the chunk before it.
+    fn add(&mut self, view: &View<'_>, found: &Found, buffer: &mut Vec<u8>) -> PyResult<()> {
+        let py = view.py();
+        let Some(key) = found.user_key(py) else {
+            self.skipped += 1;
+            return Ok(());
+        };
+        let row = found.row.as_ref().map_or(&[][..], |row| row.as_bytes(py));
+        let shard = &mut self.shards[found.shard];
+        if shard.special.locked.contains(key) {
+            shard.locked.push(found.without_space(py).to_vec());
+        }
+        // An entry outlives a row that was replaced while it was corrupt.
+        let is_stale = self.encoder.as_ref().filter(|_| self.reads_rows).is_some_and(|encoder| {
+            let position = &found.without_space(py)[encoder.get().prefix().len()..];
+            found.row.is_none() || !encoder.get().has_position(buffer, key, row, position)
+        });
+        let expire_ms = if self.reads_rows && !is_stale {
+            Head::of(row).ok_or_else(unknown_format)?.expire_ms
+        } else {
+            shard.special.expired_ms.get(key).copied().unwrap_or(0)
+        };
+        if is_stale || (1..=shard.group_ms).contains(&expire_ms) {
+            self.skipped += 1;
+            return Ok(());
+        }
+        if expire_ms != 0 && expire_ms <= shard.wall_ms(view)? {
+            self.overdue_shard = Some(found.shard);
+            self.ended = true;
+            return Ok(());
+        }
+        let position = found.position(py);
+        if !self.taken.add(&mut self.room, self.form, position, key, row).ok_or_else(unknown_format)? {
+            self.rest = [position, if self.reverse { &[0] } else { &[] }].concat();
+            self.ended = true;
+        }
+        Ok(())
+    }
+}
+
+impl Shard {
+    fn wall_ms(&mut self, view: &View<'_>) -> PyResult<u64> {
+        match self.wall_ms {
+            Some(wall_ms) => Ok(wall_ms),
+            None => Ok(*self.wall_ms.insert(view.call_method0(intern!(view.py(), "wall_ms"))?.extract()?)),
+        }
+    }
+}
+
+/// The streams of live views, for a scan without heads.
+fn live_streams<'py>(
+    scan: &node_scan::NodeScan,
+    views: &[View<'py>],
+    encoder: Option<&IndexEncoder>,
+) -> PyResult<Vec<Bound<'py, PyIterator>>> {
+    let Some(py) = views.first().map(Bound::py) else { return Ok(Vec::new()) };
+    let prefix = encoder.map_or(DATA, IndexEncoder::prefix);
+    let start = if scan.start.is_empty() && encoder.is_some() { FIRST_VALID } else { &scan.start };
+    let end = if scan.end.is_empty() && encoder.is_some() { POSITIONS_END } else { &scan.end };
+    let high = if end.is_empty() { after_prefix(prefix) } else { [prefix, end].concat() };
+    let bounds = (PyBytes::new(py, &[prefix, start].concat()), PyBytes::new(py, &high));
+    let options = [(intern!(py, "reverse"), scan.reverse)].into_py_dict(py)?;
+    let stream = |view: &View<'py>| {
+        view.getattr(intern!(py, "rows"))?
+            .call_method(intern!(py, "stream"), &bounds, Some(&options))?
+            .try_iter()
+    };
+    views.iter().map(stream).collect()
+}
+
+/// What the `Reply` and its `ScanPart` say about the request and the states that it reads.
+fn describe_states(
+    scan: &node_scan::NodeScan,
+    views: &[View<'_>],
+    guarantee: u64,
+) -> PyResult<(Vec<u8>, Vec<u8>)> {
+    let py = views[0].py();
+    let revisions = views.iter().map(|view| view.getattr(intern!(py, "revision"))?.extract());
+    let revisions: Vec<u64> = revisions.collect::<PyResult<_>>()?;
+    let state = views[0].getattr(intern!(py, "state"))?;
+    let shard_id = scan.shards[0].0.as_bytes();
+    let mut head = Vec::with_capacity(64);
+    put_number(&mut head, reply::CALL, scan.call);
+    put_number(&mut head, reply::CODE, code::OK);
+    put_bytes(&mut head, reply::SHARD_ID, shard_id);
+    put_number(&mut head, reply::REVISION, revisions[0]);
+    put_number(&mut head, reply::GUARANTEE, guarantee);
+    let mut part = Vec::with_capacity(64);
+    put_number(&mut part, scan_part::SHARD_COUNT, state.getattr(intern!(py, "shard_count"))?.extract()?);
+    put_number(&mut part, scan_part::GUARANTEE, guarantee);
+    if scan.is_merged {
+        put_bytes(&mut part, scan_part::REVISIONS, &pack(revisions));
+    } else {
+        put_number(&mut part, scan_part::SHARD_INDEX, state.getattr(intern!(py, "shard_index"))?.extract()?);
+        put_bytes(&mut part, scan_part::SHARD_ID, shard_id);
+        put_number(&mut part, scan_part::REVISION, revisions[0]);
+    }
+    Ok((head, part))
+}
+
+pub fn unknown_format() -> PyErr {
+    PyValueError::new_err("a stored row has another format")
+}

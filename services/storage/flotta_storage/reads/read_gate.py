@@ -1,0 +1,162 @@
+"""The read gate of a shard: the one decision on whether a replica's state may answer a read. Pure.
+
+Invariants:
+- A view has all entries up to the read's barrier, and the epoch by which the read was routed.
+- Its fields and its rows are of one state. A live view is valid until the replica applies another entry, so a read that
+  takes longer continues in a frozen copy.
+- An open part does not close the gate. A read waits only for the locks that it covers (`read_locks.py`).
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from flotta_native import IndexEncoder
+from flotta_replica.api import FrozenView, LiveView
+
+from flotta_storage.cluster.stamps import StampSource
+from flotta_storage.core.key_locks import writers_of
+from flotta_storage.core.ledger import Ledger
+from flotta_storage.core.shard_state import ShardState, Stage
+from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, IndexSpec, encoder_of
+from flotta_storage.indexes.invalid_rows import count_invalid_rows, has_queue_entries
+from flotta_storage.replicas.replica_table import Replica
+
+_SEALED: Final = Stage.SEALED
+_SERVES: Final = Stage.SERVES
+
+
+class Closed(enum.Enum):
+    """Why a read gets no view."""
+
+    MOVED = "the replica is gone, empty or sealed, or has another epoch"
+    BEHIND = "the replica has not applied the entry of a read barrier"
+
+
+class OpenIndex(NamedTuple):
+    """An index that has all its entries in a view."""
+
+    spec: IndexSpec
+    encoder: IndexEncoder
+    skips_queues: bool
+    has_invalid_rows: bool
+
+
+class ShardView:
+    """The live state of a shard, as one kind of read sees it. Every get opens one, so it looks up little in advance."""
+
+    __slots__ = (
+        "_indexes",
+        "_stamp_ms",
+        "_wall_ms",
+        "checks_locks",
+        "group_ms",
+        "replica",
+        "revision",
+        "rows",
+        "state",
+    )
+    is_live = True
+
+    def __init__(self, replica: Replica, state: ShardState, stamp_ms: StampSource | None, checks_locks: bool) -> None:
+        machine = replica.machine
+        self.replica = replica
+        self.state = state
+        self.rows: LiveView | FrozenView = machine.view()
+        self.revision = machine.revision(machine.applied_index())
+        self.group_ms = machine.group_time_ms()
+        self.checks_locks = checks_locks  # the state has open parts, and the read may not pass their locks
+        self._stamp_ms = stamp_ms
+        self._wall_ms = 0
+        self._indexes: dict[int, OpenIndex] = {}
+
+    def wall_ms(self) -> int:
+        """A row that has expired by this time, but not by group time, may not be read yet. 0: no such time."""
+        if self._stamp_ms is not None and not self._wall_ms:
+            self._wall_ms = self._stamp_ms(self.replica)
+        return self._wall_ms
+
+    def writers_of(self, keys: Sequence[bytes]) -> list[int]:
+        """For each key, the vote of a part whose lock blocks reads, or 0."""
+        return writers_of(self.rows, keys, self.group_ms)
+
+    def index(self, index_id: int) -> OpenIndex | None:
+        """None if the state may lack some of its entries."""
+        if index_id not in self._indexes:
+            index = self._catalog().by_id.get(index_id)
+            if index is None or index.phase is IndexPhase.FILLING:
+                return None
+            spec = index.spec
+            skips_queues = has_queue_entries(spec, self.state.table)
+            self._indexes[index_id] = OpenIndex(spec, encoder_of(spec), skips_queues, self._has_invalid_rows(spec))
+        return self._indexes[index_id]
+
+    def owns_all_rows(self) -> bool:
+        """During a split or merge, a shard may store the rows of others."""
+        return self.state.stage is _SERVES and self.replica.open_split() is None
+
+    def ledger(self) -> Ledger:
+        return self.replica.ledger()
+
+    def with_rows(self, frozen: FrozenView) -> ShardView:
+        """A copy that stays valid. Make it and `frozen` while this view is."""
+        return _FrozenShardView(self, frozen)
+
+    def _catalog(self) -> IndexCatalog:
+        return self.replica.indexes()
+
+    def _has_invalid_rows(self, spec: IndexSpec) -> bool:
+        return self.replica.has_invalid_rows(spec, self.state.table)
+
+
+class _FrozenShardView(ShardView):
+    """Keeps all that a live view would look up in its replica."""
+
+    __slots__ = ("_kept_catalog", "_kept_ledger", "_owns_all_rows")
+    is_live = False
+
+    def __init__(self, live: ShardView, frozen: FrozenView) -> None:
+        super().__init__(live.replica, live.state, live._stamp_ms, live.checks_locks)
+        self.rows = frozen
+        self.revision = live.revision
+        self.group_ms = live.group_ms
+        self._wall_ms = live._wall_ms
+        self._kept_catalog = live._catalog()
+        self._kept_ledger = live.ledger()
+        self._owns_all_rows = live.owns_all_rows()
+
+    def owns_all_rows(self) -> bool:
+        return self._owns_all_rows
+
+    def ledger(self) -> Ledger:
+        return self._kept_ledger
+
+    def _catalog(self) -> IndexCatalog:
+        return self._kept_catalog
+
+    def _has_invalid_rows(self, spec: IndexSpec) -> bool:
+        return bool(count_invalid_rows(self.rows, spec, self.state.table, limit=1))
+
+
+def open_view(
+    replica: Replica,
+    epoch: int,
+    stamp_ms: StampSource | None = None,
+    *,
+    barrier: int | None = None,
+    passes_locks: bool = False,
+) -> ShardView | Closed:
+    """A live view of the replica.
+
+    `epoch` 0: the sender knows none, so the keys that the shard owns decide. `stamp_ms`: the clock of a STRONG read.
+    `barrier`: the entry that the read's barrier requires; 0: it has yet to get one; None: the caller has waited for
+    that entry, or the read needs none."""
+    state = replica.state()
+    if state is None or state.stage is _SEALED or (epoch and epoch != state.epoch):
+        return Closed.MOVED
+    if barrier is not None and not 0 < barrier <= replica.machine.applied_index():
+        return Closed.BEHIND
+    checks_locks = state.has_ledger and not passes_locks and bool(replica.ledger().parts)
+    return ShardView(replica, state, stamp_ms, checks_locks)

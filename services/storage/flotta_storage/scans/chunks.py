@@ -1,0 +1,206 @@
+"""A chunk under way: the reader of one request, over the views that the read gate has opened for it. Pure.
+
+The native reader (`native/src/py/scan_reader.rs`) reads shards that own all their rows. Python's cursors define its
+results. They read the other shards, one at a time, and look up single keys in snapshots.
+
+Invariant: all steps of a chunk read the states in which it was opened.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Final
+
+from flotta_native import NodeScan, ScanReader
+from flotta_proto.flotta.storage_pb2 import ReadGuarantee, ScanRange
+from flotta_replica.api import FrozenView, View
+from flotta_replica.merged_keys import KeyRanges
+
+from flotta_storage.core.key_locks import Footprint, first_unreadable
+from flotta_storage.core.keys import DATA_PREFIX, NAMED_END
+from flotta_storage.indexes.index_cursor import IndexCursor, entry_ranges
+from flotta_storage.reads.read_gate import OpenIndex, ShardView
+from flotta_storage.reads.read_locks import blocking_keys, covered_range, is_covered
+from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
+from flotta_storage.scans.special_keys import SPECIAL_KEYS_MAX, SpecialKeys, list_special_keys
+from flotta_storage.views.client_view import KeyFilter
+
+STEP_KEYS: Final = 2_048  # that are counted without their rows; about a millisecond
+
+
+class ChunkRefused(Exception):
+    """These views cannot answer the request. The text says why."""
+
+
+def is_native(view: ShardView) -> bool:
+    return view.owns_all_rows()
+
+
+def open_chunk(
+    request: NodeScan, views: list[ShardView], guarantee: ReadGuarantee.ValueType, looked_up: Sequence[bytes] = ()
+) -> Chunk:
+    """`looked_up`: the only keys that a scan of a snapshot wants. Raises ChunkRefused or StateCorrupt."""
+    if all(map(is_native, views)) and not looked_up:
+        return NativeChunk(request, views, guarantee)
+    if request.is_merged:
+        raise ChunkRefused("a shard is splitting or merging")
+    return CursorChunk(request, views[0], guarantee, looked_up)
+
+
+class Chunk(ABC):
+    """Call `freeze` before any of the replicas applies an entry, unless the chunk is closed by then."""
+
+    reader: ScanReader | Cursor
+    _frozen: Sequence[FrozenView] = ()
+    _first_locks: Sequence[bytes | None] = ()  # of each view, in the order of keys
+
+    def __init__(self, request: NodeScan, views: list[ShardView]) -> None:
+        self.views = views
+        self._request = request
+        index_id = request.index_id
+        self._index = None if index_id is None else _index_of(views, index_id)
+
+    @abstractmethod
+    def step(self) -> float:
+        """Returns about how much of a full step it took."""
+
+    @abstractmethod
+    def overdue_view(self) -> ShardView | None:
+        """The shard in which a row has expired by the clock alone. No row of the chunk may be returned then."""
+
+    @abstractmethod
+    def _locked_entries(self, place: int) -> Sequence[bytes]: ...
+
+    def blocker(self) -> tuple[ShardView, Footprint] | None:
+        """The shard and the locked keys that an ended chunk has to wait for."""
+        for place, view in enumerate(self.views):
+            if view.checks_locks and (locked := self._locked_keys(place)) is not None:
+                return view, locked
+        return None
+
+    def freeze(self) -> None:
+        """Replace the live views."""
+        if not self.views[0].is_live:
+            return
+        _, high = self._ranges.outer_bounds()
+        self._frozen = [
+            view.replica.machine.freeze_below(NAMED_END if view.checks_locks and self._index else high)
+            for view in self.views
+        ]
+        self.views = [view.with_rows(frozen) for view, frozen in zip(self.views, self._frozen, strict=True)]
+
+    def close(self) -> None:
+        for frozen in self._frozen:
+            frozen.close()
+
+    @cached_property
+    def _scan(self) -> ScanRange:
+        return ScanRange.FromString(self._request.range)
+
+    @cached_property
+    def _ranges(self) -> KeyRanges:
+        scan = self._scan
+        if self._index is None:
+            return KeyRanges(DATA_PREFIX, [b""], scan.start, scan.end, scan.reverse)
+        return entry_ranges(scan, scan.start, scan.end)
+
+    def _first_lock(self, view: ShardView, rows: View) -> bytes | None:
+        if self._index is not None or not view.checks_locks:
+            return None
+        scan = self._scan
+        return first_unreadable(rows, view.ledger(), scan.start, scan.end, view.group_ms, reverse=scan.reverse)
+
+    def _locked_keys(self, place: int) -> Footprint | None:
+        scan = self._scan
+        # The shards of a count end at different keys, so each is taken to be counted to its end.
+        rest = b"" if scan.count_only and len(self.views) > 1 else self.reader.rest
+        if self._index is None:
+            first = self._first_locks[place]
+            is_blocked = first is not None and is_covered(scan, rest, first)
+            return Footprint(scans=[covered_range(scan, rest)]) if is_blocked else None
+        keys = blocking_keys(self.views[place], self._index.spec, scan, rest, self._locked_entries(place))
+        return Footprint(reads=keys) if keys else None
+
+
+class NativeChunk(Chunk):
+    reader: ScanReader
+
+    def __init__(self, request: NodeScan, views: list[ShardView], guarantee: ReadGuarantee.ValueType) -> None:
+        super().__init__(request, views)
+        if len(views) > 1 and len({(view.state.table, view.state.shard_count) for view in views}) > 1:
+            raise ChunkRefused("the shards differ in their table or shard count")
+        special_keys = None
+        streams = None
+        if not request.is_plain_page or not views[0].is_live:
+            if self._scan.count_only or self._scan.positions_only:
+                special_keys = self._list_special_keys()
+            self.freeze()  # its streams share an iterator between ranges, and pass small gaps at full speed
+            streams = [view.rows.stream_ranges(self._ranges) for view in self.views]
+        self.reader = ScanReader(request, self.views, self._index, guarantee, streams, special_keys)
+        if self.reader.checks_locks:
+            self._first_locks = [self._first_lock(view, view.rows) for view in views]
+
+    def step(self, divisor: int = 1) -> float:
+        """With `divisor`, it reads only that fraction of a step."""
+        return self.reader.step(self.views, STEP_ROWS, STEP_BYTES, STEP_KEYS, divisor)
+
+    def overdue_view(self) -> ShardView | None:
+        place = self.reader.overdue_shard
+        return None if place is None else self.views[place]
+
+    def _locked_entries(self, place: int) -> Sequence[bytes]:
+        return self.reader.locked_entries(place)
+
+    def _list_special_keys(self) -> list[SpecialKeys] | None:
+        """In the order of keys, a row is cheaper to read than to list."""
+        has_index = self._index is not None
+        limit = max(1, SPECIAL_KEYS_MAX // len(self.views)) if has_index else 1
+        listed = []
+        for view in self.views:
+            if (special := list_special_keys(view, limit, lists_locks=has_index)) is None:
+                return None
+            listed.append(special)
+        return listed
+
+
+class CursorChunk(Chunk):
+    reader: Cursor
+
+    def __init__(
+        self, request: NodeScan, view: ShardView, guarantee: ReadGuarantee.ValueType, looked_up: Sequence[bytes]
+    ) -> None:
+        super().__init__(request, [view])
+        self._first_locks = [self._first_lock(view, KeyFilter(view.rows, looked_up) if looked_up else view.rows)]
+        self.freeze()
+        (view,) = self.views
+        if self._index is None:
+            rows = KeyFilter(view.rows, looked_up) if looked_up else view.rows
+            self.reader = Cursor(rows, view.state, self._scan, view.group_ms, view.wall_ms())
+        else:
+            self.reader = IndexCursor(view, self._index, self._scan)
+        self.reader.part.revision = view.revision
+        self.reader.part.guarantee = guarantee
+
+    def step(self) -> float:
+        share = min(self.reader.rows_wanted() / STEP_ROWS, 1)
+        self.reader.step()
+        return share
+
+    def overdue_view(self) -> ShardView | None:
+        return self.views[0] if self.reader.overdue else None
+
+    def _locked_entries(self, place: int) -> Sequence[bytes]:
+        return self.reader.locked
+
+
+def _index_of(views: list[ShardView], index_id: int) -> OpenIndex | None:
+    """It has invalid rows if it has any in one of the shards."""
+    chosen = None
+    for view in views:
+        if (index := view.index(index_id)) is None:
+            raise ChunkRefused(f"the index is not built yet in {view.state.shard_id}")
+        if chosen is None or index.has_invalid_rows:
+            chosen = index
+    return chosen
