@@ -44,5 +44,5 @@ class QueuePage(Answer):
     """One page of queues."""
 
     queues: list[QueueSummary] = Field(description="Queues that have jobs, consumers, limits or schedules.")
-    tables_hidden: bool = Field(description="With `all_tables`: whether the caller may not read some tables (preview).")
+    tables_hidden: bool = Field(description="With `all_tables`: whether the caller may not read some tables.")
     next_page: str = Field(description="Pass this as `page` to continue; empty on the last page.")

@@ -44,7 +44,7 @@ class StatusNode(Answer):
 
 
 class FaultTolerance(Answer):
-    """How many machines may fail before a table or the coordinators lose their quorum (preview)."""
+    """How many machines may fail before a table or the coordinators lose their quorum."""
 
     machines: int = Field(description="How many may fail at once, in addition to those that are down.")
     limiting_tables: list[str] = Field(description="Names of the tables that survive no more failures than that.")
@@ -77,5 +77,5 @@ class Status(Answer):
     admins: list[Process] = Field(description="The admin services that report to the coordinators.")
     nodes: list[StatusNode] = Field(description="The storage nodes, by id.")
     fault_tolerance: FaultTolerance | None = Field(
-        description="How many machines may fail (preview); null while no coordinator returns the map."
+        description="How many machines may fail; null while no coordinator returns the map."
     )

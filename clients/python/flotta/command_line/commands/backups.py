@@ -169,7 +169,7 @@ def archive(
         str | None, Option("--directory", metavar="DIRECTORY", help="List the tables of another archive.")
     ] = None,
     end: Annotated[
-        bool, Option("--end", help="Stop reporting an archive that you turned off. Its files are kept. (preview)")
+        bool, Option("--end", help="Stop reporting an archive that you turned off. Its files are kept.")
     ] = False,
 ) -> None:
     """Show the point-in-time restore window.

@@ -22,7 +22,7 @@ def init(
     replicas: Annotated[int, Option("--replicas", min=1, metavar="N", help="Replicas per shard.")] = 3,
     wait_max: Annotated[str, Option("--wait-max", metavar="TIME", help="Maximum time to wait for leaders.")] = "5m",
 ) -> None:
-    """Create the shards of a new cluster (preview).
+    """Create the shards of a new cluster.
 
     Run it once all storage nodes are ALIVE. It waits until each shard has a leader. Running it again with the same
     numbers changes nothing, and other numbers are refused.

@@ -41,7 +41,7 @@ GONE = (
 READ_ONLY = "is now an ordinary, read-only table: `flotta table set {} --writable` enables writes"
 Mirror = dict[str, Any]
 """A mirror as the admin service describes it."""
-DryRun = Annotated[bool, Option("--dry-run", help="Only show what would be done. (preview)")]
+DryRun = Annotated[bool, Option("--dry-run", help="Only show what would be done.")]
 
 
 class _ListsByDefault(GroupWithHelp):

@@ -43,7 +43,7 @@ def ready(
     timeout: Timeout = "5s",
     json_: Json = False,
 ) -> None:
-    """Ask one process whether it is ready (preview).
+    """Ask one process whether it is ready.
 
     Prints the answer of its readiness probe, with the reason. It needs no other process, and no key. A service's HTTP
     port is its gRPC port + 10000; the admin service has only one port.

@@ -175,7 +175,7 @@ def set_replicas(
     replicas: Annotated[int, Argument(metavar="REPLICAS", min=1, help="The new number of replicas per shard.")],
     wait: Wait = False,
 ) -> None:
-    """Change the replication factor of a table (preview).
+    """Change the replication factor of a table.
 
     The table stays online. With too few nodes, the operation waits for more. Cancelling it restores the old value.
 
@@ -196,7 +196,7 @@ def drop(
     lost: Annotated[bool, Option("--lost", help="Drop it although shards have permanently lost their quorum.")] = False,
     admin: Admin = None,
     key_file: KeyFile = None,
-    dry_run: Annotated[bool, Option("--dry-run", help="Only show what would be deleted. (preview)")] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show what would be deleted.")] = False,
 ) -> None:
     """Delete a table and all its rows.
 

@@ -57,7 +57,7 @@ def undo(
     timeout: Timeout = "60s",
     json_: Json = False,
 ) -> None:
-    """Revert the changes between two restored copies (preview).
+    """Revert the changes between two restored copies.
 
     Each row that differs between the copies gets its earlier value and expiry time back, or is deleted if it was new.
     That includes good writes between the two times. Your application can keep writing: a row that has changed since

@@ -36,7 +36,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/archive/end")
     async def end_archives() -> EndedArchives:
-        """Stop reporting archives that no admin service writes any more (preview). Their files are kept."""
+        """Stop reporting archives that no admin service writes any more. Their files are kept."""
         return EndedArchives(archives=list(await context.coordinators.end_archives()))
 
     @routes.get("/archive/tables", responses=BAD_REQUEST)
