@@ -6,7 +6,7 @@ One node and one gateway are of the other release. Nodes of each release lead in
 same clients can book a room, but not through the old gateway.
 
 If the other release has such transactions, but without `AnyOf` and queries after writes, those are tested instead. So
-are `AnyOf`, offsets and limits of counts outside transactions.
+are `AnyOf`, offsets and limits of counts outside transactions. If it has these too, each must give the right result.
 """
 
 from __future__ import annotations
@@ -157,6 +157,15 @@ async def check_without_options(cluster: ProcessCluster, via_old: AsyncClient, v
     print("each option of a query was refused, or gave the right result")
 
 
+async def check_with_options(cluster: ProcessCluster, via_old: AsyncClient, via_new: AsyncClient) -> None:
+    for leader, node in ((OLD_NODE, "an old leader"), ("node-2", "a new leader")):
+        await move_leaders(cluster, leader)
+        for client, gateway in ((via_old, "an old gateway"), (via_new, "a new gateway")):
+            await check_plain_options(client, f"{node}, {gateway}", are_refused=False)
+            await check_options(client, f"{node}, {gateway}", refused=())
+    print("each option of a query gave the right result")
+
+
 async def check_options(client: AsyncClient, situation: str, refused: Collection[str]) -> None:
     table = client.table("wide", dict)
     for option, (read, expected) in OPTIONS.items():
@@ -236,10 +245,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("other", type=Path, help="a checkout of the other release")
     other = parser.parse_args().other.resolve()
-    if has_attribute(other, "flotta", "AnyOf") or not (other / "proto/flotta/indexes.proto").exists():
-        print("the other release has all kinds of queries in transactions, or no indexes")
+    if not (other / "proto/flotta/indexes.proto").exists():
+        print("the other release has no indexes")
         return
-    check = check_without_options if has_attribute(other, "flotta.Transaction", "index") else check_without_queries
+    if has_attribute(other, "flotta", "AnyOf"):
+        check = check_with_options
+    elif has_attribute(other, "flotta.Transaction", "index"):
+        check = check_without_options
+    else:
+        check = check_without_queries
     with tempfile.TemporaryDirectory() as folder:
         asyncio.run(run(Path(folder), other, check))
 

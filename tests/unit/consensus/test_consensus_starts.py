@@ -71,7 +71,7 @@ def test_unreadable_start_file_gives_safe_advice(tmp_path: Path, content: str) -
     DataDirectory.open(tmp_path / "n", "node-1").close()
     (tmp_path / "n" / "start.json").write_text(content)
     with pytest.raises(
-        IdentityError, match=r"start\.json cannot be read: .*; make it readable, or recover the node"
+        IdentityError, match=r"start\.json cannot be read: .*; make it readable, or recover the process"
     ) as caught:
         DataDirectory.open(tmp_path / "n", "node-1")
     assert "do not delete the file" in str(caught.value)
