@@ -61,7 +61,8 @@ async def test_limits_and_their_meter_survive_a_restore_and_a_split(tmp_path):
         await cluster.ended(await cluster.order("/admin/backups", directory="saved", tables=["queues"]))
         await cluster.client.drop_table("queues")
         await cluster.ended(await cluster.order("/admin/restores", directory="saved", tables=["queues"]))
-        await until(lambda: asyncio.sleep(0, not cluster.nodes["node-1"]._requests.handler._shards.hints.rules))
+        hints = cluster.nodes["node-1"]._requests.handler._shards.hints
+        await until(lambda: asyncio.sleep(0, not any(rule.read_only for rule in hints.rules.values())))
         await cluster.order("/admin/tables/queues/shards", num_shards=2)
 
         async def has_split():

@@ -25,7 +25,7 @@ async def test_a_restored_queue_keeps_its_jobs_and_drains_on_a_full_disk(tmp_pat
 
         monkeypatch.setattr("flotta_storage.request_path.refusal", lambda disk: "the disk is nearly full")
         handler = cluster.nodes["node-1"]._requests.handler
-        await until(lambda: asyncio.sleep(0, not handler._shards.hints.rules))
+        await until(lambda: asyncio.sleep(0, not any(rule.read_only for rule in handler._shards.hints.rules.values())))
         handler.no_puts = "the disk is nearly full"
         with pytest.raises(RateLimitedError, match="nearly full"):
             await queue.put("refused", timeout_ms=4_000)
@@ -52,7 +52,7 @@ async def test_a_restored_group_keeps_its_order_and_drains_on_a_full_disk(tmp_pa
         await cluster.client.drop_table("queues")
         await cluster.ended(await cluster.order("/admin/restores", directory="saved", tables=["queues"]))
         handler = cluster.nodes["node-1"]._requests.handler
-        await until(lambda: asyncio.sleep(0, not handler._shards.hints.rules))
+        await until(lambda: asyncio.sleep(0, not any(rule.read_only for rule in handler._shards.hints.rules.values())))
         await queue.put(4, group="ann")
 
         monkeypatch.setattr("flotta_storage.request_path.refusal", lambda disk: "the disk is nearly full")

@@ -279,7 +279,7 @@ def test_commit_timeout_includes_the_router_attempt(client, monkeypatch):
     def begin_an_hour_later(port, unary):
         begin(port, (*unary[:6], *[(age_ms + 3_600_000, attempts) for age_ms, attempts in unary[6:]]))
 
-    async def note_the_deadline(commits, request, deadline_ms, home_in_doubt, client):
+    async def note_the_deadline(commits, request, deadline_ms, home_in_doubt, client, *, is_counted):
         is_over.append(deadline_ms < commits._gateway.clock.monotonic_ms())
         raise InvalidArgument("noted")
 

@@ -141,7 +141,7 @@ def test_interrupted_start_releases_the_directory(tmp_path: Path) -> None:
         with Database("other") as db:
             db.put(b"k", b"v")
         try:
-            Database("db", node="a", peers={peers}, listen="127.0.0.1:0", start_timeout_ms=300)
+            Database("db", node="a", peers={peers}, listen="127.0.0.1:0", start_timeout_ms=2_000)
         except Exception as error:
             print(type(error).__name__, "waiting for b to answer" in str(error))
     """
