@@ -11,10 +11,11 @@ from flotta_consensus.api import LogEntry
 from flotta_consensus.core.driver import Driver
 from flotta_consensus.core.effects import Flush
 from flotta_consensus.core.replay_bound import ReplayDecision, ReplayPolicy, decide
+from flotta_consensus.core.replicas import DriverLimits
 
 from tests.unit.consensus.consensus_fakes import FakeHost, FakeStatus, ListMachine
 
-POLICY = ReplayPolicy()
+POLICY = ReplayPolicy(replay_s_max=3.0)
 
 
 class TimedMachine(ListMachine):
@@ -39,7 +40,8 @@ class Node:
         self.clock_s = 0.0
         self.host = FakeHost()
         self.host.known = list(range(groups))
-        self.driver = Driver(self.host, send=lambda node, frame: None, apply_clock=lambda: self.clock_s)
+        limits = DriverLimits(replay=POLICY)
+        self.driver = Driver(self.host, send=lambda node, frame: None, limits=limits, apply_clock=lambda: self.clock_s)
         self.machines = [TimedMachine(self) for _ in range(groups)]
         self._families = families or groups
         for group, machine in enumerate(self.machines):

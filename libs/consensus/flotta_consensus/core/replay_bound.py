@@ -26,7 +26,7 @@ from flotta_consensus.core.group import Group, GroupPhase
 class ReplayPolicy:
     """Times that applying entries takes."""
 
-    replay_s_max: float = 3.0  # for the unflushed entries of all groups
+    replay_s_max: float = 2.0  # for the unflushed entries of all groups
     flush_s_min: float = 0.02  # several times what a flush of almost nothing costs
 
 
