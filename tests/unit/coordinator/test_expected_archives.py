@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from flotta_coordinator.core.archives.archive_writers import GRACE_MS, ArchiveWriters, stopped_archives
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.archive_commands import EndArchives, MarkArchiveStopped
 from flotta_coordinator.core.decisions.sentences import sentence_of
+from flotta_coordinator.core.known_gateways import HEARD_MS
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.core.transitions import apply
@@ -85,6 +87,17 @@ def test_archive_in_a_new_place_replaces_a_stopped_one():
     leader = stopped()
     assert leader.sees(AdminService(address="pod-2:8089", archive="s3://bucket")) == []
     assert list(leader.state.archives) == ["s3://bucket"]
+
+
+@pytest.mark.parametrize(("overlap_ms", "problems"), [(HEARD_MS - 1, []), (HEARD_MS, [("/archive", True)])])
+def test_archive_in_a_new_place_replaces_one_whose_killed_writer_was_still_listed(overlap_ms, problems):
+    leader = Leader()
+    successor = AdminService(address="db2:8089", archive="/other")
+    leader.sees(WRITER)
+    leader.sees(WRITER, successor, after_ms=GRACE_MS)
+    leader.sees(WRITER, successor, after_ms=overlap_ms)
+    leader.sees(successor, after_ms=1)
+    assert leader.sees(successor, after_ms=GRACE_MS) == problems
 
 
 def test_ended_archive_is_not_revived_by_a_late_command():

@@ -30,6 +30,7 @@ class ArchiveWriters:
     def __init__(self, began_ms: int) -> None:
         self._began_ms = began_ms
         self._seen_ms: dict[str, int] = {}
+        self._started_ms: dict[str, int] = {}  # of the archives that were new in this term
 
     def due_changes(self, expected: Archives, admins: Sequence[AdminService], now_ms: int) -> list[ClusterCommand]:
         """`admins`: those that run. An archive in a new place replaces those without a writer: it has moved."""
@@ -37,15 +38,23 @@ class ArchiveWriters:
         unwritten = without_writer(expected, admins)
         self._seen_ms = {place: self._seen_ms.get(place, self._began_ms) for place in unwritten}
         self._seen_ms |= dict.fromkeys(writers, now_ms)
+        self._started_ms = {place: ms for place, ms in self._started_ms.items() if place in expected}
+        self._started_ms |= dict.fromkeys(writers.keys() - expected.keys(), now_ms)
         changes: list[ClusterCommand] = []
         for place, addresses in writers.items():
             known = expected.get(place)
-            if known is None:
-                changes.append(ExpectArchive(place, min(addresses), unwritten))
-            elif known.stopped_ms or known.writer not in addresses:
-                changes.append(ExpectArchive(place, min(addresses)))
+            replaced = self._replaced_by(place, unwritten)
+            if known is None or replaced or known.stopped_ms or known.writer not in addresses:
+                changes.append(ExpectArchive(place, min(addresses), replaced))
         overdue = [place for place in unwritten if now_ms - self._seen_ms[place] >= GRACE_MS]
         return [*changes, *(MarkArchiveStopped(place) for place in overdue if not expected[place].stopped_ms)]
+
+    def _replaced_by(self, place: str, unwritten: Sequence[str]) -> tuple[str, ...]:
+        """The older archives whose writers may have been gone when this one started. A killed one stays listed."""
+        if (started_ms := self._started_ms.get(place)) is None:
+            return ()
+        older = [old for old in unwritten if self._started_ms.get(old, 0) < started_ms]
+        return tuple(old for old in older if self._seen_ms[old] - HEARD_MS < started_ms)
 
 
 def without_writer(expected: Archives, admins: Sequence[AdminService]) -> tuple[str, ...]:
