@@ -134,9 +134,9 @@ def replace_machine(site, db1, db2):
     new = site.install("db1", db2)
     new.edit("/etc/flotta/storage.toml", *settings("recover/replace-node"))
     new.do(start)
-    db2.do(*remove, preview, replace)
+    db2.do(*remove, START_ARCHIVE, CHECK_ARCHIVE, preview, replace)
     new.do(start_coordinator)
-    db2.do(check_coordinator, START_ARCHIVE, CHECK_ARCHIVE, check)
+    db2.do(check_coordinator, check)
     assert node_ids(db2) == ["node-2", "node-3", "node-5"]
     assert db2.run(ORDER) == "paid\n"
 
