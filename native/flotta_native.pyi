@@ -214,6 +214,23 @@ class NodeScan:
         """Whether it asks for the rows of a single range."""
 
 @final
+class BlockCounts:
+    """The numbers of keys that counts have found in blocks of one replica. It must see every change of the rows."""
+
+    def __new__(cls) -> BlockCounts: ...
+    def wrote(
+        self, puts: Sequence[tuple[bytes, bytes]], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]]
+    ) -> None:
+        """Forget the blocks that this write has touched."""
+    def replaced(self) -> None:
+        """Forget all blocks."""
+    @property
+    def version(self) -> int:
+        """The number of changes that it has seen."""
+    @property
+    def memory_bytes(self) -> int: ...
+
+@final
 class ScanReader:
     """Reads one chunk of a scan from shards that own all their rows. `views` are always `ShardView`s of the states that
     the streams show, in the same order."""
@@ -226,14 +243,19 @@ class ScanReader:
         guarantee: int,
         streams: Sequence[Iterator[tuple[bytes, bytes]]] | None,
         special_keys: Sequence[object] | None,
+        blocks: tuple[object, int] | None,
     ) -> ScanReader:
         """The streams have the request's rows, or its entries of the `OpenIndex`. For a plain page of live views, the
-        reader opens them itself. With the `SpecialKeys` of each shard, a count or a list of positions reads no rows."""
-    def step(self, views: Sequence[object], rows_max: int, bytes_max: int, keys_max: int, divisor: int) -> float:
+        reader opens them itself. With the `SpecialKeys` of each shard, a count or a list of positions reads no rows.
+
+        With `blocks`, its `KeyRanges` and the keys of a block, such a count uses the `BlockCounts` of the views, and
+        asks its `NativeChunk` for streams when it needs them."""
+    def step(self, chunk: object, rows_max: int, bytes_max: int, keys_max: int, divisor: int) -> float:
         """Read until the chunk ends or that fraction of a limit is reached, and return the greatest share of a limit
         that was used. ValueError if a row has an unknown format."""
     def stop(self) -> None:
-        """End the chunk after the last row that it has passed, if there is one."""
+        """End the chunk after the last row that it has passed, if there is one. A count by blocks has none, and
+        continues by rows."""
     @property
     def ended(self) -> bool: ...
     @property

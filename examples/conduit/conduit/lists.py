@@ -11,7 +11,7 @@ from conduit import db, views
 from conduit.auth import CurrentUser, Viewer
 from conduit.views import Json
 
-COUNT_MAX = 10_000  # counts and offsets take time in proportion to their size
+COUNT_MAX = 10_000  # offsets, and the first count of a list, take time in proportion to their size
 router = APIRouter()
 T = TypeVar("T")
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from flotta_consensus.api import EntryKind, EntryRun, Failpoints, LogEntry, Members, NoFailpoints, StateCorrupt
+from flotta_native import BlockCounts
 
 from flotta_replica import keys
 from flotta_replica.api import Engine, FrozenView, LiveView, Recorder, Row, SlicedView, View, WriteFollower
@@ -79,6 +80,7 @@ class Machine:
         self._view: LiveView = GapView(engine.view(self._space), self._gaps)
         self._kept = dict.fromkeys(registry.kept_rows) if is_lost else _kept(self._view, registry)
         self._header = header
+        self.block_counts = BlockCounts()
         self.rows_written = 0  # puts and deletes since the machine was opened, of index rows too
         self.range_changes = 0  # range deletes and restores, which change an unknown number of rows
         self._index_given = header.index  # the part of the index that did not come from entries applied here
@@ -316,8 +318,7 @@ class Machine:
         made.puts.insert(0, (keys.META_STATE, state))  # after a large row, it would make the batch grow by copying
         self._failpoints.reach("machine.apply_before_write")
         self._engine.write(self._space, made.puts, made.deletes)
-        self._gaps.wrote(made.puts, made.deletes)
-        self.rows_written += len(made.puts) + len(made.deletes)
+        self._note_write(made.puts, made.deletes, ())
         if made.kept:
             self._kept.update(made.kept)
         self._header = after
@@ -375,11 +376,7 @@ class Machine:
         overlay = execution.overlay
         self._failpoints.reach("machine.apply_before_write")
         prepared.write()
-        if overlay.cleared:
-            self._gaps.cleared(overlay.cleared)
-            self.range_changes += 1
-        self.rows_written += len(prepared.puts) + len(prepared.deletes)
-        self._gaps.wrote(prepared.puts, prepared.deletes)
+        self._note_write(prepared.puts, prepared.deletes, overlay.cleared)
         self._kept.update(prepared.kept)
         self._header = execution.header
         self.term_starts.extend(execution.term_starts)
@@ -391,6 +388,17 @@ class Machine:
         if prepared.kept:
             self._report_kept(prepared.kept)
         return execution.results
+
+    def _note_write(
+        self, puts: Sequence[Row], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]]
+    ) -> None:
+        """Follows each write to the engine, before anything can read. Gaps and counts are wrong if it misses one."""
+        if cleared:
+            self._gaps.cleared(cleared)
+            self.range_changes += 1
+        self.rows_written += len(puts) + len(deletes)
+        self._gaps.wrote(puts, deletes)
+        self.block_counts.wrote(puts, deletes, cleared)
 
     def _report_kept(self, changed: Iterable[bytes]) -> None:
         for watcher in dict.fromkeys(self._row_watchers.get(key, self._on_kept) for key in changed):
@@ -465,6 +473,7 @@ class Machine:
         self._kept = _kept(self._view, self._registry)
         self._index_given += header.index - self._header.index
         self.range_changes += 1
+        self.block_counts.replaced()
         self._header = header
         self._durable = DurableIndex(self._engine.writes(self._space), header.index)
         drop(self._engine, self.name, old)
@@ -484,6 +493,7 @@ class Machine:
             self._sink = None
         # Histories and statistics outlive a replica. They must not keep its files on disk through this machine.
         self._view = RemovedView()
+        self.block_counts.replaced()
         self._durable.release()
         drop(self._engine, self.name, generations(self._engine, self.name))
 

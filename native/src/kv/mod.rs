@@ -6,11 +6,13 @@
 //!   transactions. `take` reads plain takes, and `txn_runs` applies a run of both.
 //! - Two-phase commit: `commit_messages` parses its steps, `commit_entries` applies one, and `commit_runs` several.
 //! - Both kinds of runs keep their rows in `run_rows`.
-//! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients.
+//! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients. `block_counts` remembers
+//!   the numbers of keys in ranges.
 //! - Secondary indexes: `index` computes the positions of rows, and `index_compares` rechecks the queries of a decide.
 //! - Watches: `changes` makes the messages that report changes to clients.
 
 pub mod armada;
+pub mod block_counts;
 pub mod calls;
 pub mod changes;
 pub mod commit_entries;

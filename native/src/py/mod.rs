@@ -2,6 +2,8 @@
 
 mod admission;
 mod appender;
+mod block_counter;
+mod block_counts;
 mod changes;
 mod disk;
 mod get_run;
@@ -137,6 +139,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<row_streams::RowStream>()?;
     module.add_class::<node_scan::NodeScan>()?;
     module.add_class::<scan_reader::ScanReader>()?;
+    module.add_class::<block_counts::BlockCounts>()?;
     module.add_class::<Peer>()?;
     module.add_class::<writes::WriteRun>()?;
     module.add_class::<txn_runs::TxnRuns>()?;

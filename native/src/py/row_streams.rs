@@ -4,6 +4,7 @@
 //! Invariant: when an iterator ends, its status is checked. So a corrupt block is an error, and never the end.
 
 use crate::fast_path::query::after_prefix;
+use crate::kv::block_counts::Span;
 use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -16,7 +17,7 @@ const READAHEAD_KEYS: usize = 32;
 
 pub type Bytes<'py> = Bound<'py, PyBytes>;
 /// A `KeyRanges`: the prefix, the heads, the bounds of the tails, and whether the order is reversed.
-type Ranges<'py> = (Bytes<'py>, Vec<Bytes<'py>>, Bytes<'py>, Bytes<'py>, bool);
+pub type Ranges<'py> = (Bytes<'py>, Vec<Bytes<'py>>, Bytes<'py>, Bytes<'py>, bool);
 
 /// A `RdictIter` and its bound methods.
 struct Cursor {
@@ -119,24 +120,17 @@ impl RowStream {
         errors: Py<PyAny>,
     ) -> PyResult<Self> {
         let py = rows.py();
-        let (prefix, heads, start, end, reverse) = ranges;
-        let end = end.as_bytes();
-        let range_of = |head: &Bytes<'_>| {
-            let stem = [space, prefix.as_bytes(), head.as_bytes()].concat();
-            KeyRange {
-                low: [&stem, start.as_bytes()].concat(),
-                high: if end.is_empty() { after_prefix(&stem) } else { [&stem, end].concat() },
-                tail_at: stem.len(),
-                last_read: None,
-                is_exhausted: false,
-                keys: VecDeque::new(),
-                readahead: 1,
-            }
+        let (.., reverse) = ranges;
+        let range_of = |(stem, Span { low, high }): (Vec<u8>, Span)| KeyRange {
+            low,
+            high,
+            tail_at: stem.len(),
+            last_read: None,
+            is_exhausted: false,
+            keys: VecDeque::new(),
+            readahead: 1,
         };
-        let mut ranges: Vec<_> = heads.iter().map(range_of).filter(|range| range.low < range.high).collect();
-        if reverse {
-            ranges.reverse();
-        }
+        let ranges: Vec<_> = spans_of(space, &ranges).into_iter().map(range_of).collect();
         let cursor = Cursor {
             step: rows.getattr(if reverse { intern!(py, "prev") } else { intern!(py, "next") })?.unbind(),
             key: rows.getattr(intern!(py, "key"))?.unbind(),
@@ -310,7 +304,24 @@ impl RowStream {
     }
 }
 
-fn successor(key: &[u8]) -> Vec<u8> {
+/// The ranges that are not empty, in the direction of the scan, each with the stem that its tails follow.
+pub fn spans_of(space: &[u8], ranges: &Ranges<'_>) -> Vec<(Vec<u8>, Span)> {
+    let (prefix, heads, start, end, reverse) = ranges;
+    let end = end.as_bytes();
+    let span_of = |head: &Bytes<'_>| {
+        let stem = [space, prefix.as_bytes(), head.as_bytes()].concat();
+        let low = [&stem, start.as_bytes()].concat();
+        let high = if end.is_empty() { after_prefix(&stem) } else { [&stem, end].concat() };
+        (stem, Span { low, high })
+    };
+    let mut spans: Vec<_> = heads.iter().map(span_of).filter(|(_, span)| !span.is_empty()).collect();
+    if *reverse {
+        spans.reverse();
+    }
+    spans
+}
+
+pub fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
@@ -319,6 +330,7 @@ pub enum Rows {
     Stream(Py<RowStream>),
     /// With the value of its last row.
     Other(Py<PyIterator>, Option<Py<PyBytes>>),
+    Empty,
 }
 
 impl Rows {
@@ -333,7 +345,7 @@ impl Rows {
     pub fn space_bytes(&self, py: Python<'_>) -> usize {
         match self {
             Rows::Stream(stream) => stream.borrow(py).space.len(),
-            Rows::Other(..) => 0,
+            Rows::Other(..) | Rows::Empty => 0,
         }
     }
 
@@ -347,6 +359,7 @@ impl Rows {
                 *last_value = Some(value.unbind());
                 Ok(Some(key))
             }
+            Rows::Empty => Ok(None),
         }
     }
 
@@ -355,7 +368,20 @@ impl Rows {
         match self {
             Rows::Stream(stream) => stream.borrow_mut(key.py()).value(key),
             Rows::Other(_, value) => Ok(value.take().expect("a key was returned").into_bound(key.py())),
+            Rows::Empty => unreachable!("no key was returned"),
         }
+    }
+
+    /// Lets the rows of a single range begin again at this bound. False: they cannot, and are unchanged.
+    pub fn restart(&self, py: Python<'_>, bound: &[u8]) -> bool {
+        let Rows::Stream(stream) = self else { return false };
+        let stream = &mut *stream.borrow_mut(py);
+        let (Some(_), [range]) = (&stream.cursor, &mut stream.ranges[..]) else { return false };
+        let near = if stream.reverse { &mut range.high } else { &mut range.low };
+        *near = [&stream.space, bound].concat();
+        range.last_read = None;
+        stream.stands_in = None;
+        true
     }
 
     /// Call this before anything else reads the view that the rows are from.

@@ -7,11 +7,13 @@
 //! Invariants, which the caller ensures: each shard owns all its rows, and each step gets views of the states that the
 //! streams show.
 
+use super::block_counter::{BlockCounter, SEEK_KEYS};
 use super::index::IndexEncoder;
 use super::node_scan::NodeScan;
-use super::row_streams::{Bytes, Rows};
+use super::row_streams::{Bytes, Ranges, Rows};
 use crate::fast_path::node_scan;
 use crate::fast_path::query::after_prefix;
+use crate::kv::block_counts::Span;
 use crate::kv::index::QUEUE_PREFIX;
 use crate::kv::scan::{Capacity, Form, Taken};
 use crate::kv::stored::{data_key, Head, DATA};
@@ -22,10 +24,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyBytes, PyIterator, PyList};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
-/// A seek takes about as long as this many steps to the next key.
-const SEEK_KEYS: usize = 8;
 /// The positions of invalid rows sort before this.
 const FIRST_VALID: &[u8] = b"-";
 const POSITIONS_END: &[u8] = b"\xff";
@@ -42,7 +42,18 @@ pub struct SpecialKeys {
     locked: HashSet<Vec<u8>>,
 }
 
+impl SpecialKeys {
+    fn sorted(&self) -> Vec<Vec<u8>> {
+        let keys: BTreeSet<_> = self.expired_ms.keys().chain(&self.locked).collect();
+        keys.into_iter().cloned().collect()
+    }
+}
+
 struct Shard {
+    /// Counts first, and leaves the rest to `rows`.
+    counter: Option<Box<BlockCounter>>,
+    /// The special keys whose entries `counter` has yet to get.
+    unlocated: Vec<Vec<u8>>,
     rows: Rows,
     space_bytes: usize,
     has_begun: bool,
@@ -155,6 +166,7 @@ impl ScanReader {
         guarantee: u64,
         streams: Option<Vec<Bound<'py, PyIterator>>>,
         special_keys: Option<Vec<SpecialKeys>>,
+        blocks: Option<(Ranges<'py>, usize)>,
     ) -> PyResult<Self> {
         let py = request.py();
         let scan = &request.get().0;
@@ -164,9 +176,11 @@ impl ScanReader {
             }
             None => (None, false, false),
         };
-        let streams = match streams {
+        let streams: Vec<_> = match streams {
+            Some(streams) => streams.into_iter().map(Rows::new).collect(),
+            None if blocks.is_some() => views.iter().map(|_| Rows::Empty).collect(),
             None if scan.head_count == 0 => live_streams(scan, &views, encoder.as_ref().map(Py::get))?,
-            streams => streams.unwrap_or_default(),
+            None => Vec::new(),
         };
         let reads_rows = special_keys.is_none();
         let has_keys =
@@ -176,16 +190,19 @@ impl ScanReader {
         }
         let mut special_keys = special_keys.into_iter().flatten();
         let mut shards = Vec::with_capacity(views.len());
-        for (view, stream) in views.iter().zip(streams) {
-            let rows = Rows::new(stream);
+        for (view, rows) in views.iter().zip(streams) {
+            let special = special_keys.next().unwrap_or_default();
+            let counter = blocks.as_ref().map(|(ranges, keys)| BlockCounter::new(view, ranges, *keys));
             shards.push(Shard {
+                unlocated: if counter.is_some() { special.sorted() } else { Vec::new() },
+                counter: counter.transpose()?.map(Box::new),
                 space_bytes: rows.space_bytes(py),
                 rows,
                 has_begun: false,
                 group_ms: view.getattr(intern!(py, "group_ms"))?.extract()?,
                 wall_ms: None,
                 checks_locks: view.getattr(intern!(py, "checks_locks"))?.extract()?,
-                special: special_keys.next().unwrap_or_default(),
+                special,
                 locked: Vec::new(),
             });
         }
@@ -221,17 +238,18 @@ impl ScanReader {
 
     fn step(
         &mut self,
-        py: Python<'_>,
-        views: Vec<View<'_>>,
+        chunk: &Bound<'_, PyAny>,
         rows_max: usize,
         bytes_max: usize,
         keys_max: usize,
         divisor: usize,
     ) -> PyResult<f64> {
+        let py = chunk.py();
+        let views: Vec<View<'_>> = chunk.getattr(intern!(py, "views"))?.extract()?;
         let [rows, bytes, keys] = [rows_max, bytes_max, keys_max].map(|max| max.div_ceil(divisor));
         let mut step = Step { done: Work::default(), max: Work { rows, bytes, keys } };
         while !self.ended && !step.is_over() {
-            self.count_plain_keys(py, &mut step)?;
+            self.count_blocks(chunk, &views, &mut step)?;
             let mut batch = self.take_batch(py, &mut step)?;
             self.shards.iter().for_each(|shard| shard.rows.pause(py));
             if self.encoder.is_some() && self.reads_rows {
@@ -244,6 +262,7 @@ impl ScanReader {
     }
 
     fn stop(&mut self, py: Python<'_>) {
+        self.shards.iter_mut().flat_map(|shard| &mut shard.counter).for_each(|counter| counter.end_early());
         if let Some(last) = self.last_passed.as_ref().filter(|_| !self.ended) {
             self.rest = [last.position(py), if self.reverse { &[] } else { &[0] }].concat();
             self.ended = true;
@@ -281,24 +300,37 @@ impl ScanReader {
 }
 
 impl ScanReader {
-    /// Counts the keys of shards in which each key is a live, unlocked row. Nothing but their number matters here.
-    fn count_plain_keys(&mut self, py: Python<'_>, step: &mut Step) -> PyResult<()> {
-        if self.form != Form::Count || self.reads_rows || self.skips_queues || !self.queue.is_empty() {
-            return Ok(());
-        }
-        while let Some(&place) = self.to_read.last() {
-            let special = &self.shards[place].special;
-            let is_plain = special.expired_ms.is_empty() && special.locked.is_empty();
-            if !is_plain || self.room.rows == 0 || step.is_over() {
-                break;
+    /// Runs the shards' counters in turn, until one leaves a rest to be read key by key.
+    fn count_blocks(
+        &mut self,
+        chunk: &Bound<'_, PyAny>,
+        views: &[View<'_>],
+        step: &mut Step,
+    ) -> PyResult<()> {
+        let py = chunk.py();
+        while let Some(&place) = self.to_read.last().filter(|_| !step.is_over()) {
+            let shard = &mut self.shards[place];
+            if let Some(key) = shard.unlocated.pop() {
+                shard.locate(&views[place], self.encoder.as_ref(), &key, step)?;
+                continue;
             }
-            match self.next_of(py, place, self.room.rows.min(step.keys_left()), step)? {
-                Some(found) => {
-                    self.room.rows -= 1;
-                    self.taken.count += 1;
-                    self.last_passed = Some(found);
-                }
-                None => drop(self.to_read.pop()),
+            let Some(counter) = &mut shard.counter else { break };
+            let open = |span: &Span| {
+                let stream =
+                    chunk.call_method1(intern!(py, "stream_span"), (place, &span.low, &span.high))?;
+                Ok(Rows::new(stream.try_iter()?))
+            };
+            step.done.keys += counter.advance(py, self.room.rows, open)?;
+            let Some(counter) = shard.counter.take_if(|counter| counter.is_done()) else { continue };
+            self.room.rows -= counter.count;
+            self.taken.count += counter.count;
+            shard.locked = counter.locked;
+            if let Some(cut) = counter.cut {
+                shard.rows =
+                    Rows::new(chunk.call_method1(intern!(py, "stream_rest"), (place, cut))?.try_iter()?);
+                shard.space_bytes = shard.rows.space_bytes(py);
+            } else {
+                self.to_read.pop();
             }
         }
         Ok(())
@@ -331,12 +363,12 @@ impl ScanReader {
         }))
     }
 
-    /// The next key of the scan. `None`: there is none, or the step is over before each shard was read.
+    /// The next key of the scan. `None`: there is none, a counter is next, or the step is over.
     fn next_key(&mut self, py: Python<'_>, wanted: usize, step: &mut Step) -> PyResult<Option<Found>> {
         let is_count = self.form == Form::Count;
         let share = if is_count { wanted } else { wanted / self.shards.len() };
         while let Some(&place) = self.to_read.last().filter(|_| !is_count || self.queue.is_empty()) {
-            if step.is_over() {
+            if step.is_over() || self.shards[place].counter.is_some() {
                 return Ok(None);
             }
             self.to_read.pop();
@@ -468,6 +500,39 @@ impl ScanReader {
 }
 
 impl Shard {
+    /// Gives the counter the entries of a special key. Only its row shows where they are.
+    fn locate(
+        &mut self,
+        view: &View<'_>,
+        encoder: Option<&Py<IndexEncoder>>,
+        key: &[u8],
+        step: &mut Step,
+    ) -> PyResult<()> {
+        let py = view.py();
+        let get = view.getattr(intern!(py, "rows"))?.getattr(intern!(py, "get"))?;
+        let row_key = data_key(key);
+        step.done.rows += 1;
+        let Some(row) = get.call1((&row_key,))?.extract::<Option<Bytes<'_>>>()? else { return Ok(()) };
+        step.done.bytes += row.as_bytes().len();
+        let entries = match encoder {
+            Some(encoder) => {
+                encoder.call_method1(py, intern!(py, "entries"), ([(row_key, row)],))?.extract(py)?
+            }
+            None => vec![row_key],
+        };
+        let special = &mut self.counter.as_mut().expect("it has unlocated keys").special;
+        step.done.keys += entries.len();
+        if self.special.locked.contains(key) {
+            special.locked.extend(entries.iter().cloned());
+        }
+        match self.special.expired_ms.get(key) {
+            Some(expire_ms) if *expire_ms <= self.group_ms => special.expired.extend(entries),
+            Some(_) => special.overdue.extend(entries),
+            None => {}
+        }
+        Ok(())
+    }
+
     fn wall_ms(&mut self, view: &View<'_>) -> PyResult<u64> {
         match self.wall_ms {
             Some(wall_ms) => Ok(wall_ms),
@@ -481,7 +546,7 @@ fn live_streams<'py>(
     scan: &node_scan::NodeScan,
     views: &[View<'py>],
     encoder: Option<&IndexEncoder>,
-) -> PyResult<Vec<Bound<'py, PyIterator>>> {
+) -> PyResult<Vec<Rows>> {
     let Some(py) = views.first().map(Bound::py) else { return Ok(Vec::new()) };
     let prefix = encoder.map_or(DATA, IndexEncoder::prefix);
     let start = if scan.start.is_empty() && encoder.is_some() { FIRST_VALID } else { &scan.start };
@@ -493,6 +558,7 @@ fn live_streams<'py>(
         view.getattr(intern!(py, "rows"))?
             .call_method(intern!(py, "stream"), &bounds, Some(&options))?
             .try_iter()
+            .map(Rows::new)
     };
     views.iter().map(stream).collect()
 }

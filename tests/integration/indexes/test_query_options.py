@@ -130,9 +130,9 @@ def test_snapshot_takes_all_options(table):
     table.delete("!later")
 
 
-def reader_without_rows(request, views, index, guarantee, streams, special_keys):
+def reader_without_rows(request, views, index, guarantee, streams, special_keys, blocks):
     assert special_keys is not None
-    return ScanReader(request, views, index, guarantee, streams, special_keys)
+    return ScanReader(request, views, index, guarantee, streams, special_keys, blocks)
 
 
 def test_counts_and_offsets_skip_expired_rows_without_reading_any(table, monkeypatch, skipping):

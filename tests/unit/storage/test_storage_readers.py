@@ -188,6 +188,7 @@ def test_both_readers_agree_with_sqlite(tmp_path, monkeypatch, seed):
             for module in (chunks, scan_cursor, index_cursor):
                 monkeypatch.setattr(module, "STEP_ROWS", random.choice((1, 5, 128)))
             monkeypatch.setattr(chunks, "STEP_KEYS", random.choice((1, 30, 2_048)))
+            monkeypatch.setattr(chunks, "BLOCK_KEYS", random.choice((1, 4, 256)))
             monkeypatch.setattr(chunks, "STEP_BYTES", random.choice((200, 1 << 18)))
             monkeypatch.setattr(chunks, "SPECIAL_KEYS_MAX", random.choice((2, 100, 100)))
             monkeypatch.setattr("flotta_replica.engine.rocks_views.SLOW_STEP_NS", random.choice((0, 10**9)))

@@ -13,7 +13,7 @@ import enum
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from flotta_native import IndexEncoder
+from flotta_native import BlockCounts, IndexEncoder
 from flotta_replica.api import FrozenView, LiveView
 
 from flotta_storage.cluster.stamps import StampSource
@@ -100,6 +100,11 @@ class ShardView:
     def ledger(self) -> Ledger:
         return self.replica.ledger()
 
+    def block_counts(self) -> tuple[BlockCounts, int]:
+        """With their version of this state."""
+        counts = self.replica.machine.block_counts
+        return counts, counts.version
+
     def with_rows(self, frozen: FrozenView) -> ShardView:
         """A copy that stays valid. Make it and `frozen` while this view is."""
         return _FrozenShardView(self, frozen)
@@ -114,7 +119,7 @@ class ShardView:
 class _FrozenShardView(ShardView):
     """Keeps all that a live view would look up in its replica."""
 
-    __slots__ = ("_kept_catalog", "_kept_ledger", "_owns_all_rows")
+    __slots__ = ("_block_counts", "_kept_catalog", "_kept_ledger", "_owns_all_rows")
     is_live = False
 
     def __init__(self, live: ShardView, frozen: FrozenView) -> None:
@@ -126,6 +131,10 @@ class _FrozenShardView(ShardView):
         self._kept_catalog = live._catalog()
         self._kept_ledger = live.ledger()
         self._owns_all_rows = live.owns_all_rows()
+        self._block_counts = live.block_counts()
+
+    def block_counts(self) -> tuple[BlockCounts, int]:
+        return self._block_counts
 
     def owns_all_rows(self) -> bool:
         return self._owns_all_rows

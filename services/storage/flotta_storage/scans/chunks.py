@@ -9,13 +9,13 @@ Invariant: all steps of a chunk read the states in which it was opened.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Final
 
 from flotta_native import NodeScan, ScanReader
 from flotta_proto.flotta.storage_pb2 import ReadGuarantee, ScanRange
-from flotta_replica.api import FrozenView, View
+from flotta_replica.api import FrozenView, Row, View
 from flotta_replica.merged_keys import KeyRanges
 
 from flotta_storage.core.key_locks import Footprint, first_unreadable
@@ -28,6 +28,8 @@ from flotta_storage.scans.special_keys import SPECIAL_KEYS_MAX, SpecialKeys, lis
 from flotta_storage.views.client_view import KeyFilter
 
 STEP_KEYS: Final = 2_048  # that are counted without their rows; about a millisecond
+BLOCK_KEYS: Final = 256  # a write makes the next count read this many again
+LOCATED_KEYS_MAX: Final = 128  # special keys of a shard; a count by blocks reads the row of each
 
 
 class ChunkRefused(Exception):
@@ -133,18 +135,37 @@ class NativeChunk(Chunk):
             raise ChunkRefused("the shards differ in their table or shard count")
         special_keys = None
         streams = None
+        blocks = None
         if not request.is_plain_page or not views[0].is_live:
             if self._scan.count_only or self._scan.positions_only:
                 special_keys = self._list_special_keys()
-            self.freeze()  # its streams share an iterator between ranges, and pass small gaps at full speed
-            streams = [view.rows.stream_ranges(self._ranges) for view in self.views]
-        self.reader = ScanReader(request, self.views, self._index, guarantee, streams, special_keys)
+            if special_keys is not None and self._counts_blocks(special_keys):
+                blocks = (self._ranges, BLOCK_KEYS)
+            else:
+                self.freeze()  # its streams share an iterator between ranges, and pass small gaps at full speed
+                streams = [view.rows.stream_ranges(self._ranges) for view in self.views]
+        self.reader = ScanReader(request, self.views, self._index, guarantee, streams, special_keys, blocks)
         if self.reader.checks_locks:
             self._first_locks = [self._first_lock(view, view.rows) for view in views]
+            if blocks is not None:
+                self.freeze()  # `blocker` may read several ranges
 
     def step(self, divisor: int = 1) -> float:
         """With `divisor`, it reads only that fraction of a step."""
-        return self.reader.step(self.views, STEP_ROWS, STEP_BYTES, STEP_KEYS, divisor)
+        return self.reader.step(self, STEP_ROWS, STEP_BYTES, STEP_KEYS, divisor)
+
+    def stream_span(self, place: int, low: bytes, high: bytes) -> Iterator[Row]:
+        """For the reader: stored keys of one shard whose number it does not remember."""
+        self.freeze()
+        return self.views[place].rows.stream_ranges(KeyRanges(b"", [b""], low, high, self._scan.reverse))
+
+    def stream_rest(self, place: int, cut: bytes) -> Iterator[Row]:
+        """For the reader: the scan of one shard from this tail on, or all of it."""
+        self.freeze()
+        ranges = self._ranges
+        if cut:
+            ranges = ranges._replace(end=cut) if ranges.reverse else ranges._replace(start=cut)
+        return self.views[place].rows.stream_ranges(ranges)
 
     def overdue_view(self) -> ShardView | None:
         place = self.reader.overdue_shard
@@ -153,10 +174,22 @@ class NativeChunk(Chunk):
     def _locked_entries(self, place: int) -> Sequence[bytes]:
         return self.reader.locked_entries(place)
 
+    def _counts_blocks(self, special_keys: list[SpecialKeys]) -> bool:
+        """Blocks can count if each stored key, but for a few, adds one to the result."""
+        if not self._scan.count_only:
+            return False
+        if self._index is not None:
+            may_repeat_rows = self._index.spec.has_list and len(self._ranges.heads) > 1
+            if may_repeat_rows or self._index.skips_queues:
+                return False
+        return all(len(expired) + len(locked) <= LOCATED_KEYS_MAX for expired, locked in special_keys)
+
     def _list_special_keys(self) -> list[SpecialKeys] | None:
-        """In the order of keys, a row is cheaper to read than to list."""
+        """In the order of keys, a row is cheaper to read than to list, so a list serves only to count blocks."""
         has_index = self._index is not None
-        limit = max(1, SPECIAL_KEYS_MAX // len(self.views)) if has_index else 1
+        limit = max(1, SPECIAL_KEYS_MAX // len(self.views))
+        if not has_index:
+            limit = min(limit, LOCATED_KEYS_MAX) if self._scan.count_only else 1
         listed = []
         for view in self.views:
             if (special := list_special_keys(view, limit, lists_locks=has_index)) is None:

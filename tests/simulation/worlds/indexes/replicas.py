@@ -1,20 +1,23 @@
-"""Compares a replica's index entries with its rows, each time that it has applied log entries or restarted."""
+"""Compares a replica's index entries and counts with its rows, whenever it has applied log entries or restarted."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import lru_cache
 from unittest.mock import patch
 
 from flotta._core import offsets
 from flotta_consensus.api import LogEntry
+from flotta_native import NodeScan
+from flotta_proto.flotta.storage_pb2 import ANY, SCAN_EXTENDED, Operation, ScanPart, ScanRange
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
 from flotta_storage.core.rows import RowHeader, header_of, value_of
 from flotta_storage.indexes import build_commands, builder, index_cursor
 from flotta_storage.indexes.catalog import IndexPhase, ShardIndex
+from flotta_storage.reads.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans import chunks
 
@@ -36,6 +39,7 @@ def small_steps(seed: int) -> Iterator[None]:
         patch.multiple(chunks, STEP_KEYS=rng.choice((2, 100)), SPECIAL_KEYS_MAX=rng.choice((2, 100, 100))),
         patch.object(chunks, "STEP_ROWS", rng.choice((3, chunks.STEP_ROWS))),
         patch.object(chunks, "is_native", rng.choice((chunks.is_native, chunks.is_native, lambda _: False))),
+        patch.object(chunks, "BLOCK_KEYS", rng.choice((1, 2, 5))),
         patch.object(offsets, "SMALL_OFFSET_MAX", 0),  # or the SDK would drop these few rows, and no shard skip any
     ):
         yield
@@ -61,7 +65,10 @@ class ReplicaChecks:
     def _applied(self, node: int, group: int, entries: Sequence[LogEntry]) -> None:
         self._cluster.shard_rules.applied(node, group, entries)
         replica = self._nodes[node].table.of_group(group)
-        if replica is None or (group, replica.machine.applied_index()) in self._checked:
+        if replica is None:
+            return
+        self._check_count(replica)
+        if (group, replica.machine.applied_index()) in self._checked:
             return
         self._checked.add((group, replica.machine.applied_index()))
         view = replica.machine.view()
@@ -79,6 +86,31 @@ class ReplicaChecks:
             self._cluster.world.transcript.count("indexes_recomputed")
         if stored:
             raise _violation(replica, f"entries without a row or an index: {sorted(stored)}")
+
+    def _check_count(self, replica: Replica) -> None:
+        """Counts the rows or an index, in turn. So every kind of change meets remembered blocks, on followers too."""
+        view = open_view(replica, 0, passes_locks=True)
+        if isinstance(view, Closed) or not view.owns_all_rows():
+            return
+        specs = [None, *(index.spec for index in replica.indexes().indexes if index.phase is not IndexPhase.FILLING)]
+        spec = specs[view.revision % len(specs)]
+        rows = replica.machine.freeze()
+        with closing(rows):
+            live = [(key[1:], row) for key, row in rows.scan(b"d", b"e") if not header_of(row).expired(view.group_ms)]
+        scan = ScanRange(count_only=True, rows_max=10_000)
+        expected = len(live)
+        if spec is not None:
+            scan.index_id = spec.id
+            expected = sum(values is not None for row in live for values in _indexed(spec.name, *row).values())
+        request = NodeScan.of(Operation(kind=SCAN_EXTENDED, scan=scan).SerializeToString())
+        assert request is not None
+        with closing(chunks.NativeChunk(request, [view], ANY)) as chunk:
+            while not chunk.reader.ended:
+                chunk.step()
+            counted = ScanPart.FromString(chunk.reader.serialised()).count
+        if counted != expected:
+            raise _violation(replica, f"a count of {spec.name if spec else 'the rows'} is {counted}, not {expected}")
+        self._cluster.world.transcript.count("counts_compared")
 
     def _check_verified(self, replica: Replica, index: ShardIndex, rows: dict[bytes, bytes]) -> None:
         """Loads and merges start another verification, but bring no duplicates here. Loaded rows may be invalid."""

@@ -1,0 +1,237 @@
+//! `BlockCounter`: counts the key ranges of one shard a block at a time, and reads only the blocks that the replica
+//! does not remember. If the count has to end early, `ScanReader` continues key by key from a *cut*.
+//!
+//! Invariant: the range that is furthest behind, by its tail, advances next. So a cut at its position falls into the
+//! last part that each other range has counted, and only those parts have to be counted again.
+
+use super::block_counts::BlockCounts;
+use super::row_streams::{spans_of, successor, Ranges, Rows};
+use crate::kv::block_counts::Span;
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A seek takes about as long as this many steps to the next key.
+pub const SEEK_KEYS: usize = 8;
+
+/// The stored keys of the rows that a count has to treat specially.
+#[derive(Default)]
+pub struct SpecialEntries {
+    pub expired: BTreeSet<Vec<u8>>,
+    /// Expired by the clock alone.
+    pub overdue: BTreeSet<Vec<u8>>,
+    pub locked: BTreeSet<Vec<u8>>,
+}
+
+struct CountedRange {
+    stem: Vec<u8>,
+    whole: Span,
+    unread: Span,
+    /// With the number of its live rows.
+    last_part: Option<(Span, usize)>,
+}
+
+/// An open stream of all keys from the first range to the last.
+struct KeyCursor {
+    rows: Rows,
+    /// There is no key between this bound and `next`.
+    from: Vec<u8>,
+    next: Option<Py<PyBytes>>,
+}
+
+pub struct BlockCounter {
+    blocks: Py<BlockCounts>,
+    version: u64,
+    _watch: Arc<()>,
+    block_keys: usize,
+    reverse: bool,
+    ranges: Vec<CountedRange>,
+    /// The ranges with unread keys, sorted so that the last is furthest behind.
+    queue: Vec<usize>,
+    cursor: Option<KeyCursor>,
+    pub special: SpecialEntries,
+    pub count: usize,
+    /// The locked entries in the counted parts.
+    pub locked: Vec<Vec<u8>>,
+    /// The tail at which the count ends early. Empty: at its start.
+    pub cut: Option<Vec<u8>>,
+}
+
+impl BlockCounter {
+    /// `view`: a `ShardView`.
+    pub fn new(view: &Bound<'_, PyAny>, ranges: &Ranges<'_>, block_keys: usize) -> PyResult<Self> {
+        let py = view.py();
+        let (blocks, version): (Py<BlockCounts>, u64) =
+            view.call_method0(intern!(py, "block_counts"))?.extract()?;
+        let watch = blocks.borrow(py).0.watch_writes();
+        let (.., reverse) = *ranges;
+        let range_of =
+            |(stem, whole): (_, Span)| CountedRange { stem, unread: whole.clone(), whole, last_part: None };
+        let ranges: Vec<_> = spans_of(b"", ranges).into_iter().map(range_of).collect();
+        Ok(BlockCounter {
+            blocks,
+            version,
+            _watch: watch,
+            block_keys,
+            reverse,
+            queue: (0..ranges.len()).rev().collect(),
+            ranges,
+            cursor: None,
+            special: SpecialEntries::default(),
+            count: 0,
+            locked: Vec::new(),
+            cut: None,
+        })
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Counts one part of a range, and returns the work in keys. `open` returns a stream of a span.
+    pub fn advance(
+        &mut self,
+        py: Python<'_>,
+        rows_max: usize,
+        open: impl Fn(&Span) -> PyResult<Rows>,
+    ) -> PyResult<usize> {
+        let Some(&place) = self.queue.last() else { return Ok(0) };
+        // The rows before a cut were counted once already, so they fit.
+        let room = if self.cut.is_some() { usize::MAX } else { rows_max - self.count };
+        if room == 0 {
+            self.end_early();
+            return Ok(1);
+        }
+        let (mut part, known) =
+            self.blocks.borrow(py).0.first_part(&self.ranges[place].unread, self.reverse, self.version);
+        let mut work = 1;
+        let keys = match known.filter(|keys| *keys <= room) {
+            Some(keys) => keys,
+            None => {
+                let keys = self.read(py, &mut part, room.min(self.block_keys), open)?;
+                let whole = &self.ranges[place].whole;
+                self.blocks.borrow_mut(py).0.learn(&part, keys, self.version, whole, self.block_keys);
+                work = keys + SEEK_KEYS;
+                keys
+            }
+        };
+        if self.special.overdue.range::<[u8], _>(part.bounds()).next().is_some() {
+            self.end_early();
+        } else {
+            self.add(place, part, keys);
+        }
+        Ok(work)
+    }
+
+    /// Cuts the count at the position of the range that is furthest behind. It may still need to `advance` up to there.
+    pub fn end_early(&mut self) {
+        let Some(&behind) = self.queue.last().filter(|_| self.cut.is_none()) else { return };
+        let reverse = self.reverse;
+        let has_begun = self.ranges[behind].last_part.is_some();
+        let cut = if has_begun { self.position(behind).to_vec() } else { Vec::new() };
+        self.queue.clear();
+        for (place, range) in self.ranges.iter_mut().enumerate().rev() {
+            let bound = [&range.stem[..], &cut].concat();
+            let Some((part, rows)) = range.last_part.take() else { continue };
+            if has_begun && part.far(reverse) == bound {
+                continue;
+            }
+            self.count -= rows;
+            range.unread = part;
+            range.unread.set_far(&bound, reverse);
+            if has_begun && !range.unread.is_empty() {
+                self.queue.push(place);
+            }
+        }
+        self.cut = Some(cut);
+    }
+
+    fn add(&mut self, place: usize, part: Span, keys: usize) {
+        let rows = keys.saturating_sub(self.special.expired.range::<[u8], _>(part.bounds()).count());
+        self.count += rows;
+        self.locked.extend(self.special.locked.range::<[u8], _>(part.bounds()).cloned());
+        let range = &mut self.ranges[place];
+        range.unread.set_near(part.far(self.reverse), self.reverse);
+        range.last_part = Some((part, rows));
+        self.queue.pop();
+        if !range.unread.is_empty() {
+            let is_ahead = |other: &usize| {
+                let has_begun = self.ranges[*other].last_part.is_some();
+                has_begun && (self.position(*other) > self.position(place)) != self.reverse
+            };
+            self.queue.insert(self.queue.partition_point(is_ahead), place);
+        }
+    }
+
+    /// The tail that a range has reached, if it has begun and not ended.
+    fn position(&self, place: usize) -> &[u8] {
+        let range = &self.ranges[place];
+        &range.unread.near(self.reverse)[range.stem.len()..]
+    }
+
+    /// Counts the keys of `part`, which is shortened if it has more than `keys_max`.
+    fn read(
+        &mut self,
+        py: Python<'_>,
+        part: &mut Span,
+        keys_max: usize,
+        open: impl Fn(&Span) -> PyResult<Rows>,
+    ) -> PyResult<usize> {
+        let reverse = self.reverse;
+        let mut cursor = self.cursor_at(py, part, open)?;
+        let space_bytes = cursor.rows.space_bytes(py);
+        let mut count = 0;
+        while let Some(stored) = &cursor.next {
+            let key = &stored.as_bytes(py)[space_bytes..];
+            if !part.contains(key) {
+                break;
+            }
+            if count == keys_max {
+                part.set_far(&if reverse { successor(key) } else { key.to_vec() }, reverse);
+                break;
+            }
+            count += 1;
+            cursor.next = cursor.rows.next_key(py, 1)?.map(Bound::unbind);
+        }
+        cursor.rows.pause(py);
+        part.far(reverse).clone_into(&mut cursor.from);
+        self.cursor = Some(cursor);
+        Ok(count)
+    }
+
+    /// Seeks only if the last read has not shown the part's first key, or each range would pass the same tombstones.
+    fn cursor_at(
+        &mut self,
+        py: Python<'_>,
+        part: &Span,
+        open: impl Fn(&Span) -> PyResult<Rows>,
+    ) -> PyResult<KeyCursor> {
+        let reverse = self.reverse;
+        let near = part.near(reverse);
+        let mut rows = match self.cursor.take() {
+            Some(cursor) if cursor.stands_at(py, near, reverse) => return Ok(cursor),
+            Some(cursor) if cursor.rows.restart(py, near) => cursor.rows,
+            _ => {
+                let mut rest = self.ranges.last().expect("the part is of a range").whole.clone();
+                rest.set_near(near, reverse);
+                open(&rest)?
+            }
+        };
+        let next = rows.next_key(py, 1)?.map(Bound::unbind);
+        Ok(KeyCursor { rows, from: near.to_vec(), next })
+    }
+}
+
+impl KeyCursor {
+    /// Whether `next` is the first key after this bound.
+    fn stands_at(&self, py: Python<'_>, bound: &[u8], reverse: bool) -> bool {
+        let next = self.next.as_ref().map(|stored| &stored.as_bytes(py)[self.rows.space_bytes(py)..]);
+        if reverse {
+            bound <= &self.from[..] && next.is_none_or(|key| key < bound)
+        } else {
+            bound >= &self.from[..] && next.is_none_or(|key| key >= bound)
+        }
+    }
+}

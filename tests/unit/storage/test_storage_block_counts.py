@@ -1,0 +1,228 @@
+"""Counts by block agree with the rows after every kind of change, read only what has changed, and bound their memory.
+
+The simulator of indexes makes the same comparison on each replica, through splits and merges too.
+"""
+
+import os
+from collections import deque
+from contextlib import closing
+from random import Random
+from unittest.mock import patch
+
+import pytest
+from flotta_proto.flotta.storage_pb2 import SCAN_EXTENDED, ScanPart, ScanRange
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.small_engine import SmallEngine
+from flotta_storage.core.keys import DATA_PREFIX
+from flotta_storage.deletion.clear_command import clear_payload
+from flotta_storage.indexes.build_commands import define_payload
+from flotta_storage.reads.read_gate import open_view
+from flotta_storage.scans import chunks
+
+from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of
+
+pytestmark = pytest.mark.slow
+
+SEEDS = int(os.environ.get("READERS_SEEDS", "3"))
+FIELDS = "abcdefgh"
+HEADS = [b"s:%c#" % letter for letter in FIELDS.encode()]
+KEYS = [f"k{number}" for number in range(90)]
+ROWS = 3_000
+
+
+def draw_count(random):
+    scan = ScanRange(count_only=True, reverse=random.random() < 0.5, rows_max=random.choice((1, 7, 25, 999, 999)))
+    shape = random.choice(("keys", "range", "heads"))
+    bounds = HEADS if shape == "range" else [key.encode() for key in KEYS]
+    scan.start = random.choice((b"", b"", random.choice(bounds)))
+    scan.end = random.choice((b"", b"", random.choice(bounds)))
+    scan.index_id = 0 if shape == "keys" else PLAIN.id
+    if shape == "heads":
+        scan.heads.extend(sorted(random.sample(HEADS, random.randint(1, 6))))
+    return scan
+
+
+def finish(chunk, between_steps=lambda: None):
+    """The count, its rest and the locks that it waits for. None: a row is overdue."""
+    with closing(chunk):
+        chunk.step()
+        while not chunk.reader.ended:
+            chunk.freeze()
+            between_steps()
+            chunk.step()
+        if chunk.overdue_view() is not None:
+            return None
+        part = ScanPart.FromString(chunk.reader.serialised())
+        blocker = chunk.blocker()
+        return part.count, part.rest, blocker and blocker[1]
+
+
+def count_rows(scan, view):
+    with patch.object(chunks, "is_native", return_value=False):
+        return finish(chunk_of(SCAN_EXTENDED, scan, [view]))
+
+
+def install_snapshot(shard, source):
+    sink = shard.machine.restore()
+    with closing(source.machine.snapshot()) as snapshot:
+        for piece in snapshot.chunks(1 << 20):
+            sink.write(piece)
+    sink.commit(source.machine.applied_index(), source.machine.applied_term(), source.machine.members())
+    shard.log = list(source.log)
+
+
+def change_rows(shard, random):
+    """Yields after each change."""
+    ahead = Shard()
+    for _ in shard.churn(random, 10**9):
+        yield
+        rows = {key: random.choice(FIELDS) for key in random.sample(KEYS[12:], 6)}
+        action = random.randrange(60)
+        if action < 20:
+            shard.load(**rows)
+        elif action < 40:
+            shard.put(*rows.popitem(), ttl_ms=random.choice((0, 9)))
+        elif action == 40:
+            ahead.do(*shard.log[len(ahead.log) :])
+            ahead.load(**rows)
+            install_snapshot(shard, ahead)
+        elif action == 41:
+            shard.do(define_payload(len(shard.log), []))
+            shard.load(**rows)
+            shard.do(define_payload(len(shard.log), [PLAIN]))
+            shard.build(rows_max=40)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_counts_agree_with_rows(tmp_path, monkeypatch, seed):
+    random = Random(seed)
+    with closing(RocksEngine(tmp_path / "db")) as engine:
+        shard = Shard(PLAIN, [engine, SmallEngine(engine), None][seed % 3])
+        changes = change_rows(shard, random)
+        snapshots = deque()
+        for _ in range(800):
+            monkeypatch.setattr(chunks, "BLOCK_KEYS", random.choice((1, 3, 8)))
+            monkeypatch.setattr(chunks, "STEP_KEYS", random.choice((30, 2_048, 2_048)))
+            if random.random() < 0.3:
+                next(changes)
+            view = open_view(shard.replica, 1, lambda _: shard.now_ms + 3)
+            view.wall_ms()
+            if random.random() < 0.1:
+                snapshots.append(view.with_rows(shard.machine.freeze()))
+            if len(snapshots) > 3:
+                snapshots.popleft().rows.close()
+            view = random.choice([view] * 9 + list(snapshots))
+            scan = draw_count(random)
+            expected = count_rows(scan, view)
+            assert finish(chunk_of(SCAN_EXTENDED, scan, [view]), changes.__next__) == expected, scan
+        for snapshot in snapshots:
+            snapshot.rows.close()
+
+
+@pytest.fixture
+def filled():
+    shard = Shard(PLAIN)
+    shard.load(**{f"k{number:04}": FIELDS[number % 3] for number in range(ROWS)})
+    return shard
+
+
+@pytest.fixture
+def read_keys(monkeypatch):
+    """The keys of rows and entries that counts have read."""
+    keys = []
+
+    def noting(stream):
+        return lambda *arguments: (keys.append(row[0]) or row for row in stream(*arguments))
+
+    for name in ("stream_span", "stream_rest"):
+        monkeypatch.setattr(chunks.NativeChunk, name, noting(getattr(chunks.NativeChunk, name)))
+    return keys
+
+
+def open_count(shard, **fields):
+    scan = {"index_id": PLAIN.id, "count_only": True, "rows_max": 9_999} | fields
+    return chunk_of(SCAN_EXTENDED, scan, [open_view(shard.replica, 1)])
+
+
+def count(shard, **fields):
+    return finish(open_count(shard, **fields))[0]
+
+
+@pytest.mark.parametrize("fields", [{}, {"index_id": 0}, {"reverse": True}, {"heads": HEADS}], ids=str)
+def test_count_reads_only_the_changed_block(filled, read_keys, fields):
+    assert count(filled, **fields) == ROWS <= len(read_keys)
+    read_keys.clear()
+    assert count(filled, **fields) == ROWS
+    assert not read_keys
+    filled.put("k1500+", "b")
+    assert count(filled, **fields) == ROWS + 1
+    assert 0 < len(read_keys) <= chunks.BLOCK_KEYS + 2
+
+
+def test_expired_and_locked_rows_leave_the_blocks_in_use(filled, read_keys):
+    filled.put("brief", "a", ttl_ms=5)
+    assert count(filled, heads=HEADS[:2]) == 2_001
+    read_keys.clear()
+    filled.now_ms += 5
+    filled.prepare(k0002="d")
+    assert finish(open_count(filled, heads=HEADS[:2])) == (2_000, b"", None)
+    filled.prepare(k0001="d")
+    assert finish(open_count(filled, heads=HEADS[:2]))[2].reads == {b"k0001"}
+    assert not read_keys
+
+
+def test_long_count_remembers_blocks_beside_writes(filled, read_keys, monkeypatch):
+    monkeypatch.setattr(chunks, "STEP_KEYS", 1)
+    assert finish(open_count(filled), lambda: filled.put("last", "z"))[0] == ROWS
+    read_keys.clear()
+    assert count(filled) == ROWS + 1
+    assert len(read_keys) <= chunks.BLOCK_KEYS
+
+
+def test_count_remembers_nothing_after_more_writes_than_it_can_track(filled):
+    chunk = open_count(filled)
+    chunk.freeze()
+    filled.load(**{f"k{number:04}+": "b" for number in range(ROWS)})
+    assert filled.machine.block_counts.memory_bytes <= 256 << 10
+    assert finish(chunk)[0] == ROWS
+    assert count(filled) == 2 * ROWS
+
+
+def test_cleared_range_is_forgotten():
+    shard = Shard()
+    shard.load(**{f"k{number:04}": "a" for number in range(ROWS)})
+    assert count(shard, index_id=0, end=b"k15") == 1_500
+    under_way = open_count(shard, index_id=0)
+    under_way.freeze()
+    shard.do(clear_payload(shard.now_ms, 1, b"k01", b"k29"))
+    assert shard.machine.range_changes == 1
+    assert finish(under_way)[0] == ROWS
+    assert count(shard, index_id=0) == len(list(shard.machine.view().scan(DATA_PREFIX, b"e"))) == 200
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("steps", [0, 2, 7])
+def test_stopped_count_continues_at_its_rest(filled, monkeypatch, reverse, steps):
+    monkeypatch.setattr(chunks, "STEP_KEYS", 9)
+    chunk = open_count(filled, heads=HEADS[:3], reverse=reverse)
+    for _ in range(steps):
+        chunk.step()
+    counted, rest, _ = finish(chunk, chunk.reader.stop)
+    assert 0 < counted < ROWS
+    assert counted + count(filled, heads=HEADS[:3], **{"end" if reverse else "start": rest}) == ROWS
+
+
+def test_moving_bound_leaves_no_trail_of_small_blocks(filled):
+    for number in range(1, 600):
+        assert count(filled, index_id=0, end=b"k%04d" % number) == number
+    assert filled.machine.block_counts.memory_bytes < 500
+
+
+def test_memory_is_bounded_and_large_blocks_stay(filled, read_keys):
+    assert count(filled, heads=HEADS) == ROWS
+    for batch in range(10):
+        assert count(filled, heads=[b"s:z%d%0200d#" % (batch, at) for at in range(1_000)]) == 0
+    assert 1 << 20 < filled.machine.block_counts.memory_bytes <= 2 << 20
+    read_keys.clear()
+    assert count(filled, heads=HEADS) == ROWS
+    assert not read_keys
