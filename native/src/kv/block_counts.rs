@@ -34,7 +34,7 @@ impl Span {
         &self.low[..] <= key && key < &self.high[..]
     }
 
-    pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         (Included(&self.low), Excluded(&self.high))
     }
 

@@ -1,5 +1,5 @@
-//! `BlockCounter`: counts the key ranges of one shard a block at a time, and reads only the blocks that the replica
-//! does not remember. If the count has to end early, `ScanReader` continues key by key from a *cut*.
+//! `BlockCounter`: counts the stored keys in the ranges of one shard a block at a time, and reads only the blocks
+//! that the replica does not remember. If it has to end early, `ScanReader` continues key by key from a *cut*.
 //!
 //! Invariant: the range that is furthest behind, by its tail, advances next. So a cut at its position falls into the
 //! last part that each other range has counted, and only those parts have to be counted again.
@@ -10,26 +10,16 @@ use crate::kv::block_counts::Span;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A seek takes about as long as this many steps to the next key.
 pub const SEEK_KEYS: usize = 8;
 
-/// The stored keys of the rows that a count has to treat specially.
-#[derive(Default)]
-pub struct SpecialEntries {
-    pub expired: BTreeSet<Vec<u8>>,
-    /// Expired by the clock alone.
-    pub overdue: BTreeSet<Vec<u8>>,
-    pub locked: BTreeSet<Vec<u8>>,
-}
-
 struct CountedRange {
     stem: Vec<u8>,
     whole: Span,
     unread: Span,
-    /// With the number of its live rows.
+    /// With the number of its keys.
     last_part: Option<(Span, usize)>,
 }
 
@@ -45,16 +35,13 @@ pub struct BlockCounter {
     blocks: Py<BlockCounts>,
     version: u64,
     _watch: Arc<()>,
-    block_keys: usize,
+    pub block_keys: usize,
     reverse: bool,
     ranges: Vec<CountedRange>,
     /// The ranges with unread keys, sorted so that the last is furthest behind.
     queue: Vec<usize>,
     cursor: Option<KeyCursor>,
-    pub special: SpecialEntries,
     pub count: usize,
-    /// The locked entries in the counted parts.
-    pub locked: Vec<Vec<u8>>,
     /// The tail at which the count ends early. Empty: at its start.
     pub cut: Option<Vec<u8>>,
 }
@@ -79,9 +66,7 @@ impl BlockCounter {
             queue: (0..ranges.len()).rev().collect(),
             ranges,
             cursor: None,
-            special: SpecialEntries::default(),
             count: 0,
-            locked: Vec::new(),
             cut: None,
         })
     }
@@ -117,11 +102,7 @@ impl BlockCounter {
                 keys
             }
         };
-        if self.special.overdue.range::<[u8], _>(part.bounds()).next().is_some() {
-            self.end_early();
-        } else {
-            self.add(place, part, keys);
-        }
+        self.add(place, part, keys);
         Ok(work)
     }
 
@@ -134,11 +115,11 @@ impl BlockCounter {
         self.queue.clear();
         for (place, range) in self.ranges.iter_mut().enumerate().rev() {
             let bound = [&range.stem[..], &cut].concat();
-            let Some((part, rows)) = range.last_part.take() else { continue };
+            let Some((part, keys)) = range.last_part.take() else { continue };
             if has_begun && part.far(reverse) == bound {
                 continue;
             }
-            self.count -= rows;
+            self.count -= keys;
             range.unread = part;
             range.unread.set_far(&bound, reverse);
             if has_begun && !range.unread.is_empty() {
@@ -148,13 +129,25 @@ impl BlockCounter {
         self.cut = Some(cut);
     }
 
+    /// Leaves all keys to the reader. Call it when the counter is done.
+    pub fn discard(&mut self) {
+        self.count = 0;
+        self.cut = Some(Vec::new());
+    }
+
+    /// Whether `count` includes this stored key.
+    pub fn covers(&self, key: &[u8]) -> bool {
+        let is_before = |bound: &[u8]| (key < bound) != self.reverse;
+        let place = self.ranges.partition_point(|range| !is_before(range.whole.far(self.reverse)));
+        let range = self.ranges.get(place).filter(|range| range.whole.contains(key));
+        range.is_some_and(|range| is_before(range.unread.near(self.reverse)))
+    }
+
     fn add(&mut self, place: usize, part: Span, keys: usize) {
-        let rows = keys.saturating_sub(self.special.expired.range::<[u8], _>(part.bounds()).count());
-        self.count += rows;
-        self.locked.extend(self.special.locked.range::<[u8], _>(part.bounds()).cloned());
+        self.count += keys;
         let range = &mut self.ranges[place];
         range.unread.set_near(part.far(self.reverse), self.reverse);
-        range.last_part = Some((part, rows));
+        range.last_part = Some((part, keys));
         self.queue.pop();
         if !range.unread.is_empty() {
             let is_ahead = |other: &usize| {

@@ -98,6 +98,8 @@ pub struct RowStream {
     /// The ranges that are read when the next key is needed, from the last to the first.
     to_read: Vec<usize>,
     last_tail: Option<Vec<u8>>,
+    /// The keys that were dropped because they have that tail too.
+    duplicates: usize,
     space: Vec<u8>,
     reverse: bool,
     slow_ns: u128,
@@ -145,6 +147,7 @@ impl RowStream {
             ranges,
             queue: Vec::new(),
             last_tail: None,
+            duplicates: 0,
             space: space.to_vec(),
             reverse,
             slow_ns: slow_ns.into(),
@@ -216,6 +219,7 @@ impl RowStream {
                 tail.clone_into(self.last_tail.get_or_insert_default());
                 return Ok(Some(key));
             }
+            self.duplicates += 1;
         }
     }
 
@@ -370,6 +374,12 @@ impl Rows {
             Rows::Other(_, value) => Ok(value.take().expect("a key was returned").into_bound(key.py())),
             Rows::Empty => unreachable!("no key was returned"),
         }
+    }
+
+    /// The number of keys that a merge has read and dropped since the last call.
+    pub fn take_duplicates(&self, py: Python<'_>) -> usize {
+        let Rows::Stream(stream) = self else { return 0 };
+        std::mem::take(&mut stream.borrow_mut(py).duplicates)
     }
 
     /// Lets the rows of a single range begin again at this bound. False: they cannot, and are unchanged.

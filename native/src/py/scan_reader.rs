@@ -26,6 +26,9 @@ use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyBytes, PyIterator, PyList};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+/// Reading a block of keys takes about as long as looking up this many rows, or copying this many bytes of them.
+const BLOCK_ROWS: usize = 16;
+const BLOCK_BYTES: usize = 64 << 10;
 /// The positions of invalid rows sort before this.
 const FIRST_VALID: &[u8] = b"-";
 const POSITIONS_END: &[u8] = b"\xff";
@@ -52,8 +55,9 @@ impl SpecialKeys {
 struct Shard {
     /// Counts first, and leaves the rest to `rows`.
     counter: Option<Box<BlockCounter>>,
-    /// The special keys whose entries `counter` has yet to get.
+    /// The special keys by which the counter's result has yet to be corrected.
     unlocated: Vec<Vec<u8>>,
+    located_bytes: usize,
     rows: Rows,
     space_bytes: usize,
     has_begun: bool,
@@ -195,6 +199,7 @@ impl ScanReader {
             let counter = blocks.as_ref().map(|(ranges, keys)| BlockCounter::new(view, ranges, *keys));
             shards.push(Shard {
                 unlocated: if counter.is_some() { special.sorted() } else { Vec::new() },
+                located_bytes: 0,
                 counter: counter.transpose()?.map(Box::new),
                 space_bytes: rows.space_bytes(py),
                 rows,
@@ -308,23 +313,25 @@ impl ScanReader {
         step: &mut Step,
     ) -> PyResult<()> {
         let py = chunk.py();
-        while let Some(&place) = self.to_read.last().filter(|_| !step.is_over()) {
+        while let Some(&place) = self.to_read.last().filter(|_| !step.is_over() && !self.ended) {
             let shard = &mut self.shards[place];
-            if let Some(key) = shard.unlocated.pop() {
-                shard.locate(&views[place], self.encoder.as_ref(), &key, step)?;
-                continue;
-            }
             let Some(counter) = &mut shard.counter else { break };
             let open = |span: &Span| {
                 let stream =
                     chunk.call_method1(intern!(py, "stream_span"), (place, &span.low, &span.high))?;
                 Ok(Rows::new(stream.try_iter()?))
             };
-            step.done.keys += counter.advance(py, self.room.rows, open)?;
-            let Some(counter) = shard.counter.take_if(|counter| counter.is_done()) else { continue };
+            if !counter.is_done() {
+                step.done.keys += counter.advance(py, self.room.rows, open)?;
+                continue;
+            }
+            if let Some(key) = shard.unlocated.pop() {
+                self.correct_count(place, &views[place], &key, step)?;
+                continue;
+            }
+            let counter = shard.counter.take().expect("it is done");
             self.room.rows -= counter.count;
             self.taken.count += counter.count;
-            shard.locked = counter.locked;
             if let Some(cut) = counter.cut {
                 shard.rows =
                     Rows::new(chunk.call_method1(intern!(py, "stream_rest"), (place, cut))?.try_iter()?);
@@ -332,6 +339,51 @@ impl ScanReader {
             } else {
                 self.to_read.pop();
             }
+        }
+        Ok(())
+    }
+
+    /// Corrects a count of blocks by one special key. Only its row shows where its entries are, so the count is
+    /// discarded if it is cheaper to read all counted keys than these rows.
+    fn correct_count(&mut self, place: usize, view: &View<'_>, key: &[u8], step: &mut Step) -> PyResult<()> {
+        let py = view.py();
+        let shard = &mut self.shards[place];
+        let counter = shard.counter.as_mut().expect("the shard has unlocated keys");
+        let row_key = data_key(key);
+        if self.encoder.is_none() && !counter.covers(&row_key) {
+            return Ok(());
+        }
+        let cost_in_blocks = 1 + shard.unlocated.len() / BLOCK_ROWS + shard.located_bytes / BLOCK_BYTES;
+        if counter.count < cost_in_blocks * counter.block_keys {
+            counter.discard();
+            shard.unlocated.clear();
+            return Ok(());
+        }
+        step.done.rows += 1;
+        let row = view.getattr(intern!(py, "rows"))?.call_method1(intern!(py, "get"), (&row_key,))?;
+        let Some(row) = row.extract::<Option<Bytes<'_>>>()? else { return Ok(()) };
+        step.done.bytes += row.as_bytes().len();
+        shard.located_bytes += row.as_bytes().len();
+        let mut entries = match &self.encoder {
+            Some(encoder) => {
+                encoder.call_method1(py, intern!(py, "entries"), ([(row_key, row)],))?.extract(py)?
+            }
+            None => vec![row_key],
+        };
+        step.done.keys += entries.len();
+        entries.retain(|entry| counter.covers(entry));
+        match shard.special.expired_ms.get(key) {
+            Some(expire_ms) if *expire_ms <= shard.group_ms => {
+                counter.count = counter.count.saturating_sub(entries.len());
+            }
+            Some(_) if !entries.is_empty() => {
+                self.overdue_shard = Some(place);
+                self.ended = true;
+            }
+            _ => {}
+        }
+        if shard.special.locked.contains(key) {
+            shard.locked.extend(entries);
         }
         Ok(())
     }
@@ -348,6 +400,9 @@ impl ScanReader {
         step.done.keys += if shard.has_begun { 1 } else { SEEK_KEYS * self.ranges };
         shard.has_begun = true;
         let Some(stored) = shard.rows.next_key(py, wanted)? else { return Ok(None) };
+        if self.ranges > 1 {
+            step.done.keys += shard.rows.take_duplicates(py);
+        }
         let prefix = self.encoder.as_ref().map_or(DATA, |encoder| encoder.get().prefix());
         let with_head = &stored.as_bytes()[shard.space_bytes + prefix.len()..];
         let position = with_head.splitn(self.head_parts + 1, |byte| *byte == b'#').last().unwrap_or_default();
@@ -500,39 +555,6 @@ impl ScanReader {
 }
 
 impl Shard {
-    /// Gives the counter the entries of a special key. Only its row shows where they are.
-    fn locate(
-        &mut self,
-        view: &View<'_>,
-        encoder: Option<&Py<IndexEncoder>>,
-        key: &[u8],
-        step: &mut Step,
-    ) -> PyResult<()> {
-        let py = view.py();
-        let get = view.getattr(intern!(py, "rows"))?.getattr(intern!(py, "get"))?;
-        let row_key = data_key(key);
-        step.done.rows += 1;
-        let Some(row) = get.call1((&row_key,))?.extract::<Option<Bytes<'_>>>()? else { return Ok(()) };
-        step.done.bytes += row.as_bytes().len();
-        let entries = match encoder {
-            Some(encoder) => {
-                encoder.call_method1(py, intern!(py, "entries"), ([(row_key, row)],))?.extract(py)?
-            }
-            None => vec![row_key],
-        };
-        let special = &mut self.counter.as_mut().expect("it has unlocated keys").special;
-        step.done.keys += entries.len();
-        if self.special.locked.contains(key) {
-            special.locked.extend(entries.iter().cloned());
-        }
-        match self.special.expired_ms.get(key) {
-            Some(expire_ms) if *expire_ms <= self.group_ms => special.expired.extend(entries),
-            Some(_) => special.overdue.extend(entries),
-            None => {}
-        }
-        Ok(())
-    }
-
     fn wall_ms(&mut self, view: &View<'_>) -> PyResult<u64> {
         match self.wall_ms {
             Some(wall_ms) => Ok(wall_ms),

@@ -16,6 +16,7 @@ from flotta_replica.engine.small_engine import SmallEngine
 from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.indexes.build_commands import define_payload
+from flotta_storage.indexes.catalog import SecondRules
 from flotta_storage.reads.read_gate import open_view
 from flotta_storage.scans import chunks
 
@@ -169,6 +170,27 @@ def test_expired_and_locked_rows_leave_the_blocks_in_use(filled, read_keys):
     filled.prepare(k0001="d")
     assert finish(open_count(filled, heads=HEADS[:2]))[2].reads == {b"k0001"}
     assert not read_keys
+
+
+@pytest.mark.parametrize("fields", [{"heads": HEADS[3:4]}, {"index_id": 0, "start": b"s"}], ids=str)
+def test_small_count_reads_no_expired_rows(filled, fields):
+    for number in range(100):
+        filled.put(f"brief-{number}", "a", ttl_ms=1)
+    filled.now_ms += 1
+    filled.put("small", "d")
+    chunk = open_count(filled, **fields)
+    with patch("flotta_sim.engine.SimView.get", side_effect=AssertionError):
+        chunk.freeze()
+        assert finish(chunk)[0] == 1
+
+
+def test_duplicate_entries_count_against_a_step(tmp_path):
+    with closing(RocksEngine(tmp_path / "db")) as engine:
+        shard = Shard(PLAIN._replace(rules=SecondRules(list_at=0)), engine)
+        shard.load(**{f"k{number}": list(FIELDS) for number in range(1_000)})
+        pauses = []
+        assert finish(open_count(shard, heads=HEADS), lambda: pauses.append(1))[0] == 1_000
+        assert len(pauses) >= 1_000 * len(FIELDS) // chunks.STEP_KEYS
 
 
 def test_long_count_remembers_blocks_beside_writes(filled, read_keys, monkeypatch):

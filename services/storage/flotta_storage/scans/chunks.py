@@ -29,7 +29,7 @@ from flotta_storage.views.client_view import KeyFilter
 
 STEP_KEYS: Final = 2_048  # that are counted without their rows; about a millisecond
 BLOCK_KEYS: Final = 256  # a write makes the next count read this many again
-LOCATED_KEYS_MAX: Final = 128  # special keys of a shard; a count by blocks reads the row of each
+EXPIRED_KEYS_MAX: Final = 128  # of a shard, for a count in the order of keys
 
 
 class ChunkRefused(Exception):
@@ -139,7 +139,7 @@ class NativeChunk(Chunk):
         if not request.is_plain_page or not views[0].is_live:
             if self._scan.count_only or self._scan.positions_only:
                 special_keys = self._list_special_keys()
-            if special_keys is not None and self._counts_blocks(special_keys):
+            if special_keys is not None and self._counts_blocks():
                 blocks = (self._ranges, BLOCK_KEYS)
             else:
                 self.freeze()  # its streams share an iterator between ranges, and pass small gaps at full speed
@@ -174,22 +174,21 @@ class NativeChunk(Chunk):
     def _locked_entries(self, place: int) -> Sequence[bytes]:
         return self.reader.locked_entries(place)
 
-    def _counts_blocks(self, special_keys: list[SpecialKeys]) -> bool:
-        """Blocks can count if each stored key, but for a few, adds one to the result."""
-        if not self._scan.count_only:
+    def _counts_blocks(self) -> bool:
+        """Blocks can count if each stored key, but for the special ones, adds one to the result."""
+        index = self._index
+        if index is not None and (index.skips_queues or (index.spec.has_list and len(self._ranges.heads) > 1)):
             return False
-        if self._index is not None:
-            may_repeat_rows = self._index.spec.has_list and len(self._ranges.heads) > 1
-            if may_repeat_rows or self._index.skips_queues:
-                return False
-        return all(len(expired) + len(locked) <= LOCATED_KEYS_MAX for expired, locked in special_keys)
+        return self._scan.count_only
 
     def _list_special_keys(self) -> list[SpecialKeys] | None:
         """In the order of keys, a row is cheaper to read than to list, so a list serves only to count blocks."""
         has_index = self._index is not None
         limit = max(1, SPECIAL_KEYS_MAX // len(self.views))
         if not has_index:
-            limit = min(limit, LOCATED_KEYS_MAX) if self._scan.count_only else 1
+            if not self.views[0].is_live:
+                return None  # a snapshot knows no gaps, so it would pass all tombstones of the expiry index
+            limit = min(limit, EXPIRED_KEYS_MAX) if self._scan.count_only else 1
         listed = []
         for view in self.views:
             if (special := list_special_keys(view, limit, lists_locks=has_index)) is None:
