@@ -23,7 +23,7 @@ use super::needed_segments::NeededSegments;
 use super::options::Options;
 use super::record::{entry_bytes, Writer};
 use super::recover::{recover, Active, Recovered};
-use super::segment::{self, Header};
+use super::segment::{self, Fill, Header};
 use super::store::Store;
 use super::sync_times::SyncTimes;
 use raft::eraftpb::Entry;
@@ -131,7 +131,7 @@ impl Log {
             None => {
                 let capacity = options.segment_bytes.min(FIRST_SEGMENT_BYTES);
                 let header = Header { number: 1, salt: super::mix(salt ^ 1), capacity };
-                (header, segment::create(&*files, header, true)?, segment::HEADER_BYTES as u64)
+                (header, segment::create(&*files, header, Fill::AtOnce)?, segment::HEADER_BYTES as u64)
             }
         };
         let Recovered {
@@ -280,7 +280,7 @@ impl Log {
         let next = self.next_header();
         let made = match self.spare.take() {
             Some(spare) => spare.join().unwrap_or_else(|_| Err(io::Error::other("preparing it panicked"))),
-            None => segment::create(&*self.files, next, true).map(|file| (file, true)),
+            None => segment::create(&*self.files, next, Fill::AtOnce).map(|file| (file, true)),
         };
         let (file, has_zeros) = made.map_err(|error| {
             Fatal::disk(&format!("making {}", self.files.describe(&segment::name(next.number))), &error)
@@ -369,8 +369,8 @@ impl Log {
             let now = self.stats;
             let before = self.stats_before;
             let writes_zeros = now.bytes - before.bytes < (now.frames - before.frames) * BULK_FRAME_BYTES;
-            let make =
-                move || segment::create(&*files, header, writes_zeros).map(|file| (file, writes_zeros));
+            let fill = if writes_zeros { Fill::InPieces } else { Fill::Allocated };
+            let make = move || segment::create(&*files, header, fill).map(|file| (file, writes_zeros));
             // If no thread can start, `rotate` makes the segment.
             self.spare = std::thread::Builder::new().name("flotta-log".into()).spawn(make).ok();
         }

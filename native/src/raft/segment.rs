@@ -55,18 +55,36 @@ impl Header {
     }
 }
 
-/// Create a segment durably. Without `writes_zeros`, its space is only allocated if the file system can do that.
-pub fn create(files: &dyn Files, header: Header, writes_zeros: bool) -> io::Result<Box<dyn LogFile>> {
+/// How a new segment gets its zeros.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Fill {
+    AtOnce,
+    /// While the log is in use. Its syncs, and so all requests, wait behind whatever the disk has been given.
+    InPieces,
+    /// If the file system cannot allocate space, it is filled in pieces.
+    Allocated,
+}
+
+fn fill_with_zeros(file: &dyn LogFile, bytes: u64, fill: Fill) -> io::Result<()> {
+    if fill == Fill::Allocated && file.allocate(bytes) {
+        return Ok(());
+    }
+    let zeros = vec![0u8; ZEROS_BYTES.min(bytes as usize)];
+    for offset in (0..bytes).step_by(ZEROS_BYTES) {
+        if offset > 0 && fill != Fill::AtOnce {
+            file.sync()?;
+        }
+        file.write_at(offset, &zeros[..zeros.len().min((bytes - offset) as usize)])?;
+    }
+    Ok(())
+}
+
+/// Create a segment durably.
+pub fn create(files: &dyn Files, header: Header, fill: Fill) -> io::Result<Box<dyn LogFile>> {
     let temporary = format!("{}.new", name(header.number));
     let name = name(header.number);
     let file = files.create(&temporary)?;
-    let zeros = vec![0u8; ZEROS_BYTES.min(header.capacity as usize)];
-    let mut offset = if !writes_zeros && file.allocate(header.capacity) { header.capacity } else { 0 };
-    while offset < header.capacity {
-        let length = zeros.len().min((header.capacity - offset) as usize);
-        file.write_at(offset, &zeros[..length])?;
-        offset += length as u64;
-    }
+    fill_with_zeros(&*file, header.capacity, fill)?;
     file.write_at(0, &header.encode())?;
     file.sync()?;
     files.rename(&temporary, &name)?;
@@ -77,6 +95,40 @@ pub fn create(files: &dyn Files, header: Header, writes_zeros: bool) -> io::Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::cell::RefCell;
+
+    /// The bytes that were written between its syncs.
+    struct SyncedFile(RefCell<Vec<usize>>);
+
+    impl LogFile for SyncedFile {
+        fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+            assert_eq!(offset as usize, self.0.borrow().iter().sum::<usize>());
+            *self.0.borrow_mut().last_mut().unwrap() += bytes.len();
+            Ok(())
+        }
+
+        fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            self.0.borrow_mut().push(0);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn spare_segment_reaches_the_disk_in_pieces() {
+        let bytes = 2 * ZEROS_BYTES + 5;
+        let pieces_of = |fill| {
+            let file = SyncedFile(RefCell::new(vec![0]));
+            fill_with_zeros(&file, bytes as u64, fill).unwrap();
+            file.0.into_inner()
+        };
+        assert_eq!(pieces_of(Fill::AtOnce), [bytes]);
+        assert_eq!(pieces_of(Fill::InPieces), [ZEROS_BYTES, ZEROS_BYTES, 5]);
+        assert_eq!(pieces_of(Fill::Allocated), [ZEROS_BYTES, ZEROS_BYTES, 5]);
+    }
 
     #[test]
     fn header_and_name_read_back() {

@@ -70,6 +70,7 @@ def options_of(tuning: RocksTuning, cache: Cache, families: int = 1) -> Options:
     options.set_max_bytes_for_level_base(tuning.base_level_bytes)
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_compression_type(DBCompressionType.lz4())
+    options.set_bytes_per_sync(1 << 20)  # or a sync of the Raft log would wait behind a whole new file
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(1 << 20)
     options.set_stats_dump_period_sec(0)
