@@ -85,6 +85,7 @@ Their calls are awaited, and their iterators and context managers are asynchrono
             "Live",
             "Entry",
             "Page",
+            "CursorPage",
             "TableInfo",
         }
     ),

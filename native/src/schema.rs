@@ -381,6 +381,7 @@ pub mod scan_request {
     pub const PAGE_TOKEN: u64 = 10;
     pub const OPTIONS: u64 = 11;
     pub const COUNT_LIMIT: u64 = 12;
+    pub const SEEK: u64 = 14;
 }
 /// flotta.kv.v1.ScanResponse
 pub mod scan_response {
@@ -391,6 +392,7 @@ pub mod scan_response {
     pub const SHARDS: u64 = 5;
     pub const INDEX_DEFINITION: u64 = 6;
     pub const HAS_INVALID_ROWS: u64 = 7;
+    pub const SORT_KEYS: u64 = 9;
 }
 /// flotta.storage.v1.ShardChanges
 pub mod shard_changes {

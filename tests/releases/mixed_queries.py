@@ -7,6 +7,8 @@ same clients can book a room, but not through the old gateway.
 
 If the other release has such transactions, but without `AnyOf` and queries after writes, those are tested instead. So
 are `AnyOf`, offsets and limits of counts outside transactions. If it has these too, each must give the right result.
+
+Cursors must work with nodes of either release. A gateway without them must refuse them.
 """
 
 from __future__ import annotations
@@ -214,7 +216,31 @@ async def check_plain_options(client: AsyncClient, situation: str, *, are_refuse
         print(f"{situation}: {message}", flush=True)
 
 
+async def check_cursors(client: AsyncClient, situation: str, *, are_refused: bool) -> None:
+    messages = set()
+    for name in SHARDS:
+        table = client.table(name, dict)
+        await table.put_many({str(room): {"room": room} for room in range(3)})
+        async with table.snapshot() as view:
+            for scan in (table.scan(), view.scan(), table.index("by_room").scan(), view.index("by_room").scan()):
+                try:
+                    first = await scan.page(2)
+                except InvalidArgumentError as refusal:
+                    if not are_refused or "does not support cursors; upgrade it" not in str(refusal):
+                        raise
+                    messages.add(str(refusal))
+                    continue
+                last = await scan.page(2, after=first.next)
+                middle = await scan.page(1, before=last.previous)
+                rooms = [[int(entry.key) for entry in page.entries] for page in (first, last, middle)]
+                if are_refused or rooms != [[0, 1], [2], [1]]:
+                    raise RuntimeError(f"{situation}: the pages of {scan} are {rooms}")
+        await table.delete_range(everything=True)
+    print(f"{situation}: {', '.join(messages) or 'cursors gave the right pages'}", flush=True)
+
+
 async def run(folder: Path, other: Path, check: Callable[..., Awaitable[None]]) -> None:
+    has_cursors = has_attribute(other, "flotta", "CursorPage")
     cluster = ProcessCluster(folder, coordinators=1, shards=1)
     try:
         words = (other / ".venv/bin/python", other / "scripts/local_cluster.py", "start", *EARLIER)
@@ -230,6 +256,9 @@ async def run(folder: Path, other: Path, check: Callable[..., Awaitable[None]]) 
             for table, shards in SHARDS.items():
                 await via_new.create_table(table, shards=shards)
                 await via_new.table(table).create_index("by_room", [IndexField("room", int)])
+            await move_leaders(cluster, OLD_NODE)
+            await check_cursors(via_new, "an old leader", are_refused=False)
+            await check_cursors(via_old, "an old gateway", are_refused=not has_cursors)
             await check(cluster, via_old, via_new)
         await check_agrees(cluster)
     finally:

@@ -95,6 +95,20 @@ class Page(Generic[V]):
 
 
 @dataclass(frozen=True, slots=True)
+class CursorPage(Generic[V]):
+    """A page that links to its neighbours, returned by a scan's `page`. Cursors are URL-safe text."""
+
+    entries: tuple[Entry[V], ...]
+    """In the order of the scan, also before a cursor."""
+    cursors: tuple[str, ...]
+    """The cursor of each entry, to continue after or before it."""
+    previous: str | None
+    """Pass this as `before` to get the previous page; None on the first page."""
+    next: str | None
+    """Pass this as `after` to get the next page; None on the last page."""
+
+
+@dataclass(frozen=True, slots=True)
 class Outcome:
     """The result of a conditional commit. It is truthy if the conditions held."""
 

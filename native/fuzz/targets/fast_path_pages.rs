@@ -3,7 +3,7 @@
 
 use super::input::{items, split_fields};
 use flotta_native::fast_path::page::{Page, Pages};
-use flotta_native::fast_path::page_merge::{merge, Chunk};
+use flotta_native::fast_path::page_merge::{merge, Chunk, Merged};
 use flotta_native::fast_path::reply::Reply;
 use flotta_native::limits::KEY_BYTES_MAX;
 use flotta_native::proto::{bytes_in, bytes_of, number_in, put_bytes, put_number};
@@ -49,7 +49,8 @@ pub fn check(input: &[u8]) {
 fn check_merge(parts: &[&[u8]]) {
     let chunks: Vec<_> = parts.iter().filter_map(|part| Chunk::read(part)).collect();
     for reverse in [false, true] {
-        let Some((entries, rest)) = merge(&chunks, reverse, 4, 64) else { return };
+        let Some(Merged { keys, entries, rest }) = merge(&chunks, reverse, 4, 64) else { return };
+        assert_eq!(keys.len(), entries.len());
         assert!(entries.len() <= 4 && entries.concat().len() <= 64);
         assert!(
             !rest.is_empty()

@@ -5,7 +5,7 @@
 //! page from the start.
 
 use super::context::Caller;
-use super::page_merge::{merge, Chunk, Layout, NodeShards};
+use super::page_merge::{merge, Chunk, Layout, Merged, NodeShards};
 use super::query::{after_prefix, Query};
 use super::reply::Reply;
 use super::request::{Kind, Request};
@@ -74,6 +74,7 @@ pub struct Page {
     reverse: bool,
     is_within_one_tag: bool,
     has_heads: bool,
+    wants_sort_keys: bool,
     count_only: bool,
     /// A count ends at `rows`.
     has_count_limit: bool,
@@ -138,6 +139,7 @@ impl Page {
                 start = bound.to_vec();
             }
         }
+        scan.narrow_to_seek(&mut start, &mut end);
         let (rows, bytes) = pages.limits_of(&scan);
         if (!end.is_empty() && start >= end) || !pages.has_capacity(bytes) {
             return None;
@@ -160,6 +162,7 @@ impl Page {
             layout: Layout::new(),
             reverse: scan.reverse,
             has_heads: !heads.is_empty(),
+            wants_sort_keys: query.is_some() && scan.seek.is_some(),
             count_only: scan.count_only,
             has_count_limit: scan.count_limit > 0,
             rows,
@@ -259,13 +262,13 @@ impl Page {
             let (count, rest) = self.within_count_limit(chunk.count, chunk.rest);
             self.put_rows(out, table, &chunk.entries, count, rest)?;
             put_shard(out, chunk.shard_id, chunk.revision, chunk.guarantee);
-            self.put_index(out, &chunks);
+            self.put_index(out, &chunks, &chunk.keys);
             return Some(());
         };
         if chunks.iter().any(|chunk| chunk.shard_count != self.layout.len() as u64) {
             return None;
         }
-        let (entries, rest) = merge(&chunks, self.reverse, self.rows, self.bytes)?;
+        let Merged { keys, entries, rest } = merge(&chunks, self.reverse, self.rows, self.bytes)?;
         let count = match self.count_only {
             true => chunks.iter().try_fold(0, |sum, chunk| chunk.count.checked_add(sum))?,
             false => entries.len() as u64,
@@ -284,7 +287,7 @@ impl Page {
                 chunks[*place].guarantee,
             );
         }
-        self.put_index(out, &chunks);
+        self.put_index(out, &chunks, &keys);
         Some(())
     }
 
@@ -298,10 +301,13 @@ impl Page {
     }
 
     /// Writes nothing for a scan of keys.
-    fn put_index(&self, out: &mut Vec<u8>, chunks: &[Chunk<'_>]) {
+    fn put_index(&self, out: &mut Vec<u8>, chunks: &[Chunk<'_>], sort_keys: &[&[u8]]) {
         let has_invalid_rows = chunks.iter().any(|chunk| chunk.has_invalid_rows);
         put_bytes(out, scan_response::INDEX_DEFINITION, &self.definition);
         put_number(out, scan_response::HAS_INVALID_ROWS, has_invalid_rows.into());
+        if self.wants_sort_keys {
+            sort_keys.iter().for_each(|key| put_bytes(out, scan_response::SORT_KEYS, key));
+        }
     }
 
     fn put_rows(

@@ -57,7 +57,7 @@ pub fn group_by_node(
 /// A `flotta.storage.v1.ScanPart`.
 #[derive(Default)]
 pub struct Chunk<'a> {
-    keys: Vec<&'a [u8]>,
+    pub keys: Vec<&'a [u8]>,
     pub entries: Vec<&'a [u8]>,
     pub count: u64,
     pub rest: &'a [u8],
@@ -94,13 +94,16 @@ impl<'a> Chunk<'a> {
     }
 }
 
-/// The entries before the first key that some node did not reach, within the limits, and where the next page begins.
-pub fn merge<'a>(
-    chunks: &[Chunk<'a>],
-    reverse: bool,
-    rows_max: u64,
-    bytes_max: u64,
-) -> Option<(Vec<&'a [u8]>, Vec<u8>)> {
+/// The rows of a page, in order.
+pub struct Merged<'a> {
+    pub keys: Vec<&'a [u8]>,
+    pub entries: Vec<&'a [u8]>,
+    /// Where the next page begins.
+    pub rest: Vec<u8>,
+}
+
+/// The rows before the first key that some node did not reach, within the limits.
+pub fn merge<'a>(chunks: &[Chunk<'a>], reverse: bool, rows_max: u64, bytes_max: u64) -> Option<Merged<'a>> {
     let order = |a: &[u8], b: &[u8]| if reverse { b.cmp(a) } else { a.cmp(b) };
     let rests = chunks.iter().map(|chunk| chunk.rest).filter(|rest| !rest.is_empty());
     let frontier = rests.min_by(|a, b| order(a, b));
@@ -115,6 +118,7 @@ pub fn merge<'a>(
         rows.retain(|(key, _)| if reverse { *key >= frontier } else { *key < frontier });
     }
     rows.sort_by(|a, b| order(a.0, b.0));
+    let mut keys = Vec::with_capacity(rows.len());
     let mut entries = Vec::with_capacity(rows.len());
     let mut bytes = 0;
     for (key, entry) in rows {
@@ -124,9 +128,10 @@ pub fn merge<'a>(
             if reverse {
                 rest.push(0); // the end of a range is exclusive, and the next page must have this key
             }
-            return Some((entries, rest));
+            return Some(Merged { keys, entries, rest });
         }
+        keys.push(key);
         entries.push(entry);
     }
-    Some((entries, frontier.unwrap_or_default().to_vec()))
+    Some(Merged { keys, entries, rest: frontier.unwrap_or_default().to_vec() })
 }

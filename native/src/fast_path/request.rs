@@ -64,8 +64,8 @@ impl Method {
             "Get" => Some(Kind::Get),
             "Put" => Some(Kind::Put),
             "Delete" => Some(Kind::Delete),
-            "Scan" | "ScanExtended" => Some(Kind::Scan),
-            "Query" | "QueryExtended" if service == "flotta.indexes.v1.IndexQueries" => {
+            "Scan" | "ScanExtended" | "ScanFrom" => Some(Kind::Scan),
+            "Query" | "QueryExtended" | "QueryFrom" if service == "flotta.indexes.v1.IndexQueries" => {
                 return Some(Method { kind: Some(Kind::ScanIndex), names_table: true });
             }
             "Commit" | "CommitQueried" | "CommitShared" => Some(Kind::Txn),

@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::options::ReadOptions;
 use super::request::{Kind, Request};
-use crate::limits::KEY_BYTES_MAX;
+use crate::limits::{KEY_BYTES_MAX, POSITION_BYTES_MAX};
 use crate::proto::{once, Fields, Value};
 use crate::schema::{read_options, scan_request};
 
@@ -21,6 +21,8 @@ pub struct ScanRequest<'a> {
     pub rows: u64,
     pub bytes: u64,
     pub token: &'a [u8],
+    /// An empty one sets no bound, but still asks a query for its sort keys.
+    pub seek: Option<&'a [u8]>,
 }
 
 impl<'a> ScanRequest<'a> {
@@ -48,6 +50,8 @@ impl<'a> ScanRequest<'a> {
                 scan_request::LIMIT => scan.rows = value.number()?,
                 scan_request::LIMIT_BYTES => scan.bytes = value.number()?,
                 scan_request::PAGE_TOKEN => scan.token = read_bytes(value, 2 * KEY_BYTES_MAX)?,
+                scan_request::SEEK if is_query => scan.seek = Some(read_bytes(value, POSITION_BYTES_MAX)?),
+                scan_request::SEEK => scan.seek = Some(read_bytes(value, KEY_BYTES_MAX + 1)?),
                 scan_request::OPTIONS => request.read = read_scan_options(value.bytes()?)?,
                 _ => return None,
             }
@@ -56,6 +60,16 @@ impl<'a> ScanRequest<'a> {
             return None;
         }
         Some((scan, request))
+    }
+
+    /// Never widens the range. `PagePlan.seek` defines this.
+    pub fn narrow_to_seek(&self, start: &mut Vec<u8>, end: &mut Vec<u8>) {
+        let Some(bound) = self.seek.filter(|bound| !bound.is_empty()) else { return };
+        if self.reverse && (end.is_empty() || bound < &end[..]) {
+            *end = bound.to_vec();
+        } else if !self.reverse && bound > &start[..] {
+            *start = bound.to_vec();
+        }
     }
 }
 

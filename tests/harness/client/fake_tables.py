@@ -136,6 +136,9 @@ class FakeTableKv(kv_tables_pb2_grpc.KvServicer):
     async def ScanExtended(self, request: Any, context: Any) -> Any:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has no offsets or limits of counts")
 
+    async def ScanFrom(self, request: Any, context: Any) -> Any:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has no cursors")
+
     async def Batch(self, request: Any, context: Any) -> Any:
         table = self._tables.rows.get(request.table)
         if table is not None:

@@ -25,6 +25,7 @@ DOCUMENTED = """
     Table.scan Snapshot.scan Transaction.scan | prefix='' start='' end='' limit=0 offset=0
     Table.count Snapshot.count Conditional.scan | prefix='' start='' end='' limit=0
     Table.rewrite | prefix='' end=''
+    Index.count | limit=None
     Table.live Table.watch primatomic.Client.live watch | prefix=''
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix=None start=None end=None
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix='' start='' limit=0
@@ -66,6 +67,7 @@ VALID: dict[str, Any] = {
     "tables": ["rows"],
     "namespace": "space",
     "size_bytes": 15,
+    "size": 1,
     "offset": 0,
     **dict.fromkeys(("value_bytes", "expected_value", "new_value"), "x"),
 }
@@ -83,6 +85,7 @@ NARROWING: dict[str, Any] = {
 """For an optional argument that selects something, a value that selects less than all. Blanks are compared with it."""
 
 NEUTRAL = """
+    before where
     address admin after any_client arguments at atomic attempts_max backoff_ms backoff_ms_max by by_alias bytes_ ca_file
     catch_up catch_up_ms cert_file client_ca_file columns concurrency config consistency coordinator coordinators
     decimal_mark dedup dedup_ms default delay delay_ms directory encoding endpoint error everything exist_ok file
@@ -208,6 +211,7 @@ USES: dict[str, Use] = {
     "Session": _on(lambda site: site.rows.session()),
     "Snapshot": _inside(lambda site: site.client.snapshot("rows", "default")),
     "Index": _on(lambda site: site.rows.index("name")),
+    "Scan": _on(lambda site: site.rows.scan()),
     "Conditional": _on(lambda site: site.rows.conditional(), lambda _, steps: steps.get("none").commit()),
     "Conditional.commit": _on(lambda site: site.rows.conditional().get("mark1")),
     "Transaction": lambda site, call: site.rows.transact(call),

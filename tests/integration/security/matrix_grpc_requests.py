@@ -103,7 +103,7 @@ async def _keys(cluster: MatrixCluster, service: str, method: str, kind: list[st
     if method == "Batch":  # the first item must not decide for the others
         fields = {"items": [{"get": {"key": ABSENT}}, {kind[1]: await _key_request(cluster, table, kind[1])}]}
         return fields if table == "default" else {"table": table, **fields}
-    method = method.removesuffix("Extended")
+    method = method.removesuffix("Extended").removesuffix("From")
     fields = {"prefix": ROW} if method == "Scan" else await _key_request(cluster, table, method.lower())
     return fields if table == "default" else {"table": table, method.lower(): fields}
 
@@ -252,7 +252,7 @@ async def _flotta(cluster: MatrixCluster, method: str, kind: list[str], variant:
             return {"table": TABLE, "start": key, "end": key + b"\0"}
         case "OpenTables":
             return {"tables": [TABLE], "strict": True}
-        case "Scan" | "ScanExtended" | "Read" | "Close":
+        case "Scan" | "ScanExtended" | "ScanFrom" | "Read" | "Close":
             return await _snapshot(cluster, method, variant)
         case "Watch" if variant:
             await _held_lock(cluster, "admin")
@@ -298,7 +298,7 @@ async def _indexes(cluster: MatrixCluster, method: str, variant: str) -> Fields 
         return {"table": TABLE, "index": index, "rows": [{"key": b"ann", "value": b"{}"}]}
     table = await cluster.new_table() if method == "Drop" else TABLE
     await cluster.index_id(table)
-    if method in ("Query", "QueryExtended"):
+    if method in ("Query", "QueryExtended", "QueryFrom"):
         snapshot = await _snapshot(cluster, "Scan", "") if variant else {}
         return {**snapshot, "table": table, "index": INDEX["name"], "scan": {}}
     return {"table": table, "name": INDEX["name"]} if method == "Drop" else GrpcRequest([{"table": table}], b"$created")

@@ -41,7 +41,7 @@ BY_PERMISSION = {
     "/kvdb.gateway.KvGateway/Delete",
     "/flotta.kv.v1.Kv/Batch",
     "/flotta.kv.v1.Kv/Scan",
-    *(f"/flotta.kv.v2.Kv/{name}" for name in ("Get", "Put", "Delete", "Batch", "Scan", "ScanExtended")),
+    *(f"/flotta.kv.v2.Kv/{name}" for name in ("Get", "Put", "Delete", "Batch", "Scan", "ScanExtended", "ScanFrom")),
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("Create", "CreateWithTags", "Drop", "List", "SetOptions")),
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("CreateGrowing", "SetGrow", "CreateInZone", "SetLeaderZone")),
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("CreateWithOptions", "Alter")),

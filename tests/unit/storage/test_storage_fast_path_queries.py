@@ -95,6 +95,10 @@ def test_any_of_merges_its_values_in_all_shards(shards, nodes):
     assert [world.page(count_only=True, count_limit=limit).count for limit in (0, 9)] == [len(expected), 9]
     token_head = b"7:%08x:" % zlib.crc32(b"\n".join(heads))
     assert world.page(limit=1).next_page_token == token_head + token_of(ScanRequest(), expected[1])
+    assert not world.page(limit=1).sort_keys
+    for reverse, rest in ((False, expected[40:]), (True, expected[:40][::-1])):
+        pages = world.pages(seek=expected[40], reverse=reverse, limit=17)
+        assert keys_in(pages) == [sort_key for page in pages for sort_key in page.sort_keys] == rest
 
 
 def test_a_node_without_merged_any_of_still_gets_other_merged_scans():

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Generic
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
@@ -17,14 +18,17 @@ from flotta._async.calls import AsyncCalls
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.caller_warnings import warn
-from flotta._core.messages import checked_offset, raise_unless_read
+from flotta._core.cursor_pages import PageBuilder, PageRules
+from flotta._core.cursors import CURSORS, CursorCodec
+from flotta._core.messages import PAGE_ROWS_MAX, checked_offset, raise_unless_read
 from flotta._core.offsets import can_replace_skip, including_offset, is_worth_fetching
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
-from flotta.models import Duration, Entry, Page, V
+from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service
 
 _SCAN_EXTENDED = service(kv_tables_pb2, "Kv", SCAN_OPTIONS)["ScanExtended"]._replace(parse=ScanReply)
+_SCAN_FROM = service(kv_tables_pb2, "Kv", CURSORS)["ScanFrom"]._replace(parse=ScanReply)
 
 
 class AsyncPager:
@@ -37,6 +41,13 @@ class AsyncPager:
         self._attempts = attempts
         self._timeout_ms = timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms)
 
+    def scope(self, request: ScanRequest) -> list[bytes]:
+        """What the cursors of this scan are bound to."""
+        return [(self._calls.table or DEFAULT_TABLE).encode(), request.prefix]
+
+    def describe(self) -> str:
+        return f"table {self._calls.table or DEFAULT_TABLE!r}"
+
     async def ask(self, request: ScanRequest, dropped: int = 0) -> ScanReply:
         """`dropped` is as in `ScanReply`."""
         attempts = self._page_attempts()
@@ -44,8 +55,8 @@ class AsyncPager:
         reply.dropped = dropped
         return reply
 
-    async def count(self, request: ScanRequest, limit: int = 0) -> int:
-        limit = arguments.count("limit", limit, arguments.UINT64_MAX, "to count all rows")
+    async def count(self, request: ScanRequest, limit: int | None = 0) -> int:
+        limit = arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "to count all rows")
         total = 0
         while True:
             if limit:
@@ -85,9 +96,11 @@ class AsyncPager:
 
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         table = self._calls.table
-        if is_extended_scan(request):
+        has_seek = request.HasField("seek")
+        if has_seek or is_extended_scan(request):
+            method = _SCAN_FROM if has_seek else _SCAN_EXTENDED
             in_table = kv_tables_pb2.ScanRequest(table=table, scan=request)
-            return await self._calls.cluster.exchange(_SCAN_EXTENDED, in_table, attempts, table=table)
+            return await self._calls.cluster.exchange(method, in_table, attempts, table=table)
         return await self._calls.cluster.scan(table, request, attempts)
 
 
@@ -126,6 +139,12 @@ class AsyncScan(LazyResult, Generic[V]):
         self._rows_max = rows_max  # 0: all
         self._page_rows = page_rows  # 0: as many as the gateway likes
 
+    def __repr__(self) -> str:
+        options = {name: getattr(self._request, name) for name in ("prefix", "start", "end", "reverse", "keys_only")}
+        options |= {"limit": self._rows_max, "offset": self._offset}
+        given = "".join(f", {name}={value!r:.100}" for name, value in options.items() if value)
+        return f"<{type(self).__name__} of {self._pager.describe()}{given}>"
+
     async def __aiter__(self) -> AsyncIterator[Entry[V]]:
         position = ScanPosition(self._request, self._rows_max, self._page_rows)
         while not position.is_at_end:
@@ -152,6 +171,42 @@ class AsyncScan(LazyResult, Generic[V]):
             token = reply.columns.next_page_token
             if entries or not token:
                 yield Page(tuple(entries), token, reply.revisions())
+
+    async def page(
+        self,
+        size: int,
+        *,
+        after: str | None = None,
+        before: str | None = None,
+        where: Callable[[Entry[V]], object] | None = None,
+    ) -> CursorPage[V]:
+        """Return up to `size` entries with their cursors: the first ones, or those just `after` or `before` a cursor.
+        An empty cursor counts as None. One that is corrupt or from another scan raises InvalidArgumentError.
+
+        With `where`, the page has only the entries for which that function returns true, and reads on until it is
+        full. It also looks for the first entry of the following page. The scan's `limit` caps the rows that one call
+        examines; a page that reaches it may be short or empty although others follow.
+
+        The scan must have no `offset` or `token`. Its `page_size` and `timeout_ms` apply to each request.
+        """
+        if self._offset or self._request.page_token:
+            raise InvalidArgumentError("page cannot be combined with offset or token; pass a cursor as after or before")
+        if where is not None:
+            arguments.callback("where", where, "that takes an Entry")
+        rules = PageRules(
+            size=arguments.positive("size", size),
+            rows_max=self._rows_max,
+            request_rows_max=self._page_rows,
+            values=self._pager.decoder(self._request.keys_only),
+            on_decode_error=self._on_decode_error,
+            where=where,
+        )
+        if rules.size > PAGE_ROWS_MAX:
+            raise InvalidArgumentError(f"size is {size}; the limit is {PAGE_ROWS_MAX}")
+        builder = PageBuilder(self._request, CursorCodec(self._pager.scope(self._request)), rules, after, before)
+        while not builder.is_complete:
+            builder.add(await self._pager.ask(builder.request))
+        return builder.page()
 
     def _next_page(self, request: ScanRequest) -> Awaitable[ScanReply]:
         if self._offset and not request.page_token:

@@ -50,6 +50,11 @@ class ScanReply:
             strict=True,
         )
 
+    def guarantee(self) -> Guarantee:
+        """The weakest of all shards that were read."""
+        weakest = max(self.columns.shards.guarantee[:], default=0)
+        return GUARANTEES.get(weakest, Guarantee.UNKNOWN)
+
     def revisions(self) -> dict[str, int]:
         """By shard id."""
         columns = self.columns.shards
@@ -106,20 +111,21 @@ class ScanPosition:
 def entries_of(
     reply: ScanReply, values: Values | None = None, on_decode_error: Callable[[DecodeError], object] | None = None
 ) -> list[Entry[Any]]:
-    """Their guarantee is the weakest of all shards that were read."""
     raise_unless_read(reply.status)
-    weakest = max(reply.columns.shards.guarantee[:], default=0)
-    guarantee = GUARANTEES.get(weakest, Guarantee.UNKNOWN)
+    guarantee = reply.guarantee()
     if values is None or on_decode_error is None:
         return entries_in(reply.rows(values), guarantee)
-    return entries_in(_decodable(reply.rows(), values, on_decode_error), guarantee)
+    return entries_in(decode_rows(reply.rows(), values, on_decode_error), guarantee)
 
 
-def _decodable(rows: Iterable[Row], values: Values, on_error: Callable[[DecodeError], object]) -> list[Row]:
+def decode_rows(rows: Iterable[Row], values: Values, on_error: Callable[[DecodeError], object] | None) -> list[Row]:
+    """Skips the rows whose errors it passes to `on_error`."""
     decoded = []
     for key, data, version, create_time_ms, update_time_ms, expire_time_ms in rows:
         try:
             decoded.append((key, values.decode(key, data), version, create_time_ms, update_time_ms, expire_time_ms))
         except DecodeError as error:
+            if on_error is None:
+                raise
             on_error(error)
     return decoded

@@ -67,6 +67,12 @@ class PagePlan:
         """The plan for what a scan that has come to `bound` still has to read."""
         return replace(self, end=bound) if self.reverse else replace(self, start=bound)
 
+    def seek(self, bound: bytes) -> PagePlan:
+        """Like `rest`, for any bound: it never widens the range."""
+        if self.reverse:
+            return self.rest(min(bound, self.end or bound))
+        return self.rest(max(bound, self.start))
+
     def before(self, bound: bytes) -> PagePlan:
         """The plan for what a scan reads before it comes to `bound`."""
         return replace(self, start=bound) if self.reverse else replace(self, end=bound)

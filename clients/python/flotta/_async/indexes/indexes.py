@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, overload
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
@@ -23,7 +24,7 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
-from flotta._core.indexes.index_queries import only_entry, query_of
+from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
 from flotta._core.indexes.index_warnings import indexes_of, warn_unprotected
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.pages import ScanReply
@@ -46,6 +47,12 @@ class AsyncIndexPager(AsyncPager):
     ) -> None:
         super().__init__(calls, timeout_ms, attempts)
         self._query = query
+
+    def scope(self, request: ScanRequest) -> list[bytes]:
+        return super().scope(request) + cursor_scope(self._query)
+
+    def describe(self) -> str:
+        return ", ".join([f"index {self._query.index!r} in {super().describe()}", *describe_conditions(self._query)])
 
     async def ask(self, request: ScanRequest, dropped: int = 0) -> ScanReply:
         attempts = self._page_attempts()
@@ -77,6 +84,10 @@ class AsyncIndex(Generic[V]):
         self._snapshot = snapshot
         self.name = index_name(name)
 
+    def __repr__(self) -> str:
+        place = "table" if self._snapshot is None else "a snapshot of table"
+        return f"<{type(self).__name__} {self.name!r} in {place} {self._calls.table or DEFAULT_TABLE!r}>"
+
     @overload
     def scan(
         self,
@@ -85,13 +96,13 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[V]: ...
@@ -104,13 +115,13 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[bytes]: ...
@@ -123,13 +134,13 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[V | None]: ...
@@ -141,13 +152,13 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[Any]:
@@ -180,7 +191,7 @@ class AsyncIndex(Generic[V]):
         start: object = None,
         end: object = None,
         prefix: str | None = None,
-        limit: int = 0,
+        limit: int | None = 0,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
@@ -212,10 +223,10 @@ class AsyncIndex(Generic[V]):
     def invalid(
         self,
         *,
-        limit: int = 0,
+        limit: int | None = 0,
         keys_only: bool = False,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[bytes]:
         """Scan the rows that queries can miss, with their values as bytes: those that are not JSON objects, or whose

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flotta_cluster.indexes.queries import ANY_OF_MAX, check_any_of, set_prefix
-from flotta_cluster.indexes.values import NULL
+from flotta_cluster.indexes.values import NULL, decode_field_part
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._core import arguments
@@ -60,6 +60,27 @@ def _add_any_of(query: QueryRequest, any_of: AnyOf) -> None:
     query.any_of.add(field=at, values=sorted(parts))
     with client_errors():
         check_any_of(query)
+
+
+def cursor_scope(query: QueryRequest) -> list[bytes]:
+    """The index and the fixed values. The bounds are left out, so that a cursor survives when they move."""
+    choices = [b"".join(any_of.values) for any_of in query.any_of]
+    return [query.index.encode(), b"invalid" if query.invalid else b"valid", *query.values, *choices]
+
+
+def describe_conditions(query: QueryRequest) -> list[str]:
+    """For a repr."""
+    if query.invalid:
+        return ["invalid rows"]
+    choices = {any_of.field: f"AnyOf({len(any_of.values)} values)" for any_of in query.any_of}
+    values = [choices.get(at) or _describe_part(part) for at, part in enumerate(query.values)]
+    conditions = [f"values=[{', '.join(values)}]"] if values else []
+    bounds = {"prefix": query.prefix} if query.prefix else {"start": query.start, "end": query.end}
+    return conditions + [f"{name}={_describe_part(part)}" for name, part in bounds.items() if part]
+
+
+def _describe_part(part: bytes) -> str:
+    return f"{decode_field_part('value', part)!r:.100}"
 
 
 def only_entry(query: QueryRequest, entries: Sequence[Entry[V]]) -> Entry[V] | None:

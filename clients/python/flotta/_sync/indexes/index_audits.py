@@ -80,7 +80,8 @@ def is_empty_tag_query(query: pb.QueryRequest, reply: ScanReply) -> bool:
     place = tag_place(columns.index_definition)
     if place is None or place >= len(query.values):
         return False
-    return not (columns.entries.key or columns.count or columns.next_page_token or query.scan.page_token)
+    is_resumed = bool(query.scan.page_token or query.scan.seek)
+    return not (columns.entries.key or columns.count or columns.next_page_token or is_resumed)
 
 
 class IndexAudit:

@@ -13,6 +13,7 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.attempts import Attempts
+from flotta._core.cursors import CURSORS
 from flotta._core.pages import ScanReply
 from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
@@ -25,11 +26,14 @@ _CREATE_EXTENDED = _METHODS["CreateExtended"]._replace(
 )
 _QUERY = _METHODS["Query"]._replace(parse=ScanReply)
 _QUERY_EXTENDED = _METHODS["QueryExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
+_QUERY_FROM = _METHODS["QueryFrom"]._replace(parse=ScanReply, feature=CURSORS)
 _NOT_FOUND = Status.NOT_FOUND
 
 
 def send_query(calls: Calls, query: pb.QueryRequest, attempts: Attempts) -> ScanReply:
     method = _QUERY_EXTENDED if query.any_of or is_extended_scan(query.scan) else _QUERY
+    if query.scan.HasField("seek"):
+        method = _QUERY_FROM
     reply: ScanReply = calls.cluster.exchange(method, query, attempts, table=query.table)
     if reply.status.code == _NOT_FOUND:
         raise NoIndexError(reply.status.message)

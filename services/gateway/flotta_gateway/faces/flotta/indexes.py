@@ -143,6 +143,9 @@ class IndexQueriesService(IndexQueriesServicer):
     async def QueryExtended(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
         return await self.Query(request, context)
 
+    async def QueryFrom(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
+        return await self.Query(request, context)
+
     async def Extract(self, request: pb.ExtractRequest, context: Any) -> pb.ExtractResponse:
         table = checked(request.table or DEFAULT_TABLE)
         try:

@@ -49,3 +49,6 @@ class TableKvHandlers(TableHandlers):
 
     async def ScanExtended(self, request: kv_tables_pb2.ScanRequest, context: Any) -> kv_pb2.ScanResponse:
         return await self.Scan(request, context)
+
+    async def ScanFrom(self, request: kv_tables_pb2.ScanRequest, context: Any) -> kv_pb2.ScanResponse:
+        return await self.Scan(request, context)

@@ -17,7 +17,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.requests.request_checks import check_scan_options, check_size
-from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse, ShardRead
 from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation, ScanPart
@@ -58,6 +58,10 @@ async def page(
     deadline_ms = gateway.deadline_ms(context)
     try:
         plan = plan_of(request, gateway.settings)
+        if request.seek:
+            seek_bytes_max = POSITION_BYTES_MAX if index_id else KEY_BYTES_MAX + 1  # the successor of a key
+            check_size("seek, the position of a cursor,", len(request.seek), seek_bytes_max)
+            plan = plan.seek(request.seek)
         template = _node_request(request)
         if index_id:
             plan = replace(plan, tag=tag, heads=heads)
@@ -84,6 +88,8 @@ async def page(
                 response.last_position, _ = found.rows[-1]
             if wants_positions:
                 response.positions.extend(position for position, _ in found.rows)
+            if index_id and request.HasField("seek"):
+                response.sort_keys.extend(sort_key for sort_key, _ in found.rows)
             if found.has_waited:  # all pages that waited for the shard are ready together
                 gateway.watches.memory.admit_answer(response.ByteSize())
             return response

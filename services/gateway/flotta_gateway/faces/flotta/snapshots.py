@@ -87,6 +87,9 @@ class SnapshotsService(SnapshotsServicer):
     async def ScanExtended(self, request: ScanRequest, context: Any) -> ScanResponse:
         return await self.Scan(request, context)
 
+    async def ScanFrom(self, request: ScanRequest, context: Any) -> ScanResponse:
+        return await self.Scan(request, context)
+
     async def Close(self, request: CloseRequest, context: Any) -> CloseResponse:
         if request.snapshot.parts:
             self._snapshots.close(request.snapshot, self._gateway.deadline_ms(context))
