@@ -16,6 +16,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
 from flotta._core.values import values_of
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
 _SCAN_EXTENDED = _SNAPSHOTS["ScanExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
+_SCAN_FROM = _SNAPSHOTS["ScanFrom"]._replace(parse=ScanReply, feature=CURSORS)
 T = TypeVar("T")
 
 
@@ -48,6 +50,8 @@ class AsyncSnapshotPager(AsyncPager):
         scan = pb.ScanRequest(scan=request)
         scan.MergeFrom(self._template)
         method = _SCAN_EXTENDED if is_extended_scan(request) else self._method
+        if request.HasField("seek"):
+            method = _SCAN_FROM
         return await self._calls.cluster.exchange(method, scan, attempts)
 
 

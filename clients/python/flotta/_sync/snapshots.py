@@ -15,6 +15,7 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
 from flotta._core.values import values_of
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
 _SCAN_EXTENDED = _SNAPSHOTS["ScanExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
+_SCAN_FROM = _SNAPSHOTS["ScanFrom"]._replace(parse=ScanReply, feature=CURSORS)
 T = TypeVar("T")
 
 
@@ -49,6 +51,8 @@ class SnapshotPager(Pager):
         scan = pb.ScanRequest(scan=request)
         scan.MergeFrom(self._template)
         method = _SCAN_EXTENDED if is_extended_scan(request) else self._method
+        if request.HasField("seek"):
+            method = _SCAN_FROM
         return self._calls.cluster.exchange(method, scan, attempts)
 
 
