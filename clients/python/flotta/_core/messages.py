@@ -244,19 +244,19 @@ def scan_request(
     return request
 
 
-def page_token(token: bytes | str) -> bytes:
+def page_token(token: bytes | str | None) -> bytes:
     """The bytes of a `Page.token` or `Page.token_text`."""
     if not isinstance(token, str):
-        return arguments.data("token", token)
+        return b"" if token is None else arguments.data("token", token)
     with suppress(ValueError):
         if (data := base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)) or not token:
             return data
     raise errors.InvalidArgumentError("token is corrupt: it must be the token_text of a page")
 
 
-def sizes(limit: int, page_size: int) -> tuple[int, int]:
+def sizes(limit: int | None, page_size: int) -> tuple[int, int]:
     return (
-        arguments.count("limit", limit, arguments.UINT64_MAX, "for all rows"),
+        arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "for all rows"),
         arguments.count("page_size", page_size, PAGE_ROWS_MAX, "to leave it to the gateway"),
     )
 
