@@ -157,6 +157,7 @@ class AsyncCalls:
         timeout_ms: Callable[[], Duration | None],
         consistency: Consistency = Consistency.STRONG,
         *,
+        max_staleness_ms: Duration = 0,
         head_only: bool = False,
     ) -> list[Entry[Any] | None]:
         """The entries of any number of keys, in several batches. The first error is raised."""
@@ -164,7 +165,7 @@ class AsyncCalls:
         size = BATCH_ITEMS
         while len(entries) < len(keys):
             batch = keys[len(entries) : len(entries) + size]
-            template = get_request(b"", consistency, 0, head_only)
+            template = get_request(b"", consistency, max_staleness_ms, head_only)
             answered = await self._get_batch(batch, template, self.attempts(timeout_ms()))
             entries += answered
             size = min(BATCH_ITEMS, 2 * size) if len(answered) == len(batch) else max(1, len(answered))

@@ -19,6 +19,7 @@ from flotta_runtime.tls.process_tls import TlsFiles
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
+from flotta._async.handles import TableOrName, name_of_table
 from flotta._async.tables import AsyncTable
 from flotta._core import arguments
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
@@ -26,7 +27,7 @@ from flotta._core.arguments import Token, secret, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
 from flotta._core.values import values_of
-from flotta.errors import InvalidArgumentError
+from flotta.errors import InvalidArgumentError, NoTableError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Codec, Duration, QueueStats, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
@@ -160,21 +161,21 @@ class AsyncClient(AsyncTable[bytes]):
         return f"<{type(self).__name__} at {self._calls.connections.addresses}>"
 
     @overload
-    def table(self, name: str) -> AsyncTable[bytes]: ...
+    def table(self, name: TableOrName) -> AsyncTable[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
+    def table(self, name: TableOrName, values: type[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
+    def table(self, name: TableOrName, values: Codec[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
 
     @overload
-    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
+    def table(self, name: TableOrName, values: TypeForm[T], *, by_alias: bool = False) -> AsyncTable[T]: ...
 
     @overload
-    def table(self, name: str, values: Any, *, by_alias: bool = False) -> AsyncTable[Any]: ...
+    def table(self, name: TableOrName, values: Any, *, by_alias: bool = False) -> AsyncTable[Any]: ...
 
-    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> AsyncTable[Any]:
+    def table(self, name: TableOrName, values: Any = bytes, *, by_alias: bool = False) -> AsyncTable[Any]:
         """Return a handle for the table called `name`, with the same key/value methods as the client. This sends no
         request; if the table does not exist, the handle's methods raise NoTableError.
 
@@ -185,6 +186,7 @@ class AsyncClient(AsyncTable[bytes]):
         Fields are stored under their attribute names, or with `by_alias` under their pydantic aliases. A write raises
         InvalidArgumentError if the class stores the field of a unique or strict index under another name.
         """
+        name = name_of_table(self._calls, name)
         return AsyncTable(self._calls.of_table(arguments.table(name), values_of(values, by_alias)))
 
     @overload
@@ -192,7 +194,7 @@ class AsyncClient(AsyncTable[bytes]):
         self,
         name: str,
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -204,7 +206,7 @@ class AsyncClient(AsyncTable[bytes]):
         name: str,
         values: type[T] | Codec[T],
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -217,7 +219,7 @@ class AsyncClient(AsyncTable[bytes]):
         name: str,
         values: TypeForm[T],
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -230,7 +232,7 @@ class AsyncClient(AsyncTable[bytes]):
         name: str,
         values: Any,
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -242,7 +244,7 @@ class AsyncClient(AsyncTable[bytes]):
         name: str,
         values: Any = bytes,
         *,
-        table: str = "queues",
+        table: TableOrName = "queues",
         attempts_max: int | None = None,
         backoff_ms: Duration | None = None,
         backoff_ms_max: Duration | None = None,
@@ -258,23 +260,27 @@ class AsyncClient(AsyncTable[bytes]):
         from flotta._async.queues.queues import AsyncQueue
         from flotta._core.queues.queue_spec import QueueSpec
 
+        table = name_of_table(self._calls, table)
         calls = self._calls.of_table(arguments.name("table", table))
         return AsyncQueue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max, by_alias))
 
-    async def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
+    async def list_queues(
+        self, *, table: TableOrName = "queues", timeout_ms: Duration | None = None
+    ) -> list[QueueStats]:
         """Return the statistics of each queue with jobs, consumers, limits or schedules, by name. A missing table has
         none.
         `timeout_ms` applies to each page, and a queue that takes longer to count is `partial`."""
         from flotta._async.queues.queue_stats import read_queue_stats
 
+        table = name_of_table(self._calls, table)
         return await read_queue_stats(self._calls.of_table(arguments.name("table", table)), "", timeout_ms)
 
-    def snapshot(self, *tables: str, timeout_ms: Duration | None = None) -> AsyncSnapshot[bytes]:
+    def snapshot(self, *tables: TableOrName, timeout_ms: Duration | None = None) -> AsyncSnapshot[bytes]:
         """Like `AsyncTable.snapshot`, for up to 64 tables together; by default, for the table `default`. It contains
         each transaction entirely or not at all. The view reads the first table, and `view.table(name)` any of them."""
         from flotta._async.snapshots import AsyncSnapshot
 
-        names = [arguments.table(name) for name in tables]
+        names = [arguments.table(name_of_table(self._calls, name)) for name in tables]
         return AsyncSnapshot(self._calls.of_table(names[0]) if names else self._calls, timeout_ms, names)
 
     def lock(
@@ -299,7 +305,7 @@ class AsyncClient(AsyncTable[bytes]):
 
     async def create_table(
         self,
-        name: str,
+        name: TableOrName,
         *,
         shards: int = 1,
         replicas: int | None = None,
@@ -330,6 +336,7 @@ class AsyncClient(AsyncTable[bytes]):
         """
         from flotta._async import table_admin  # most programs manage no tables
 
+        name = name_of_table(self._calls, name)
         options = {"grow": grow, "leader_zone": leader_zone}
         if arguments.flag("exist_ok", exist_ok):
             return await table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, **options)
@@ -338,7 +345,7 @@ class AsyncClient(AsyncTable[bytes]):
 
     async def set_table_options(
         self,
-        name: str,
+        name: TableOrName,
         *,
         read_only: bool | None = None,
         value_bytes_max: int | None = None,
@@ -360,16 +367,24 @@ class AsyncClient(AsyncTable[bytes]):
         """
         from flotta._async import table_admin
 
+        name = name_of_table(self._calls, name)
         options = {"read_only": read_only, "value_bytes_max": value_bytes_max, "grow": grow, "leader_zone": leader_zone}
         done = await table_admin.set_options(self._calls, name, timeout_ms, **options)
         return table_admin.info_of(done.table)
 
-    async def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:
+    async def drop_table(
+        self, name: TableOrName, *, missing_ok: bool = False, timeout_ms: Duration = TABLE_TIMEOUT_MS
+    ) -> None:
         """Delete a table and all its rows. Returns once the name can be reused; nodes delete the rows in the
-        background. Raises NoTableError if the table does not exist."""
+        background. Raises NoTableError if the table does not exist, unless `missing_ok` is set."""
         from flotta._async import table_admin
 
-        await table_admin.drop(self._calls, name, timeout_ms)
+        arguments.flag("missing_ok", missing_ok)
+        try:
+            await table_admin.drop(self._calls, name_of_table(self._calls, name), timeout_ms)
+        except NoTableError:
+            if not missing_ok:
+                raise
 
     async def tables(self, *, timeout_ms: Duration | None = None) -> list[TableInfo]:
         """List the tables that the client may read, sorted by name."""

@@ -85,7 +85,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         value: V,
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -98,7 +98,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         value: Data,
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -110,7 +110,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         value: V | Data,
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -135,7 +135,7 @@ class AsyncKeyCalls(Generic[V]):
         request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)
         response = await calls.send(request, request_id, timeout_ms)
         if if_version == 0:
-            response = answer_to(Put(key, data, ttl_ms, if_version, if_absent), response)
+            response = answer_to(Put(key, data, if_version=0, if_absent=if_absent), response)
         return version_of(response) or 0
 
     async def delete(
@@ -147,13 +147,19 @@ class AsyncKeyCalls(Generic[V]):
         return await self._calls.delete(Delete(key, if_version, request_id), timeout_ms)
 
     async def get_many(
-        self, keys: Iterable[Data], *, consistency: Consistency = Consistency.STRONG, timeout_ms: Duration | None = None
+        self,
+        keys: Iterable[Data],
+        *,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        timeout_ms: Duration | None = None,
     ) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given. The keys are not read atomically. They are sent
-        in batches of 1,000, and `timeout_ms` applies to each batch."""
+        in batches of 1,000, and `timeout_ms` applies to each batch. `consistency` and `max_staleness_ms` are as in
+        `get`, but the default is STRONG in a session too."""
         names = arguments.keys(keys)
         note_read(self._calls.table, names)
-        return await self._calls.get_many(names, lambda: timeout_ms, consistency)
+        return await self._calls.get_many(names, lambda: timeout_ms, consistency, max_staleness_ms=max_staleness_ms)
 
     async def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an

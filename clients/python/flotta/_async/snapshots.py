@@ -4,24 +4,26 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.request_limits import SNAPSHOT_KEYS_MAX
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
-from flotta._core.values import values_of
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
-from flotta.models import Codec, Data, Duration, Entry, V
+from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 from flotta.transport.methods import service
 
 if TYPE_CHECKING:
@@ -44,7 +46,7 @@ class AsyncSnapshotPager(AsyncPager):
     ) -> None:
         super().__init__(calls, timeout_ms, strict)
         self._template = template
-        self._method = _SNAPSHOTS["Scan" if strict is None else "Read"]._replace(parse=ScanReply)
+        self._method = _SNAPSHOTS["Scan" if strict is None and not template.keys else "Read"]._replace(parse=ScanReply)
 
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(scan=request)
@@ -102,23 +104,30 @@ class AsyncSnapshot(Generic[V]):
             await close_all(self._calls, self._snapshots.values(), self._calls.attempts(self._timeout_ms))
 
     @overload
-    def table(self, name: str) -> AsyncSnapshot[bytes]: ...
+    def table(self, name: AsyncTableHandle[T]) -> AsyncSnapshot[T]: ...
 
     @overload
-    def table(self, name: str, values: type[T] | Codec[T], *, by_alias: bool = False) -> AsyncSnapshot[T]: ...
+    def table(self, name: str | TableInfo) -> AsyncSnapshot[bytes]: ...
 
     @overload
-    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> AsyncSnapshot[T]: ...
+    def table(
+        self, name: str | TableInfo, values: type[T] | Codec[T], *, by_alias: bool = False
+    ) -> AsyncSnapshot[T]: ...
 
     @overload
-    def table(self, name: str, values: Any, *, by_alias: bool = False) -> AsyncSnapshot[Any]: ...
+    def table(self, name: str | TableInfo, values: TypeForm[T], *, by_alias: bool = False) -> AsyncSnapshot[T]: ...
 
-    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> AsyncSnapshot[Any]:
+    @overload
+    def table(self, name: str | TableInfo, values: Any, *, by_alias: bool = False) -> AsyncSnapshot[Any]: ...
+
+    def table(self, name: TableOrName, values: Any = bytes, *, by_alias: bool = False) -> AsyncSnapshot[Any]:
         """Return the view of one of the tables passed to `AsyncClient.snapshot`. It is open as long as this snapshot
-        is. `values` and `by_alias` are as in `AsyncClient.table`."""
-        if (arguments.table(name) or DEFAULT_TABLE) not in self._snapshots:
+        is. `values` and `by_alias` are as in `AsyncClient.table`. A table handle can replace them all."""
+        calls = calls_of_view(self._calls, name, values, by_alias)
+        name = calls.table or DEFAULT_TABLE
+        if name not in self._snapshots:
             raise InvalidArgumentError(f"table {name} is not in this snapshot, which has {', '.join(self._snapshots)}")
-        view = AsyncSnapshot[Any](self._calls.of_table(name, values_of(values, by_alias)), self._timeout_ms)
+        view = AsyncSnapshot[Any](calls, self._timeout_ms)
         view._snapshots = self._snapshots
         return view
 
@@ -129,6 +138,27 @@ class AsyncSnapshot(Generic[V]):
             return entry
         return None
 
+    async def get_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> list[Entry[V] | None]:
+        """Return the snapshot's entry, or None, for each key, in the order given. `timeout_ms` applies to each request,
+        which reads up to 1,000 keys."""
+        names = arguments.keys(keys)
+        stored = await self._read_undecoded(sorted(set(names)), timeout_ms)
+        entries = [stored.get(name) for name in names]
+        if (values := self._calls.values) is None:
+            return entries
+        return [entry and replace(entry, value=values.decode(entry.key, entry.value)) for entry in entries]
+
+    async def _read_undecoded(self, ordered: list[bytes], timeout_ms: Duration | None) -> dict[bytes, Entry[Any]]:
+        calls = self._calls.of_table(self._calls.table)
+        snapshot = self._snapshots[calls.table or DEFAULT_TABLE]
+        stored = {}
+        for start in range(0, len(ordered), SNAPSHOT_KEYS_MAX):
+            template = pb.ScanRequest(snapshot=snapshot, keys=ordered[start : start + SNAPSHOT_KEYS_MAX])
+            pager = AsyncSnapshotPager(calls, timeout_ms, template)
+            async for entry in AsyncScan[bytes](pager, scan_request(b"", b"", b""), 0, 0):
+                stored[entry.key] = entry
+        return stored
+
     @overload
     def scan(
         self,
@@ -137,7 +167,7 @@ class AsyncSnapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: Literal[False] = False,
         page_size: int = 0,
@@ -153,7 +183,7 @@ class AsyncSnapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
@@ -169,7 +199,7 @@ class AsyncSnapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
@@ -184,7 +214,7 @@ class AsyncSnapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
@@ -203,18 +233,19 @@ class AsyncSnapshot(Generic[V]):
         *,
         start: Data = b"",
         end: Data = b"",
-        limit: int = 0,
+        limit: int | None = 0,
         timeout_ms: Duration | None = None,
     ) -> int:
         """The number of keys that a scan of the range would return with this `limit`."""
         request = scan_request(prefix, start, end)
         request.count_only = True
-        return await self._pager(timeout_ms).count(request, limit)
+        return await self._pager(timeout_ms).count(request, 0 if limit is None else limit)
 
-    def index(self, name: str) -> AsyncIndex[V]:
+    def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncIndex[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""
         from flotta._async.indexes.indexes import AsyncIndex
 
+        name = name_of_index(self._calls, name)
         return AsyncIndex(self._calls, name, self._snapshots[self._calls.table or DEFAULT_TABLE])
 
     def _pager(self, timeout_ms: Duration | None) -> AsyncSnapshotPager:

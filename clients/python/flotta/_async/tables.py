@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.ranges import bounds_of
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.handles import name_of_index
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._core.arguments import callback, check_deleted_range, data, flag
@@ -30,7 +33,12 @@ R = TypeVar("R")
 
 
 class AsyncTable(AsyncKeyCalls[V]):
-    """A table, returned by `AsyncClient.table`. It shares its client's connections and is closed with the client."""
+    """A table, returned by `AsyncClient.table`. It shares its client's connections and is closed with the client.
+    `name` is its name."""
+
+    @cached_property  # unlike a property, it lets a program's subclass assign a `name` of its own
+    def name(self) -> str:
+        return self._calls.table or DEFAULT_TABLE
 
     def session(self) -> AsyncSession[V]:
         """Start a session. Its reads can be served by any replica, yet reflect everything the session has written or
@@ -45,13 +53,13 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[V]: ...
@@ -64,13 +72,13 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[bytes]: ...
@@ -83,13 +91,13 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[V | None]: ...
@@ -101,13 +109,13 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[Any]:
@@ -139,7 +147,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         start: Data = b"",
         end: Data = b"",
-        limit: int = 0,
+        limit: int | None = 0,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
@@ -148,17 +156,17 @@ class AsyncTable(AsyncKeyCalls[V]):
         page."""
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return await AsyncPager(self._calls, timeout_ms).count(request, limit)
+        return await AsyncPager(self._calls, timeout_ms).count(request, 0 if limit is None else limit)
 
-    def index(self, name: str) -> AsyncIndex[V]:
+    def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncIndex[V]:
         """Return a secondary index of the table, without checking that it exists."""
         from flotta._async.indexes.indexes import AsyncIndex  # most programs have none
 
-        return AsyncIndex(self._calls, name)
+        return AsyncIndex(self._calls, name_of_index(self._calls, name))
 
     async def create_index(
         self,
-        name: str,
+        name: str | IndexInfo | AsyncIndex[Any],
         fields: Sequence[str | IndexField],
         *,
         unique: bool = False,
@@ -198,7 +206,9 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         return await list_indexes(self._calls, timeout_ms)
 
-    async def drop_index(self, name: str, *, missing_ok: bool = False, timeout_ms: Duration | None = None) -> None:
+    async def drop_index(
+        self, name: str | IndexInfo | AsyncIndex[Any], *, missing_ok: bool = False, timeout_ms: Duration | None = None
+    ) -> None:
         """Drop an index, or cancel its build. Raises NoIndexError if it does not exist, unless `missing_ok` is set."""
         try:
             await self.index(name)._drop(self._calls.attempts(timeout_ms))
@@ -431,7 +441,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         self,
         entries: Mapping[Any, V],
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -442,7 +452,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         self: AsyncTable[bytes],
         entries: Mapping[Any, Data],
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -452,7 +462,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         self,
         entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -472,7 +482,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         await bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
 
     async def increment(
-        self, key: Data, by: int = 1, *, ttl_ms: Duration = 0, timeout_ms: Duration | None = None
+        self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0, timeout_ms: Duration | None = None
     ) -> int:
         """Add `by` to the integer stored under `key` and return the new value. A missing key counts as 0.
 

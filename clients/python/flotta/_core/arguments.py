@@ -8,7 +8,7 @@ import operator
 import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import timedelta
+from datetime import date, timedelta
 from importlib import import_module
 from numbers import Integral, Real
 from typing import Any, TypeVar, cast
@@ -32,6 +32,7 @@ _BYTES = (bytes, bytearray, memoryview)
 
 
 _BOUNDS = ("prefix", "start", "end")
+_ADVICE_CHARS_MAX = 200
 
 
 def data(name: str, given: object) -> bytes:
@@ -47,7 +48,22 @@ def data(name: str, given: object) -> bytes:
         empty = '. Check the variable: "" would mean that the range has no such bound'
     if given is not None and name.startswith(("value", "the value")):
         empty = f"; a typed table stores other values: client.table(name, {type(given).__name__})"
+    if given is not None and name.partition("[")[0] in ("key", "keys", *_BOUNDS):
+        empty = _key_advice(given)
     raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be str or bytes{empty}")
+
+
+def _key_advice(given: object) -> str:
+    """The call of `flotta.key` that turns `given` into a key, if there is one."""
+    from uuid import UUID  # slow to import
+
+    parts = given if isinstance(given, tuple) else (given,)
+    if not parts or any(
+        isinstance(part, bool) or not isinstance(part, Data | Integral | UUID | date) for part in parts
+    ):
+        return ""
+    listed = ", ".join(map(repr, parts))
+    return f"; write flotta.key({listed if len(listed) <= _ADVICE_CHARS_MAX else '*parts'})"
 
 
 def value(given: object, name: str = "value") -> bytes:
@@ -88,7 +104,7 @@ def table(given: str) -> str:
 def table_name(given: str) -> str:
     """The cluster checks the rules for names of tables."""
     if not isinstance(given, str):
-        raise InvalidArgumentError(f"name is {_shown(given)}; it must be a str")
+        raise InvalidArgumentError(f"name is {_shown(given)}; it must be a str, or a table of this client")
     return text("name", given)
 
 
@@ -230,6 +246,14 @@ def finished(result: R, transaction: object) -> R:
     return result
 
 
+def new_value(function: Callable[[Any], R | None], old: object) -> R:
+    """The result of the function of an `update` or a `rewrite`."""
+    result = function(old)
+    if result is None:
+        raise InvalidArgumentError("function returned None; it must return the value, even if it changes it in place")
+    return result
+
+
 def duration_ms(name: str, given: Duration, most: int = UINT64_MAX) -> int:
     """A duration in whole milliseconds. A timedelta is rounded up, and a timedelta of 0 is refused, because the number
     0 has a meaning of its own, such as "never"."""
@@ -243,8 +267,13 @@ def duration_ms(name: str, given: Duration, most: int = UINT64_MAX) -> int:
     return _whole(name, ms, most=most)
 
 
-def ttl_ms(given: Duration) -> int:
-    """The TTL of a key; 0 means no expiry."""
+def ttl_ms(given: Duration | None) -> int:
+    """The optional TTL of a key; 0 and None mean no expiry."""
+    return 0 if given is None else duration_ms("ttl_ms", given, TTL_MS_MAX)
+
+
+def required_ttl_ms(given: Duration) -> int:
+    """For `touch`, where a None from a missing setting would remove the key's expiry."""
     return duration_ms("ttl_ms", given, TTL_MS_MAX)
 
 

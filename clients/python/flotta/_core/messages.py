@@ -84,7 +84,13 @@ def request_of(operation: Operation, ids: WriteIds | None) -> Request:
 
 
 def put_request(
-    key: Data, value: object, ttl_ms: Duration, version: int | None, if_absent: bool, own_id: str, ids: WriteIds | None
+    key: Data,
+    value: object,
+    ttl_ms: Duration | None,
+    version: int | None,
+    if_absent: bool,
+    own_id: str,
+    ids: WriteIds | None,
 ) -> pb.PutRequest:
     put = pb.PutRequest()
     put.key = arguments.data("key", key)

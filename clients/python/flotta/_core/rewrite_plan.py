@@ -56,20 +56,14 @@ class Converter:
     def edit_of(self, stored: Entry) -> Edit | None:
         """None if the row needs no write."""
         if self._values is None:
-            data = arguments.value(self._call(stored.value))
+            data = arguments.value(arguments.new_value(self._function, stored.value))
         else:
-            _, data = self._values.update(stored.key, stored.value, self._call)
+            _, data = self._values.update(stored.key, stored.value, self._function)
             if self._values.json is not None:
                 if _is_same_json(stored.value, data):
                     return None
                 _refuse_rounding(stored.value, data)
         return None if data == stored.value else Edit(stored, data)
-
-    def _call(self, value: Any) -> Any:
-        result = self._function(value)
-        if result is None:
-            raise InvalidArgumentError("function returned None; it must return the value, changed or not")
-        return result
 
 
 def _is_same_json(old: bytes, new: bytes) -> bool:

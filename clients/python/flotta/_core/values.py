@@ -70,7 +70,7 @@ class Values:
         encode = self._encode
         if self.json is not None:
             encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
-        value = function(value)
+        value = arguments.new_value(function, value)
         data = arguments.value(self._convert(key, value, encode))
         for check in self.index_checks.values():
             check(key, value, data)

@@ -26,8 +26,9 @@ from flotta._core.request_ids import WriteIds
 from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
+from flotta._sync.handles import TableOrName, name_of_table
 from flotta._sync.tables import Table
-from flotta.errors import InvalidArgumentError
+from flotta.errors import InvalidArgumentError, NoTableError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Codec, Duration, QueueStats, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
@@ -161,21 +162,21 @@ class Client(Table[bytes]):
         return f"<{type(self).__name__} at {self._calls.connections.addresses}>"
 
     @overload
-    def table(self, name: str) -> Table[bytes]: ...
+    def table(self, name: TableOrName) -> Table[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> Table[T]: ...
+    def table(self, name: TableOrName, values: type[T], *, by_alias: bool = False) -> Table[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> Table[T]: ...
+    def table(self, name: TableOrName, values: Codec[T], *, by_alias: bool = False) -> Table[T]: ...
 
     @overload
-    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> Table[T]: ...
+    def table(self, name: TableOrName, values: TypeForm[T], *, by_alias: bool = False) -> Table[T]: ...
 
     @overload
-    def table(self, name: str, values: Any, *, by_alias: bool = False) -> Table[Any]: ...
+    def table(self, name: TableOrName, values: Any, *, by_alias: bool = False) -> Table[Any]: ...
 
-    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> Table[Any]:
+    def table(self, name: TableOrName, values: Any = bytes, *, by_alias: bool = False) -> Table[Any]:
         """Return a handle for the table called `name`, with the same key/value methods as the client. This sends no
         request; if the table does not exist, the handle's methods raise NoTableError.
 
@@ -186,6 +187,7 @@ class Client(Table[bytes]):
         Fields are stored under their attribute names, or with `by_alias` under their pydantic aliases. A write raises
         InvalidArgumentError if the class stores the field of a unique or strict index under another name.
         """
+        name = name_of_table(self._calls, name)
         return Table(self._calls.of_table(arguments.table(name), values_of(values, by_alias)))
 
     @overload
@@ -193,7 +195,7 @@ class Client(Table[bytes]):
         self,
         name: str,
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -205,7 +207,7 @@ class Client(Table[bytes]):
         name: str,
         values: type[T] | Codec[T],
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -218,7 +220,7 @@ class Client(Table[bytes]):
         name: str,
         values: TypeForm[T],
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -231,7 +233,7 @@ class Client(Table[bytes]):
         name: str,
         values: Any,
         *,
-        table: str = ...,
+        table: TableOrName = ...,
         attempts_max: int | None = ...,
         backoff_ms: Duration | None = ...,
         backoff_ms_max: Duration | None = ...,
@@ -243,7 +245,7 @@ class Client(Table[bytes]):
         name: str,
         values: Any = bytes,
         *,
-        table: str = "queues",
+        table: TableOrName = "queues",
         attempts_max: int | None = None,
         backoff_ms: Duration | None = None,
         backoff_ms_max: Duration | None = None,
@@ -259,23 +261,25 @@ class Client(Table[bytes]):
         from flotta._core.queues.queue_spec import QueueSpec
         from flotta._sync.queues.queues import Queue
 
+        table = name_of_table(self._calls, table)
         calls = self._calls.of_table(arguments.name("table", table))
         return Queue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max, by_alias))
 
-    def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
+    def list_queues(self, *, table: TableOrName = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue with jobs, consumers, limits or schedules, by name. A missing table has
         none.
         `timeout_ms` applies to each page, and a queue that takes longer to count is `partial`."""
         from flotta._sync.queues.queue_stats import read_queue_stats
 
+        table = name_of_table(self._calls, table)
         return read_queue_stats(self._calls.of_table(arguments.name("table", table)), "", timeout_ms)
 
-    def snapshot(self, *tables: str, timeout_ms: Duration | None = None) -> Snapshot[bytes]:
+    def snapshot(self, *tables: TableOrName, timeout_ms: Duration | None = None) -> Snapshot[bytes]:
         """Like `Table.snapshot`, for up to 64 tables together; by default, for the table `default`. It contains
         each transaction entirely or not at all. The view reads the first table, and `view.table(name)` any of them."""
         from flotta._sync.snapshots import Snapshot
 
-        names = [arguments.table(name) for name in tables]
+        names = [arguments.table(name_of_table(self._calls, name)) for name in tables]
         return Snapshot(self._calls.of_table(names[0]) if names else self._calls, timeout_ms, names)
 
     def lock(
@@ -300,7 +304,7 @@ class Client(Table[bytes]):
 
     def create_table(
         self,
-        name: str,
+        name: TableOrName,
         *,
         shards: int = 1,
         replicas: int | None = None,
@@ -331,6 +335,7 @@ class Client(Table[bytes]):
         """
         from flotta._sync import table_admin  # most programs manage no tables
 
+        name = name_of_table(self._calls, name)
         options = {"grow": grow, "leader_zone": leader_zone}
         if arguments.flag("exist_ok", exist_ok):
             return table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, **options)
@@ -339,7 +344,7 @@ class Client(Table[bytes]):
 
     def set_table_options(
         self,
-        name: str,
+        name: TableOrName,
         *,
         read_only: bool | None = None,
         value_bytes_max: int | None = None,
@@ -361,16 +366,24 @@ class Client(Table[bytes]):
         """
         from flotta._sync import table_admin
 
+        name = name_of_table(self._calls, name)
         options = {"read_only": read_only, "value_bytes_max": value_bytes_max, "grow": grow, "leader_zone": leader_zone}
         done = table_admin.set_options(self._calls, name, timeout_ms, **options)
         return table_admin.info_of(done.table)
 
-    def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:
+    def drop_table(
+        self, name: TableOrName, *, missing_ok: bool = False, timeout_ms: Duration = TABLE_TIMEOUT_MS
+    ) -> None:
         """Delete a table and all its rows. Returns once the name can be reused; nodes delete the rows in the
-        background. Raises NoTableError if the table does not exist."""
+        background. Raises NoTableError if the table does not exist, unless `missing_ok` is set."""
         from flotta._sync import table_admin
 
-        table_admin.drop(self._calls, name, timeout_ms)
+        arguments.flag("missing_ok", missing_ok)
+        try:
+            table_admin.drop(self._calls, name_of_table(self._calls, name), timeout_ms)
+        except NoTableError:
+            if not missing_ok:
+                raise
 
     def tables(self, *, timeout_ms: Duration | None = None) -> list[TableInfo]:
         """List the tables that the client may read, sorted by name."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.request_limits import SNAPSHOT_KEYS_MAX
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
@@ -18,11 +20,11 @@ from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
-from flotta._core.values import values_of
 from flotta._sync.calls import Calls
+from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
-from flotta.models import Codec, Data, Duration, Entry, V
+from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 from flotta.transport.methods import service
 
 if TYPE_CHECKING:
@@ -45,7 +47,7 @@ class SnapshotPager(Pager):
     ) -> None:
         super().__init__(calls, timeout_ms, strict)
         self._template = template
-        self._method = _SNAPSHOTS["Scan" if strict is None else "Read"]._replace(parse=ScanReply)
+        self._method = _SNAPSHOTS["Scan" if strict is None and not template.keys else "Read"]._replace(parse=ScanReply)
 
     def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(scan=request)
@@ -103,23 +105,28 @@ class Snapshot(Generic[V]):
             close_all(self._calls, self._snapshots.values(), self._calls.attempts(self._timeout_ms))
 
     @overload
-    def table(self, name: str) -> Snapshot[bytes]: ...
+    def table(self, name: TableHandle[T]) -> Snapshot[T]: ...
 
     @overload
-    def table(self, name: str, values: type[T] | Codec[T], *, by_alias: bool = False) -> Snapshot[T]: ...
+    def table(self, name: str | TableInfo) -> Snapshot[bytes]: ...
 
     @overload
-    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> Snapshot[T]: ...
+    def table(self, name: str | TableInfo, values: type[T] | Codec[T], *, by_alias: bool = False) -> Snapshot[T]: ...
 
     @overload
-    def table(self, name: str, values: Any, *, by_alias: bool = False) -> Snapshot[Any]: ...
+    def table(self, name: str | TableInfo, values: TypeForm[T], *, by_alias: bool = False) -> Snapshot[T]: ...
 
-    def table(self, name: str, values: Any = bytes, *, by_alias: bool = False) -> Snapshot[Any]:
+    @overload
+    def table(self, name: str | TableInfo, values: Any, *, by_alias: bool = False) -> Snapshot[Any]: ...
+
+    def table(self, name: TableOrName, values: Any = bytes, *, by_alias: bool = False) -> Snapshot[Any]:
         """Return the view of one of the tables passed to `Client.snapshot`. It is open as long as this snapshot
-        is. `values` and `by_alias` are as in `Client.table`."""
-        if (arguments.table(name) or DEFAULT_TABLE) not in self._snapshots:
+        is. `values` and `by_alias` are as in `Client.table`. A table handle can replace them all."""
+        calls = calls_of_view(self._calls, name, values, by_alias)
+        name = calls.table or DEFAULT_TABLE
+        if name not in self._snapshots:
             raise InvalidArgumentError(f"table {name} is not in this snapshot, which has {', '.join(self._snapshots)}")
-        view = Snapshot[Any](self._calls.of_table(name, values_of(values, by_alias)), self._timeout_ms)
+        view = Snapshot[Any](calls, self._timeout_ms)
         view._snapshots = self._snapshots
         return view
 
@@ -130,6 +137,27 @@ class Snapshot(Generic[V]):
             return entry
         return None
 
+    def get_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> list[Entry[V] | None]:
+        """Return the snapshot's entry, or None, for each key, in the order given. `timeout_ms` applies to each request,
+        which reads up to 1,000 keys."""
+        names = arguments.keys(keys)
+        stored = self._read_undecoded(sorted(set(names)), timeout_ms)
+        entries = [stored.get(name) for name in names]
+        if (values := self._calls.values) is None:
+            return entries
+        return [entry and replace(entry, value=values.decode(entry.key, entry.value)) for entry in entries]
+
+    def _read_undecoded(self, ordered: list[bytes], timeout_ms: Duration | None) -> dict[bytes, Entry[Any]]:
+        calls = self._calls.of_table(self._calls.table)
+        snapshot = self._snapshots[calls.table or DEFAULT_TABLE]
+        stored = {}
+        for start in range(0, len(ordered), SNAPSHOT_KEYS_MAX):
+            template = pb.ScanRequest(snapshot=snapshot, keys=ordered[start : start + SNAPSHOT_KEYS_MAX])
+            pager = SnapshotPager(calls, timeout_ms, template)
+            for entry in Scan[bytes](pager, scan_request(b"", b"", b""), 0, 0):
+                stored[entry.key] = entry
+        return stored
+
     @overload
     def scan(
         self,
@@ -138,7 +166,7 @@ class Snapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: Literal[False] = False,
         page_size: int = 0,
@@ -154,7 +182,7 @@ class Snapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
@@ -170,7 +198,7 @@ class Snapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
@@ -185,7 +213,7 @@ class Snapshot(Generic[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
@@ -204,18 +232,19 @@ class Snapshot(Generic[V]):
         *,
         start: Data = b"",
         end: Data = b"",
-        limit: int = 0,
+        limit: int | None = 0,
         timeout_ms: Duration | None = None,
     ) -> int:
         """The number of keys that a scan of the range would return with this `limit`."""
         request = scan_request(prefix, start, end)
         request.count_only = True
-        return self._pager(timeout_ms).count(request, limit)
+        return self._pager(timeout_ms).count(request, 0 if limit is None else limit)
 
-    def index(self, name: str) -> Index[V]:
+    def index(self, name: str | IndexInfo | Index[Any]) -> Index[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""
         from flotta._sync.indexes.indexes import Index
 
+        name = name_of_index(self._calls, name)
         return Index(self._calls, name, self._snapshots[self._calls.table or DEFAULT_TABLE])
 
     def _pager(self, timeout_ms: Duration | None) -> SnapshotPager:

@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.ranges import bounds_of
 
 from flotta._core.arguments import callback, check_deleted_range, data, flag
@@ -13,6 +15,7 @@ from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
+from flotta._sync.handles import name_of_index
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
 from flotta.errors import DecodeError, NoIndexError
@@ -31,7 +34,12 @@ R = TypeVar("R")
 
 
 class Table(KeyCalls[V]):
-    """A table, returned by `Client.table`. It shares its client's connections and is closed with the client."""
+    """A table, returned by `Client.table`. It shares its client's connections and is closed with the client.
+    `name` is its name."""
+
+    @cached_property  # unlike a property, it lets a program's subclass assign a `name` of its own
+    def name(self) -> str:
+        return self._calls.table or DEFAULT_TABLE
 
     def session(self) -> Session[V]:
         """Start a session. Its reads can be served by any replica, yet reflect everything the session has written or
@@ -46,13 +54,13 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V]: ...
@@ -65,13 +73,13 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[bytes]: ...
@@ -84,13 +92,13 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V | None]: ...
@@ -102,13 +110,13 @@ class Table(KeyCalls[V]):
         start: Data = b"",
         end: Data = b"",
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes | str = b"",
+        token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[Any]:
@@ -140,7 +148,7 @@ class Table(KeyCalls[V]):
         *,
         start: Data = b"",
         end: Data = b"",
-        limit: int = 0,
+        limit: int | None = 0,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
@@ -149,17 +157,17 @@ class Table(KeyCalls[V]):
         page."""
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return Pager(self._calls, timeout_ms).count(request, limit)
+        return Pager(self._calls, timeout_ms).count(request, 0 if limit is None else limit)
 
-    def index(self, name: str) -> Index[V]:
+    def index(self, name: str | IndexInfo | Index[Any]) -> Index[V]:
         """Return a secondary index of the table, without checking that it exists."""
         from flotta._sync.indexes.indexes import Index  # most programs have none
 
-        return Index(self._calls, name)
+        return Index(self._calls, name_of_index(self._calls, name))
 
     def create_index(
         self,
-        name: str,
+        name: str | IndexInfo | Index[Any],
         fields: Sequence[str | IndexField],
         *,
         unique: bool = False,
@@ -199,7 +207,9 @@ class Table(KeyCalls[V]):
 
         return list_indexes(self._calls, timeout_ms)
 
-    def drop_index(self, name: str, *, missing_ok: bool = False, timeout_ms: Duration | None = None) -> None:
+    def drop_index(
+        self, name: str | IndexInfo | Index[Any], *, missing_ok: bool = False, timeout_ms: Duration | None = None
+    ) -> None:
         """Drop an index, or cancel its build. Raises NoIndexError if it does not exist, unless `missing_ok` is set."""
         try:
             self.index(name)._drop(self._calls.attempts(timeout_ms))
@@ -432,7 +442,7 @@ class Table(KeyCalls[V]):
         self,
         entries: Mapping[Any, V],
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -443,7 +453,7 @@ class Table(KeyCalls[V]):
         self: Table[bytes],
         entries: Mapping[Any, Data],
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -453,7 +463,7 @@ class Table(KeyCalls[V]):
         self,
         entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
         *,
-        ttl_ms: Duration = 0,
+        ttl_ms: Duration | None = 0,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -472,7 +482,9 @@ class Table(KeyCalls[V]):
             check_write("put_many", self._calls.table, entries)
         bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
 
-    def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration = 0, timeout_ms: Duration | None = None) -> int:
+    def increment(
+        self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0, timeout_ms: Duration | None = None
+    ) -> int:
         """Add `by` to the integer stored under `key` and return the new value. A missing key counts as 0.
 
         The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this

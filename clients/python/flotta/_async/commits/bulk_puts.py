@@ -46,7 +46,7 @@ _EXISTS = "if_absent was set, and at least one of the keys exists"
 async def put_many(
     calls: AsyncCalls,
     entries: Mapping[Any, Any],
-    ttl_ms: Duration,
+    ttl_ms: Duration | None,
     if_absent: bool,
     atomic: bool,
     timeout_ms: Duration | None,

@@ -91,7 +91,7 @@ async def until_known(
     return response
 
 
-async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration, timeout_ms: Duration | None) -> int:
+async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration | None, timeout_ms: Duration | None) -> int:
     name = arguments.one_key(key)
     ttl = arguments.ttl_ms(ttl_ms)
     add = pb.Step(add=pb.AddStep(key=name, number=arguments.number("by", by)))
@@ -104,7 +104,7 @@ async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration, tim
 
 
 async def touch(calls: AsyncCalls, key: Data, ttl_ms: Duration, timeout_ms: Duration | None) -> bool:
-    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.ttl_ms(ttl_ms))
+    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
     response = await commit(calls, pb.Txn(success=[pb.Step(touch=step)]), calls.attempts(timeout_ms))
     return bool(response.results[0].count)
 

@@ -13,8 +13,13 @@ class AsyncJobScan(LazyResult, Generic[V]):
     """The jobs of one state, returned by `AsyncQueue.scan`. Each iteration restarts the scan. As with `AsyncScan`,
     testing it with `if` gives a FlottaWarning."""
 
-    def __init__(self, read_pages: Callable[[], AsyncIterator[list[JobInfo[V]]]]) -> None:
+    def __init__(self, read_pages: Callable[[], AsyncIterator[list[JobInfo[V]]]], queue: str, state: str) -> None:
         self._read_pages = read_pages
+        self._queue = queue
+        self._state = state
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of the {self._state} jobs of queue {self._queue!r}>"
 
     async def __aiter__(self) -> AsyncIterator[JobInfo[V]]:
         async for jobs in self._read_pages():

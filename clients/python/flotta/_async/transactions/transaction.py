@@ -18,11 +18,12 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.handles import calls_of_view, name_of_index
 from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._async.open_calls import tracked, tracked_read
 from flotta._async.primitives import current_caller, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
-from flotta._async.tables import AsyncTable, calls_of_table
+from flotta._async.tables import AsyncTable
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._core import arguments
 from flotta._core.messages import get_request, scan_request
@@ -32,13 +33,13 @@ from flotta._core.transactions.running_functions import RunningFunction, check_i
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
-from flotta._core.values import values_of
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
-from flotta.models import Codec, Consistency, Data, Duration, Entry, V
+from flotta.models import Codec, Consistency, Data, Duration, Entry, IndexInfo, TableInfo, V
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
+    from flotta._async.indexes.indexes import AsyncIndex
     from flotta._async.queues.jobs import AsyncJob
     from flotta._async.queues.queues import AsyncQueue
     from flotta._async.transactions.txn_indexes import AsyncTransactionIndex
@@ -71,33 +72,26 @@ class AsyncTransaction(Generic[V]):
     def table(self, name: AsyncTable[T]) -> AsyncTransaction[T]: ...
 
     @overload
-    def table(self, name: str) -> AsyncTransaction[bytes]: ...
+    def table(self, name: str | TableInfo) -> AsyncTransaction[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
+    def table(self, name: str | TableInfo, values: type[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
+    def table(self, name: str | TableInfo, values: Codec[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
 
     @overload
-    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
+    def table(self, name: str | TableInfo, values: TypeForm[T], *, by_alias: bool = False) -> AsyncTransaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Any, *, by_alias: bool = False) -> AsyncTransaction[Any]: ...
+    def table(self, name: str | TableInfo, values: Any, *, by_alias: bool = False) -> AsyncTransaction[Any]: ...
 
     def table(
-        self, name: str | AsyncTable[Any], values: Any = bytes, *, by_alias: bool = False
+        self, name: str | TableInfo | AsyncTable[Any], values: Any = bytes, *, by_alias: bool = False
     ) -> AsyncTransaction[Any]:
         """Return a view of this transaction that reads and writes the table called `name`. All views commit together.
         The arguments are as in `AsyncClient.table`. A table handle of the same client can replace them all."""
-        if not isinstance(name, AsyncTable):
-            calls = self._calls.of_table(arguments.table(name), values_of(values, by_alias))
-        else:
-            calls = calls_of_table(name)
-            if calls.connections is not self._calls.connections or values is not bytes or by_alias:
-                raise InvalidArgumentError(
-                    f"the handle of table {calls.table} must be of this client, without `values` and `by_alias`"
-                )
+        calls = calls_of_view(self._calls, name, values, by_alias)
         with self._lock:
             self._run.check_open()
             return AsyncTransaction(calls, self._run)
@@ -168,7 +162,7 @@ class AsyncTransaction(Generic[V]):
         *,
         start: Data = b"",
         end: Data = b"",
-        limit: int = 0,
+        limit: int | None = 0,
         reverse: bool = False,
         offset: int = 0,
     ) -> list[Entry[V]]:
@@ -200,10 +194,11 @@ class AsyncTransaction(Generic[V]):
             self._accesses.keep_range_rows(merged.stored)
         return [self._decoded(entry) for entry in merged.entries[offset:]]
 
-    def index(self, name: str) -> AsyncTransactionIndex[V]:
+    def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncTransactionIndex[V]:
         """Return a secondary index of the table, whose queries are part of this transaction."""
         from flotta._async.transactions.txn_indexes import AsyncTransactionIndex, QueryingRun  # most programs have none
 
+        name = name_of_index(self._calls, name)
         run = QueryingRun(
             table=self._table,
             accesses=self._run,
@@ -217,14 +212,14 @@ class AsyncTransaction(Generic[V]):
         return AsyncTransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None: ...
+    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None: ...
 
     @overload
     def put(
-        self: AsyncTransaction[bytes], key: Data, value: Data, *, ttl_ms: Duration = 0, if_absent: bool = False
+        self: AsyncTransaction[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False
     ) -> None: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
         with KeyErrors(self._table, key) as name:
@@ -243,7 +238,7 @@ class AsyncTransaction(Generic[V]):
         self._write(name, step)
 
     @tracked
-    async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration = 0) -> int:
+    async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0) -> int:
         """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time."""
         with KeyErrors(self._table, key) as name:
@@ -292,7 +287,9 @@ class AsyncTransaction(Generic[V]):
             if entry is not None and self._values is not None:
                 value, data = self._values.update(name, entry.value, function)
             else:
-                value = function(copy.deepcopy(cast("V", default)) if entry is None else entry.value)
+                value = arguments.new_value(
+                    function, copy.deepcopy(cast("V", default)) if entry is None else entry.value
+                )
                 data = self._encode(name, value)
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read

@@ -55,6 +55,9 @@ class AsyncTransactionIndex(Generic[V]):
         self._open_calls = run.open_calls
         self.name = index_name(name)
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} of table {self._run.table!r}>"
+
     @tracked_read
     async def scan(
         self,
@@ -63,7 +66,7 @@ class AsyncTransactionIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int = 0,
+        limit: int | None = 0,
         offset: int = 0,
     ) -> list[Entry[V]]:
         """Like `AsyncIndex.scan`, as a list. If it stops at `limit`, rows beyond the last one cause no conflict.
@@ -76,7 +79,12 @@ class AsyncTransactionIndex(Generic[V]):
 
     @tracked_read
     async def count(
-        self, *values: object, start: object = None, end: object = None, prefix: str | None = None, limit: int = 0
+        self,
+        *values: object,
+        start: object = None,
+        end: object = None,
+        prefix: str | None = None,
+        limit: int | None = 0,
     ) -> int:
         """The number of entries that `scan` would return, up to `limit`. Any write to one of them is a conflict."""
         needed = rows_needed(limit, 0)

@@ -78,7 +78,7 @@ class Conditional(Generic[V]):
         return self._add(self._first, get=pb.GetStep(key=arguments.one_key(key)))
 
     def scan(
-        self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
+        self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int | None = 0, reverse: bool = False
     ) -> Self:
         """Result: a list of entries. If they exceed 1 MiB, the result is a PayloadTooLargeError."""
         limit = min(sizes(limit, 0)[0], arguments.UINT32_MAX)
@@ -95,14 +95,14 @@ class Conditional(Generic[V]):
         return self._add(lambda result: result.count, get=pb.GetStep(**_range(prefix, start, end), count_only=True))
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration = 0, previous: bool = False) -> Self: ...
+    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = 0, previous: bool = False) -> Self: ...
 
     @overload
     def put(
-        self: Conditional[bytes], key: Data, value: Data, *, ttl_ms: Duration = 0, previous: bool = False
+        self: Conditional[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = 0, previous: bool = False
     ) -> Conditional[bytes]: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, previous: bool = False) -> Self:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = 0, previous: bool = False) -> Self:
         """Result: None; with `previous`, the entry that was replaced, or None."""
         data = self._calls.encode(key, value)
         ttl = arguments.ttl_ms(ttl_ms)
@@ -126,7 +126,7 @@ class Conditional(Generic[V]):
 
     def touch(self, key: Data, *, ttl_ms: Duration) -> Self:
         """Set the key's TTL; 0 removes it. Result: whether the key exists."""
-        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.ttl_ms(ttl_ms))
+        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
         return self._add(lambda result: bool(result.count), touch=step)
 
     def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:

@@ -92,7 +92,7 @@ def until_known(
     return response
 
 
-def increment(calls: Calls, key: Data, by: int, ttl_ms: Duration, timeout_ms: Duration | None) -> int:
+def increment(calls: Calls, key: Data, by: int, ttl_ms: Duration | None, timeout_ms: Duration | None) -> int:
     name = arguments.one_key(key)
     ttl = arguments.ttl_ms(ttl_ms)
     add = pb.Step(add=pb.AddStep(key=name, number=arguments.number("by", by)))
@@ -105,7 +105,7 @@ def increment(calls: Calls, key: Data, by: int, ttl_ms: Duration, timeout_ms: Du
 
 
 def touch(calls: Calls, key: Data, ttl_ms: Duration, timeout_ms: Duration | None) -> bool:
-    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.ttl_ms(ttl_ms))
+    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
     response = commit(calls, pb.Txn(success=[pb.Step(touch=step)]), calls.attempts(timeout_ms))
     return bool(response.results[0].count)
 

@@ -14,8 +14,13 @@ class JobScan(LazyResult, Generic[V]):
     """The jobs of one state, returned by `Queue.scan`. Each iteration restarts the scan. As with `Scan`,
     testing it with `if` gives a FlottaWarning."""
 
-    def __init__(self, read_pages: Callable[[], Iterator[list[JobInfo[V]]]]) -> None:
+    def __init__(self, read_pages: Callable[[], Iterator[list[JobInfo[V]]]], queue: str, state: str) -> None:
         self._read_pages = read_pages
+        self._queue = queue
+        self._state = state
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of the {self._state} jobs of queue {self._queue!r}>"
 
     def __iter__(self) -> Iterator[JobInfo[V]]:
         for jobs in self._read_pages():

@@ -46,6 +46,8 @@ from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, 
 PUT_JOBS_MAX = STEPS_MAX // 2
 PUT_GROUP_JOBS_MAX = 3_000  # each has three rows
 PEEK_JOBS_MAX = 100_000
+_PEEKED_JOBS = 10
+_DEAD_JOBS = 100
 _STATES: tuple[JobState, ...] = ("ready", "delayed", "blocked", "running", "dead")
 _R = TypeVar("_R")
 _TxnBuilder = Callable[[list[Entry]], Txn]
@@ -228,13 +230,13 @@ class Queue(Generic[V]):
         return None
 
     def peek(
-        self, limit: int = 10, *, state: JobState = "ready", timeout_ms: Duration | None = None
+        self, limit: int | None = _PEEKED_JOBS, *, state: JobState = "ready", timeout_ms: Duration | None = None
     ) -> list[JobInfo[V]]:
         """List the first jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, without taking them. Ready
         jobs come in the order in which consumers get them, and blocked ones group by group. `limit` is 1 to 100,000;
         `scan` lists any number. `timeout_ms` applies to each step of 500 jobs."""
         _check_state(state)
-        limit = arguments.within("limit", limit, 1, PEEK_JOBS_MAX)
+        limit = arguments.within("limit", _PEEKED_JOBS if limit is None else limit, 1, PEEK_JOBS_MAX)
         jobs: list[JobInfo[V]] = []
         with suppress(NoTableError):
             rows = self._markers(timeout_ms).first(state, limit)
@@ -257,11 +259,11 @@ class Queue(Generic[V]):
                 for rows in self._markers(timeout_ms).in_state(state):
                     yield self._describe(rows, state, self._calls.attempts(timeout_ms))
 
-        return JobScan(read_pages)
+        return JobScan(read_pages, self.name, state)
 
-    def dead(self, limit: int = 100, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
+    def dead(self, limit: int | None = _DEAD_JOBS, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
         """List dead jobs, as `peek` does. They stay until you redrive, cancel or purge them."""
-        return self.peek(limit, state="dead", timeout_ms=timeout_ms)
+        return self.peek(_DEAD_JOBS if limit is None else limit, state="dead", timeout_ms=timeout_ms)
 
     def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
         """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. A job

@@ -26,20 +26,21 @@ from flotta._core.transactions.running_functions import RunningFunction, check_i
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
-from flotta._core.values import values_of
 from flotta._sync.calls import Calls
+from flotta._sync.handles import calls_of_view, name_of_index
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta._sync.open_calls import tracked, tracked_read
 from flotta._sync.primitives import current_caller, returned_by
 from flotta._sync.scans import Pager, Scan
-from flotta._sync.tables import Table, calls_of_table
+from flotta._sync.tables import Table
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
-from flotta.models import Codec, Consistency, Data, Duration, Entry, V
+from flotta.models import Codec, Consistency, Data, Duration, Entry, IndexInfo, TableInfo, V
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
+    from flotta._sync.indexes.indexes import Index
     from flotta._sync.queues.jobs import Job
     from flotta._sync.queues.queues import Queue
     from flotta._sync.transactions.txn_indexes import TransactionIndex
@@ -72,31 +73,26 @@ class Transaction(Generic[V]):
     def table(self, name: Table[T]) -> Transaction[T]: ...
 
     @overload
-    def table(self, name: str) -> Transaction[bytes]: ...
+    def table(self, name: str | TableInfo) -> Transaction[bytes]: ...
 
     @overload
-    def table(self, name: str, values: type[T], *, by_alias: bool = False) -> Transaction[T]: ...
+    def table(self, name: str | TableInfo, values: type[T], *, by_alias: bool = False) -> Transaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Codec[T], *, by_alias: bool = False) -> Transaction[T]: ...
+    def table(self, name: str | TableInfo, values: Codec[T], *, by_alias: bool = False) -> Transaction[T]: ...
 
     @overload
-    def table(self, name: str, values: TypeForm[T], *, by_alias: bool = False) -> Transaction[T]: ...
+    def table(self, name: str | TableInfo, values: TypeForm[T], *, by_alias: bool = False) -> Transaction[T]: ...
 
     @overload
-    def table(self, name: str, values: Any, *, by_alias: bool = False) -> Transaction[Any]: ...
+    def table(self, name: str | TableInfo, values: Any, *, by_alias: bool = False) -> Transaction[Any]: ...
 
-    def table(self, name: str | Table[Any], values: Any = bytes, *, by_alias: bool = False) -> Transaction[Any]:
+    def table(
+        self, name: str | TableInfo | Table[Any], values: Any = bytes, *, by_alias: bool = False
+    ) -> Transaction[Any]:
         """Return a view of this transaction that reads and writes the table called `name`. All views commit together.
         The arguments are as in `Client.table`. A table handle of the same client can replace them all."""
-        if not isinstance(name, Table):
-            calls = self._calls.of_table(arguments.table(name), values_of(values, by_alias))
-        else:
-            calls = calls_of_table(name)
-            if calls.connections is not self._calls.connections or values is not bytes or by_alias:
-                raise InvalidArgumentError(
-                    f"the handle of table {calls.table} must be of this client, without `values` and `by_alias`"
-                )
+        calls = calls_of_view(self._calls, name, values, by_alias)
         with self._lock:
             self._run.check_open()
             return Transaction(calls, self._run)
@@ -165,7 +161,7 @@ class Transaction(Generic[V]):
         *,
         start: Data = b"",
         end: Data = b"",
-        limit: int = 0,
+        limit: int | None = 0,
         reverse: bool = False,
         offset: int = 0,
     ) -> list[Entry[V]]:
@@ -197,10 +193,11 @@ class Transaction(Generic[V]):
             self._accesses.keep_range_rows(merged.stored)
         return [self._decoded(entry) for entry in merged.entries[offset:]]
 
-    def index(self, name: str) -> TransactionIndex[V]:
+    def index(self, name: str | IndexInfo | Index[Any]) -> TransactionIndex[V]:
         """Return a secondary index of the table, whose queries are part of this transaction."""
         from flotta._sync.transactions.txn_indexes import QueryingRun, TransactionIndex  # most programs have none
 
+        name = name_of_index(self._calls, name)
         run = QueryingRun(
             table=self._table,
             accesses=self._run,
@@ -214,14 +211,14 @@ class Transaction(Generic[V]):
         return TransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None: ...
+    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None: ...
 
     @overload
     def put(
-        self: Transaction[bytes], key: Data, value: Data, *, ttl_ms: Duration = 0, if_absent: bool = False
+        self: Transaction[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False
     ) -> None: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
         with KeyErrors(self._table, key) as name:
@@ -240,7 +237,7 @@ class Transaction(Generic[V]):
         self._write(name, step)
 
     @tracked
-    def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration = 0) -> int:
+    def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0) -> int:
         """Like `Table.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time."""
         with KeyErrors(self._table, key) as name:
@@ -289,7 +286,9 @@ class Transaction(Generic[V]):
             if entry is not None and self._values is not None:
                 value, data = self._values.update(name, entry.value, function)
             else:
-                value = function(copy.deepcopy(cast("V", default)) if entry is None else entry.value)
+                value = arguments.new_value(
+                    function, copy.deepcopy(cast("V", default)) if entry is None else entry.value
+                )
                 data = self._encode(name, value)
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read
