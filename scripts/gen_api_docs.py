@@ -55,11 +55,12 @@ SDK = Reference(
 `AsyncTransactionIndex`, `AsyncWatch`, `AsyncConditional`, `AsyncLive`, `AsyncQueue`, `AsyncConsumer`, `AsyncJob`,
 `AsyncJobScan` and `AsyncHeldLock` have the same members as the classes without `Async`.
 Their calls are awaited, and their iterators and context managers are asynchronous.""",
-    modules=("flotta", "flotta.primatomic", "flotta.hooks", "flotta.testing"),
+    modules=("flotta", "flotta.primatomic", "flotta.hooks", "flotta.observers", "flotta.testing"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
     hidden=frozenset({"TlsFiles.signature", "HeldLock.left_s"}),
     given=frozenset(
         {
+            "CallInfo",
             "Conditional",
             "Codec",
             "Consumer",

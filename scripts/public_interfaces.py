@@ -18,7 +18,7 @@ from scripts.gen_public_surface import REQUIRED, ROOT, Surface
 
 Entries = Iterator[tuple[str, list[str]]]
 MODULES = (
-    *("flotta", "flotta.errors", "flotta.hooks", "flotta.primatomic", "flotta.testing"),
+    *("flotta", "flotta.errors", "flotta.hooks", "flotta.observers", "flotta.primatomic", "flotta.testing"),
     *("flotta_embedded", "flotta_embedded.errors", "flotta_embedded.registry", "flotta_embedded.testing"),
 )
 PROTOCOL = re.compile(r"__(a?enter|a?exit|a?iter|a?next|call|contains|getitem|len)__")

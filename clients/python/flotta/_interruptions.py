@@ -38,7 +38,7 @@ def is_interruption(error: BaseException, handled: BaseException | None, *, is_c
             continue
         seen.add(id(cause))
         is_exit = not isinstance(cause, Exception | GeneratorExit | BaseExceptionGroup)
-        if is_exit or isinstance(cause, TimeoutError) or is_from_signal_handler(cause) or _is_injected(cause):
+        if is_exit or isinstance(cause, TimeoutError) or is_from_outside(cause):
             return True
         context = cause.__context__
         if isinstance(cause, BaseExceptionGroup):
@@ -47,6 +47,11 @@ def is_interruption(error: BaseException, handled: BaseException | None, *, is_c
                 context = None
         pending += (cause.__cause__, context)
     return False
+
+
+def is_from_outside(error: BaseException) -> bool:
+    """Whether a signal handler or another thread has raised `error` itself."""
+    return is_from_signal_handler(error) or _is_injected(error)
 
 
 def is_signal_exit(error: BaseException) -> bool:

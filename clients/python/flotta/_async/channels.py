@@ -25,6 +25,9 @@ from flotta_runtime.tls.process_tls import Tls, TlsError
 from flotta._async.connection import AsyncConnection
 from flotta._async.primitives import Event, from_any_thread
 from flotta._core.attempts import Attempts
+from flotta._observers.running_calls import (
+    note_retries,
+)
 from flotta.transport.calls import SHORT, Kind, Rpc
 from flotta.transport.dial import dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
@@ -160,7 +163,10 @@ class AsyncChannels:
         """Pause between two attempts. False: there is no time for another one, or the channels were closed."""
         if not attempts.has_time_for_pause() or await self._closed.wait(attempts.next_pause_s()):
             return False
-        return attempts.has_time_for_attempt()
+        if not attempts.has_time_for_attempt():
+            return False
+        note_retries()
+        return True
 
     def _give_up(self, connection: AsyncConnection, call: Rpc) -> RpcError:
         failure = call.failure or connection.cancel(call)

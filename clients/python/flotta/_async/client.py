@@ -20,6 +20,11 @@ from flotta_runtime.tls.process_tls import TlsFiles
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.handles import TableOrName, name_of_table
+from flotta._async.observed_methods import (
+    observed,
+    on_cluster,
+    on_named_table,
+)
 from flotta._async.tables import AsyncTable
 from flotta._core import arguments
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
@@ -150,6 +155,7 @@ class AsyncClient(AsyncTable[bytes]):
             await self._locks._release_all()
         await self._calls.connections.close()
 
+    @observed("ping", on_cluster)
     async def ping(self) -> bool:
         """Return True once a gateway reports that it is serving or, for a smart client, once it has a shard map. Raises
         UnavailableError if no gateway is reachable and serving, or OutcomeUnknownError if one does not respond in
@@ -264,6 +270,7 @@ class AsyncClient(AsyncTable[bytes]):
         calls = self._calls.of_table(arguments.name("table", table))
         return AsyncQueue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max, by_alias))
 
+    @observed("list_queues", on_cluster)
     async def list_queues(
         self, *, table: TableOrName = "queues", timeout_ms: Duration | None = None
     ) -> list[QueueStats]:
@@ -303,6 +310,7 @@ class AsyncClient(AsyncTable[bytes]):
         locks = self._locks or vars(self).setdefault("_locks", AsyncClientLocks(self._calls))  # threads may race here
         return locks.block(name, timeout_ms, ttl_ms, on_lost)
 
+    @observed("create_table", on_named_table)
     async def create_table(
         self,
         name: TableOrName,
@@ -343,6 +351,7 @@ class AsyncClient(AsyncTable[bytes]):
         made = await table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, **options)
         return table_admin.info_of(made.table)
 
+    @observed("set_table_options", on_named_table)
     async def set_table_options(
         self,
         name: TableOrName,
@@ -372,6 +381,7 @@ class AsyncClient(AsyncTable[bytes]):
         done = await table_admin.set_options(self._calls, name, timeout_ms, **options)
         return table_admin.info_of(done.table)
 
+    @observed("drop_table", on_named_table)
     async def drop_table(
         self, name: TableOrName, *, missing_ok: bool = False, timeout_ms: Duration = TABLE_TIMEOUT_MS
     ) -> None:
@@ -386,6 +396,7 @@ class AsyncClient(AsyncTable[bytes]):
             if not missing_ok:
                 raise
 
+    @observed("tables", on_cluster)
     async def tables(self, *, timeout_ms: Duration | None = None) -> list[TableInfo]:
         """List the tables that the client may read, sorted by name."""
         from flotta._async import table_admin

@@ -16,6 +16,10 @@ from flotta_proto.primatomic import locks_pb2 as pb
 
 from flotta._async import locks, primatomic
 from flotta._async.calls import AsyncCalls
+from flotta._async.observed_methods import (
+    observed,
+    on_cluster,
+)
 from flotta._core import arguments
 from flotta._core.lock_lease import Lease
 from flotta._with_blocks import Block, watched_exit
@@ -54,6 +58,7 @@ class AsyncLockBlock:
     def __init__(self, context: locks.AsyncLockContext) -> None:
         self._context = context
 
+    @observed("lock.acquire", on_cluster)
     async def __aenter__(self) -> AsyncHeldLock:
         try:
             return AsyncHeldLock(await self._context.__aenter__())
@@ -61,6 +66,7 @@ class AsyncLockBlock:
             raise _translated(failure) from None
 
     @watched_exit
+    @observed("lock.release", on_cluster)
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:

@@ -15,6 +15,9 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
+from flotta._observers.running_calls import (
+    background_context,
+)
 from flotta._threads import start_thread
 from flotta.errors import InvalidArgumentError
 
@@ -148,7 +151,7 @@ class Background:
         self, work: Callable[[], Coroutine[Any, Any, object]], interrupt: Callable[[], object] = lambda: None
     ) -> None:
         self._interrupt = interrupt
-        self._task = asyncio.create_task(work())
+        self._task = background_context().run(asyncio.create_task, work())
 
     def is_done(self) -> bool:
         return self._task.done()

@@ -16,12 +16,20 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
+from flotta._async.observed_methods import (
+    many_rows,
+    observed,
+    one_row,
+)
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
+from flotta._observers.running_calls import (
+    note_keys,
+)
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 from flotta.transport.methods import service
@@ -93,12 +101,14 @@ class AsyncSnapshot(Generic[V]):
         self._snapshots = {name or DEFAULT_TABLE: pb.Snapshot() for name in (calls.table, *tables)}
         self._process = os.getpid()
 
+    @observed("snapshot.open")
     async def __aenter__(self) -> Self:
         request = pb.OpenTablesRequest(tables=list(self._snapshots))
         self._snapshots.update(await open_tables(self._calls, request, self._calls.attempts(self._timeout_ms)))
         self._process = os.getpid()
         return self
 
+    @observed("snapshot.close")
     async def __aexit__(self, *_: object) -> None:
         if self._process == os.getpid():  # otherwise it belongs to the process from which this one was forked
             await close_all(self._calls, self._snapshots.values(), self._calls.attempts(self._timeout_ms))
@@ -131,17 +141,19 @@ class AsyncSnapshot(Generic[V]):
         view._snapshots = self._snapshots
         return view
 
+    @observed("snapshot.get", rows=one_row)
     async def get(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Return the snapshot's entry for `key`, or None."""
         name = arguments.data("key", key)
-        async for entry in self.scan(start=name, end=name + b"\x00", limit=1, timeout_ms=timeout_ms):
-            return entry
-        return None
+        request = scan_request(b"", name, name + b"\x00")
+        return await AsyncScan[V](self._pager(timeout_ms), request, 1, 0).first()
 
+    @observed("snapshot.get_many", rows=many_rows)
     async def get_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> list[Entry[V] | None]:
         """Return the snapshot's entry, or None, for each key, in the order given. `timeout_ms` applies to each request,
         which reads up to 1,000 keys."""
         names = arguments.keys(keys)
+        note_keys(names)
         stored = await self._read_undecoded(sorted(set(names)), timeout_ms)
         entries = [stored.get(name) for name in names]
         if (values := self._calls.values) is None:
@@ -227,6 +239,7 @@ class AsyncSnapshot(Generic[V]):
         request.keys_only = bool(keys_only)
         return AsyncScan(self._pager(timeout_ms), request, limit, page_size, on_decode_error, offset)
 
+    @observed("snapshot.count", rows=int)
     async def count(
         self,
         prefix: Data = b"",

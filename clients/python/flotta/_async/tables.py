@@ -11,12 +11,21 @@ from flotta_cluster.ranges import bounds_of
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import name_of_index
+from flotta._async.observed_methods import (
+    observed,
+    on_named_index,
+    one_row,
+)
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._core.arguments import callback, check_deleted_range, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
+from flotta._observers.running_calls import (
+    note_keys,
+    note_rows,
+)
 from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
 from flotta.rewrite_progress import RewriteProgress
@@ -141,6 +150,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         request.page_token = page_token(token)
         return AsyncScan(AsyncPager(self._calls, timeout_ms), request, limit, page_size, on_decode_error, offset)
 
+    @observed("count", rows=int)
     async def count(
         self,
         prefix: Data = b"",
@@ -164,6 +174,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         return AsyncIndex(self._calls, name_of_index(self._calls, name))
 
+    @observed("create_index", on_named_index)
     async def create_index(
         self,
         name: str | IndexInfo | AsyncIndex[Any],
@@ -200,12 +211,14 @@ class AsyncTable(AsyncKeyCalls[V]):
             await index._finish_creation(on_progress, timeout_ms and attempts.left_s() * 1000)
         return index
 
+    @observed("indexes")
     async def indexes(self, *, timeout_ms: Duration | None = None) -> list[IndexInfo]:
         """List the table's secondary indexes, ordered by name."""
         from flotta._async.indexes.indexes import list_indexes
 
         return await list_indexes(self._calls, timeout_ms)
 
+    @observed("drop_index", on_named_index)
     async def drop_index(
         self, name: str | IndexInfo | AsyncIndex[Any], *, missing_ok: bool = False, timeout_ms: Duration | None = None
     ) -> None:
@@ -271,6 +284,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         return await live.AsyncLive[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
 
+    @observed("transact")
     async def transact(
         self,
         function: Callable[[AsyncTransaction[V]], Awaitable[R]],
@@ -321,6 +335,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> V | None: ...
 
+    @observed("update", rows=one_row)
     async def update(
         self,
         key: Data,
@@ -374,6 +389,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> RewriteProgress: ...
 
+    @observed("rewrite")
     async def rewrite(
         self,
         function: Callable[[Any], Any],
@@ -413,6 +429,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         return AsyncConditional(self._calls)
 
+    @observed("call")
     async def call(self, function: str, *arguments: Any, key: Data = b"", timeout_ms: Duration | None = None) -> Any:
         """Run a function registered on the storage nodes, next to the data, and return its result.
 
@@ -425,6 +442,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         return await transactions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
 
+    @observed("call_many")
     async def call_many(self, calls: Iterable[Call], *, timeout_ms: Duration | None = None) -> list[Any]:
         """Make many calls in one request, which is cheaper for the cluster. Returns, in order, what `call` would return
         for each, or the error it would raise. An error that affects all the calls is raised instead, such as
@@ -458,6 +476,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> None: ...
 
+    @observed("put_many")
     async def put_many(
         self,
         entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
@@ -479,8 +498,11 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         if isinstance(entries, Mapping):
             check_write("put_many", self._calls.table, entries)
+            note_keys(entries)
         await bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
+        note_rows(len(entries))
 
+    @observed("increment", rows=one_row)
     async def increment(
         self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0, timeout_ms: Duration | None = None
     ) -> int:
@@ -494,6 +516,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         check_write("increment", self._calls.table, (key,))
         return await transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
+    @observed("touch", rows=int)
     async def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
         """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
         from flotta._async.commits import transactions
@@ -537,6 +560,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> int | None: ...
 
+    @observed("delete_range", rows=lambda count: count)
     async def delete_range(
         self,
         prefix: Data = b"",

@@ -97,7 +97,7 @@ def put_request(
     if version is not None:
         version = arguments.version(version)
     options = _write_options(put, version, own_id, ids)
-    if type(ttl_ms) is not int or ttl_ms:
+    if ttl_ms is not None and (type(ttl_ms) is not int or ttl_ms):
         options.ttl_ms = arguments.ttl_ms(ttl_ms)
     if if_absent or version == 0:
         options.if_not_exists = True

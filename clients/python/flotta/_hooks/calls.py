@@ -14,6 +14,9 @@ from flotta._core.function_inspection import is_body_of
 from flotta._hooks.async_blocks import RunOnLoop, call_inside
 from flotta._hooks.registry import HOOKS, Hook
 from flotta._interruptions import is_signal_exit
+from flotta._observers.running_calls import (
+    observe_job,
+)
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import JobInfo
 
@@ -40,14 +43,20 @@ def run_dead_hooks(queue: str, job: JobInfo[Any], run: RunOnLoop) -> None:
 
 def call_with_hooks(handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
     """Call a synchronous handler in this thread."""
-    _call_nested(HOOKS.around_job.copy(), handler, job, run)
+    with observe_job(job):
+        _call_nested(HOOKS.around_job.copy(), handler, job, run)
 
 
 async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     """Call an asynchronous handler in this task."""
-    if not HOOKS.around_job:
-        await _await_handler(handler, job)
-        return
+    with observe_job(job):
+        if HOOKS.around_job:
+            await _await_nested(handler, job)
+        else:
+            await _await_handler(handler, job)
+
+
+async def _await_nested(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     async with AsyncExitStack() as stack:
         for hook in HOOKS.around_job.copy():
             manager = hook.call(job)

@@ -24,6 +24,9 @@ from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_runtime.tls.process_tls import Tls, TlsError
 
 from flotta._core.attempts import Attempts
+from flotta._observers.running_calls import (
+    note_retries,
+)
 from flotta._sync.connection import Connection
 from flotta._sync.primitives import Event, from_any_thread
 from flotta.transport.calls import SHORT, Kind, Rpc
@@ -161,7 +164,10 @@ class Channels:
         """Pause between two attempts. False: there is no time for another one, or the channels were closed."""
         if not attempts.has_time_for_pause() or self._closed.wait(attempts.next_pause_s()):
             return False
-        return attempts.has_time_for_attempt()
+        if not attempts.has_time_for_attempt():
+            return False
+        note_retries()
+        return True
 
     def _give_up(self, connection: Connection, call: Rpc) -> RpcError:
         failure = call.failure or connection.cancel(call)

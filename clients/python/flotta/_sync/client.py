@@ -27,6 +27,11 @@ from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
 from flotta._sync.handles import TableOrName, name_of_table
+from flotta._sync.observed_methods import (
+    observed,
+    on_cluster,
+    on_named_table,
+)
 from flotta._sync.tables import Table
 from flotta.errors import InvalidArgumentError, NoTableError
 from flotta.local_cluster import Named, named_in
@@ -151,6 +156,7 @@ class Client(Table[bytes]):
             self._locks._release_all()
         self._calls.connections.close()
 
+    @observed("ping", on_cluster)
     def ping(self) -> bool:
         """Return True once a gateway reports that it is serving or, for a smart client, once it has a shard map. Raises
         UnavailableError if no gateway is reachable and serving, or OutcomeUnknownError if one does not respond in
@@ -265,6 +271,7 @@ class Client(Table[bytes]):
         calls = self._calls.of_table(arguments.name("table", table))
         return Queue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max, by_alias))
 
+    @observed("list_queues", on_cluster)
     def list_queues(self, *, table: TableOrName = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue with jobs, consumers, limits or schedules, by name. A missing table has
         none.
@@ -302,6 +309,7 @@ class Client(Table[bytes]):
         locks = self._locks or vars(self).setdefault("_locks", ClientLocks(self._calls))  # threads may race here
         return locks.block(name, timeout_ms, ttl_ms, on_lost)
 
+    @observed("create_table", on_named_table)
     def create_table(
         self,
         name: TableOrName,
@@ -342,6 +350,7 @@ class Client(Table[bytes]):
         made = table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, **options)
         return table_admin.info_of(made.table)
 
+    @observed("set_table_options", on_named_table)
     def set_table_options(
         self,
         name: TableOrName,
@@ -371,6 +380,7 @@ class Client(Table[bytes]):
         done = table_admin.set_options(self._calls, name, timeout_ms, **options)
         return table_admin.info_of(done.table)
 
+    @observed("drop_table", on_named_table)
     def drop_table(
         self, name: TableOrName, *, missing_ok: bool = False, timeout_ms: Duration = TABLE_TIMEOUT_MS
     ) -> None:
@@ -385,6 +395,7 @@ class Client(Table[bytes]):
             if not missing_ok:
                 raise
 
+    @observed("tables", on_cluster)
     def tables(self, *, timeout_ms: Duration | None = None) -> list[TableInfo]:
         """List the tables that the client may read, sorted by name."""
         from flotta._sync import table_admin

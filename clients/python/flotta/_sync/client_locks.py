@@ -19,6 +19,10 @@ from flotta._core import arguments
 from flotta._core.lock_lease import Lease
 from flotta._sync import locks, primatomic
 from flotta._sync.calls import Calls
+from flotta._sync.observed_methods import (
+    observed,
+    on_cluster,
+)
 from flotta._with_blocks import Block, watched_exit
 from flotta.errors import FlottaError, InvalidArgumentError, LockLostError, LockTimeoutError
 from flotta.models import Duration
@@ -55,6 +59,7 @@ class LockBlock:
     def __init__(self, context: locks.LockContext) -> None:
         self._context = context
 
+    @observed("lock.acquire", on_cluster)
     def __enter__(self) -> HeldLock:
         try:
             return HeldLock(self._context.__enter__())
@@ -62,6 +67,7 @@ class LockBlock:
             raise _translated(failure) from None
 
     @watched_exit
+    @observed("lock.release", on_cluster)
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:

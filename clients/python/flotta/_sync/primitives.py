@@ -13,6 +13,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from functools import partial
 from typing import TypeVar
 
@@ -92,7 +93,7 @@ def run_all(work: Sequence[Callable[[], T]]) -> list[T]:
 
     others = {position: Event() for position in range(1, len(work))}
     for position, done in others.items():
-        if not start_thread(partial(run, position, done)):
+        if not start_thread(partial(copy_context().run, run, position, done)):
             run(position, done)
     results[0] = work[0]()
     for done in others.values():

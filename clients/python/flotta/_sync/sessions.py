@@ -7,13 +7,25 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Generic, Literal, Self, overload
 
+from flotta_proto.kvdb.gateway_pb2 import GetRequest
+
 from flotta._core import arguments
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.retries import nothing_written
+from flotta._core.tracing import add_trace
 from flotta._core.transactions.running_functions import check_write, note_read
+from flotta._observers.registry import is_observed
+from flotta._observers.running_calls import (
+    note_keys,
+)
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import check_class, is_check_due
+from flotta._sync.observed_methods import (
+    many_rows,
+    observed,
+    one_row,
+)
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
 
@@ -78,6 +90,14 @@ class KeyCalls(Generic[V]):
         """
         request = get_request(key, consistency, max_staleness_ms, head_only)
         note_read(self._calls.table, (key,))
+        if is_observed():
+            return self._observed_get(key, request, timeout_ms)
+        return self._calls.get(request, timeout_ms)
+
+    @observed("get", rows=one_row)
+    def _observed_get(self, key: Data, request: GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
+        """`get` itself has no decorator, whose cost would show in so cheap a call."""
+        add_trace(request)
         return self._calls.get(request, timeout_ms)
 
     @overload
@@ -106,6 +126,7 @@ class KeyCalls(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> int: ...
 
+    @observed("put", rows=one_row)
     def put(
         self,
         key: Data,
@@ -139,6 +160,7 @@ class KeyCalls(Generic[V]):
             response = answer_to(Put(key, data, if_version=0, if_absent=if_absent), response)
         return version_of(response) or 0
 
+    @observed("delete", rows=one_row)
     def delete(
         self, key: Data, *, if_version: int | None = None, request_id: str = "", timeout_ms: Duration | None = None
     ) -> int | None:
@@ -147,6 +169,7 @@ class KeyCalls(Generic[V]):
         check_write("delete", self._calls.table, (key,))
         return self._calls.delete(Delete(key, if_version, request_id), timeout_ms)
 
+    @observed("get_many", rows=many_rows)
     def get_many(
         self,
         keys: Iterable[Data],
@@ -159,16 +182,20 @@ class KeyCalls(Generic[V]):
         in batches of 1,000, and `timeout_ms` applies to each batch. `consistency` and `max_staleness_ms` are as in
         `get`, but the default is STRONG in a session too."""
         names = arguments.keys(keys)
+        note_keys(names)
         note_read(self._calls.table, names)
         return self._calls.get_many(names, lambda: timeout_ms, consistency, max_staleness_ms=max_staleness_ms)
 
+    @observed("delete_many", rows=int)
     def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
         error, some keys may have been deleted."""
         names = arguments.keys(keys)
+        note_keys(names)
         check_write("delete_many", self._calls.table, names)
         return self._calls.delete_many(names, timeout_ms)
 
+    @observed("pop", rows=one_row)
     def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets
         the entry. A value that cannot be decoded is not deleted."""
@@ -184,6 +211,7 @@ class KeyCalls(Generic[V]):
                     return entry
         raise UnavailableError("nothing was done: other clients kept changing the key until the timeout")
 
+    @observed("batch", rows=many_rows)
     def batch(
         self, operations: Iterable[AnyRequest], *, timeout_ms: Duration | None = None
     ) -> list[Entry[V] | int | FlottaError | None]:
@@ -202,6 +230,7 @@ class KeyCalls(Generic[V]):
         fit has PayloadTooLargeError as its result.
         """
         operations = arguments.several(operations)
+        note_keys(getattr(operation, "key", None) for operation in operations)
         if written := [operation.key for operation in operations if isinstance(operation, Put | Delete)]:
             check_write("batch", self._calls.table, written)
             if is_check_due(self._calls) and any(isinstance(operation, Put) for operation in operations):
@@ -269,4 +298,6 @@ class Session(KeyCalls[V]):
         that shard yet."""
         request = get_request(key, consistency, max_staleness_ms, head_only)
         note_read(self._calls.table, (key,))
+        if is_observed():
+            return self._observed_get(key, request, timeout_ms)
         return self._calls.get(request, timeout_ms)

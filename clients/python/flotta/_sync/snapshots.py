@@ -20,8 +20,16 @@ from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
+from flotta._observers.running_calls import (
+    note_keys,
+)
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
+from flotta._sync.observed_methods import (
+    many_rows,
+    observed,
+    one_row,
+)
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
@@ -94,12 +102,14 @@ class Snapshot(Generic[V]):
         self._snapshots = {name or DEFAULT_TABLE: pb.Snapshot() for name in (calls.table, *tables)}
         self._process = os.getpid()
 
+    @observed("snapshot.open")
     def __enter__(self) -> Self:
         request = pb.OpenTablesRequest(tables=list(self._snapshots))
         self._snapshots.update(open_tables(self._calls, request, self._calls.attempts(self._timeout_ms)))
         self._process = os.getpid()
         return self
 
+    @observed("snapshot.close")
     def __exit__(self, *_: object) -> None:
         if self._process == os.getpid():  # otherwise it belongs to the process from which this one was forked
             close_all(self._calls, self._snapshots.values(), self._calls.attempts(self._timeout_ms))
@@ -130,17 +140,19 @@ class Snapshot(Generic[V]):
         view._snapshots = self._snapshots
         return view
 
+    @observed("snapshot.get", rows=one_row)
     def get(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Return the snapshot's entry for `key`, or None."""
         name = arguments.data("key", key)
-        for entry in self.scan(start=name, end=name + b"\x00", limit=1, timeout_ms=timeout_ms):
-            return entry
-        return None
+        request = scan_request(b"", name, name + b"\x00")
+        return Scan[V](self._pager(timeout_ms), request, 1, 0).first()
 
+    @observed("snapshot.get_many", rows=many_rows)
     def get_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> list[Entry[V] | None]:
         """Return the snapshot's entry, or None, for each key, in the order given. `timeout_ms` applies to each request,
         which reads up to 1,000 keys."""
         names = arguments.keys(keys)
+        note_keys(names)
         stored = self._read_undecoded(sorted(set(names)), timeout_ms)
         entries = [stored.get(name) for name in names]
         if (values := self._calls.values) is None:
@@ -226,6 +238,7 @@ class Snapshot(Generic[V]):
         request.keys_only = bool(keys_only)
         return Scan(self._pager(timeout_ms), request, limit, page_size, on_decode_error, offset)
 
+    @observed("snapshot.count", rows=int)
     def count(
         self,
         prefix: Data = b"",

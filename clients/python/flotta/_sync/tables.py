@@ -14,8 +14,17 @@ from flotta._core.arguments import callback, check_deleted_range, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
+from flotta._observers.running_calls import (
+    note_keys,
+    note_rows,
+)
 from flotta._sync.calls import Calls
 from flotta._sync.handles import name_of_index
+from flotta._sync.observed_methods import (
+    observed,
+    on_named_index,
+    one_row,
+)
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
 from flotta.errors import DecodeError, NoIndexError
@@ -142,6 +151,7 @@ class Table(KeyCalls[V]):
         request.page_token = page_token(token)
         return Scan(Pager(self._calls, timeout_ms), request, limit, page_size, on_decode_error, offset)
 
+    @observed("count", rows=int)
     def count(
         self,
         prefix: Data = b"",
@@ -165,6 +175,7 @@ class Table(KeyCalls[V]):
 
         return Index(self._calls, name_of_index(self._calls, name))
 
+    @observed("create_index", on_named_index)
     def create_index(
         self,
         name: str | IndexInfo | Index[Any],
@@ -201,12 +212,14 @@ class Table(KeyCalls[V]):
             index._finish_creation(on_progress, timeout_ms and attempts.left_s() * 1000)
         return index
 
+    @observed("indexes")
     def indexes(self, *, timeout_ms: Duration | None = None) -> list[IndexInfo]:
         """List the table's secondary indexes, ordered by name."""
         from flotta._sync.indexes.indexes import list_indexes
 
         return list_indexes(self._calls, timeout_ms)
 
+    @observed("drop_index", on_named_index)
     def drop_index(
         self, name: str | IndexInfo | Index[Any], *, missing_ok: bool = False, timeout_ms: Duration | None = None
     ) -> None:
@@ -272,6 +285,7 @@ class Table(KeyCalls[V]):
 
         return live.Live[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
 
+    @observed("transact")
     def transact(
         self,
         function: Callable[[Transaction[V]], R],
@@ -322,6 +336,7 @@ class Table(KeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> V | None: ...
 
+    @observed("update", rows=one_row)
     def update(
         self,
         key: Data,
@@ -375,6 +390,7 @@ class Table(KeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> RewriteProgress: ...
 
+    @observed("rewrite")
     def rewrite(
         self,
         function: Callable[[Any], Any],
@@ -414,6 +430,7 @@ class Table(KeyCalls[V]):
 
         return Conditional(self._calls)
 
+    @observed("call")
     def call(self, function: str, *arguments: Any, key: Data = b"", timeout_ms: Duration | None = None) -> Any:
         """Run a function registered on the storage nodes, next to the data, and return its result.
 
@@ -426,6 +443,7 @@ class Table(KeyCalls[V]):
 
         return transactions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
 
+    @observed("call_many")
     def call_many(self, calls: Iterable[Call], *, timeout_ms: Duration | None = None) -> list[Any]:
         """Make many calls in one request, which is cheaper for the cluster. Returns, in order, what `call` would return
         for each, or the error it would raise. An error that affects all the calls is raised instead, such as
@@ -459,6 +477,7 @@ class Table(KeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> None: ...
 
+    @observed("put_many")
     def put_many(
         self,
         entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
@@ -480,8 +499,11 @@ class Table(KeyCalls[V]):
 
         if isinstance(entries, Mapping):
             check_write("put_many", self._calls.table, entries)
+            note_keys(entries)
         bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
+        note_rows(len(entries))
 
+    @observed("increment", rows=one_row)
     def increment(
         self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0, timeout_ms: Duration | None = None
     ) -> int:
@@ -495,6 +517,7 @@ class Table(KeyCalls[V]):
         check_write("increment", self._calls.table, (key,))
         return transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
+    @observed("touch", rows=int)
     def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
         """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
         from flotta._sync.commits import transactions
@@ -538,6 +561,7 @@ class Table(KeyCalls[V]):
         timeout_ms: Duration | None = None,
     ) -> int | None: ...
 
+    @observed("delete_range", rows=lambda count: count)
     def delete_range(
         self,
         prefix: Data = b"",

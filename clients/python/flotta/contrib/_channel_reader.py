@@ -17,6 +17,9 @@ from typing import NamedTuple
 import msgpack
 
 from flotta import AsyncTable, AsyncWatch, CompactedError, Entry, NoTableError
+from flotta._observers.running_calls import (
+    background_context,
+)
 from flotta.contrib._tables import OUTAGE_ERRORS, SharedTable
 
 logger = logging.getLogger("flotta.contrib.channels")
@@ -71,11 +74,11 @@ class ChannelReader:
     async def _wait(self, channel: str) -> None:
         loop = asyncio.get_running_loop()
         if self._task is None or self._task.done():
-            self._task = loop.create_task(self._run())
+            self._task = background_context().run(loop.create_task, self._run())
         elif self._task.get_loop() is not loop:
             if self._waiters:
                 raise RuntimeError("two event loops cannot receive from one channel layer at the same time")
-            self._task = loop.create_task(self._run())
+            self._task = background_context().run(loop.create_task, self._run())
         waiter = loop.create_future()
         self._waiters.setdefault(channel, []).append(waiter)
         try:

@@ -43,7 +43,9 @@ class Saver(BaseCheckpointSaver[int]):
     A checkpoint expires `ttl_ms` after it was stored; 0 means never.
     """
 
-    def __init__(self, url: str, *, serde: SerializerProtocol | None = None, ttl_ms: float | timedelta = 0) -> None:
+    def __init__(
+        self, url: str, *, serde: SerializerProtocol | None = None, ttl_ms: float | timedelta | None = 0
+    ) -> None:
         super().__init__(serde=serde)
         self._ttl_ms = arguments.ttl_ms(ttl_ms)
         self._writes_ttl_ms = self._ttl_ms and self._ttl_ms + WRITES_MARGIN_MS

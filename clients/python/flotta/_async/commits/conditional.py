@@ -11,6 +11,9 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import transactions, value_conditions
 from flotta._async.indexes.class_checks import check_class
+from flotta._async.observed_methods import (
+    observed,
+)
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.messages import scan_request, sizes
@@ -130,6 +133,7 @@ class AsyncConditional(Generic[V]):
         step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
         return self._add(lambda result: bool(result.count), touch=step)
 
+    @observed("conditional.commit")
     async def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:
         """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the

@@ -23,6 +23,10 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import commit
 from flotta._core.attempts import Attempts
 from flotta._core.transactions.txn_accesses import Place
+from flotta._observers.running_calls import (
+    CallCounts,
+    note_retries,
+)
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
 
 DEADLINES_APART_S = 0.025
@@ -49,6 +53,7 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
 
     def __init__(self, first: CommitMember) -> None:
         super().__init__(first)
+        self._counts = CallCounts()  # its retries delay all members
         self._items = first.items
         self._size = first.size
         self._places = set(first.places)
@@ -66,6 +71,8 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         await shared.ended.wait(math.inf)  # its requests have deadlines
         if shared._is_in_flight:
             raise OutcomeUnknownError("the task that sent the request was cancelled")
+        if shared._counts.retries:
+            note_retries(shared._counts.retries)
         if shared._error is not None:
             raise copy.copy(shared._error) from shared._error.__cause__  # callers add notes and tracebacks
         if shared._response is None and member.attempts.is_over():
@@ -98,7 +105,8 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         attempts.deadline_s = max(member.attempts.deadline_s for member in self.members)
         self._is_in_flight = True
         try:
-            response = await self.commit(first.calls, txns, attempts)
+            with self._counts:
+                response = await self.commit(first.calls, txns, attempts)
             self._response = response if response.succeeded else None
         except Exception as error:
             self._error = _error_for_all(error, attempts)

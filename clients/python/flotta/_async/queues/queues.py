@@ -17,6 +17,11 @@ from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.shared_commits import commit_with_others
+from flotta._async.observed_methods import (
+    observed,
+    on_queue,
+    one_row,
+)
 from flotta._async.queues.consumers import AsyncConsumer
 from flotta._async.queues.group_positions import read_position
 from flotta._async.queues.job_markers import AsyncJobMarkers, due_ms_of
@@ -91,6 +96,7 @@ class AsyncQueue(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> str | None: ...
 
+    @observed("queue.put", on_queue, rows=one_row)
     async def put(
         self,
         value: V | Data,
@@ -137,6 +143,7 @@ class AsyncQueue(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> list[str]: ...
 
+    @observed("queue.put_many", on_queue, rows=len)
     async def put_many(
         self,
         values: Iterable[V | Data],
@@ -177,15 +184,18 @@ class AsyncQueue(Generic[V]):
         """
         return AsyncConsumer(self._calls, self._spec, lease_ms, prefetch, run_ms_max, idle_ms)
 
+    @observed("queue.pause", on_queue)
     async def pause(self, *, timeout_ms: Duration | None = None) -> None:
         """Hand out no more jobs until `resume`. The queue still accepts jobs, and those that consumers have already
         taken still run."""
         await change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=True)
 
+    @observed("queue.resume", on_queue)
     async def resume(self, *, timeout_ms: Duration | None = None) -> None:
         """End a pause. The limits stay."""
         await change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=False)
 
+    @observed("queue.limit", on_queue)
     async def limit(
         self,
         *,
@@ -213,11 +223,13 @@ class AsyncQueue(Generic[V]):
         """
         return handler_decorator(self, concurrency, lease_ms, run_ms_max)
 
+    @observed("queue.stats", on_queue)
     async def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
         """Count the jobs and consumers as of one moment. The cost grows with their number. Shortly before the timeout,
         it returns lower bounds and sets `partial`."""
         return next(iter(await read_queue_stats(self._calls, self.name, timeout_ms)), QueueStats(self.name))
 
+    @observed("queue.get", on_queue, rows=one_row)
     async def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:
         """Return a job's state, or None if it is finished, cancelled or unknown."""
         attempts = self._calls.attempts(timeout_ms)
@@ -228,6 +240,7 @@ class AsyncQueue(Generic[V]):
                 return next(iter(jobs), None)
         return None
 
+    @observed("queue.peek", on_queue, rows=len)
     async def peek(
         self, limit: int | None = _PEEKED_JOBS, *, state: JobState = "ready", timeout_ms: Duration | None = None
     ) -> list[JobInfo[V]]:
@@ -254,16 +267,27 @@ class AsyncQueue(Generic[V]):
             arguments.timeout_ms(timeout_ms)
 
         async def read_pages() -> AsyncIterator[list[JobInfo[V]]]:
-            with suppress(NoTableError):
-                async for rows in self._markers(timeout_ms).in_state(state):
-                    yield await self._describe(rows, state, self._calls.attempts(timeout_ms))
+            pages = self._markers(timeout_ms).in_state(state)
+            while (jobs := await self._next_jobs(pages, state, timeout_ms)) is not None:
+                yield jobs
 
         return AsyncJobScan(read_pages, self.name, state)
+
+    @observed("queue.scan", on_queue, rows=lambda jobs: len(jobs or ()))
+    async def _next_jobs(
+        self, pages: AsyncIterator[list[Entry]], state: JobState, timeout_ms: Duration | None
+    ) -> list[JobInfo[V]] | None:
+        """None after the last page."""
+        with suppress(NoTableError):
+            async for rows in pages:
+                return await self._describe(rows, state, self._calls.attempts(timeout_ms))
+        return None
 
     async def dead(self, limit: int | None = _DEAD_JOBS, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
         """List dead jobs, as `peek` does. They stay until you redrive, cancel or purge them."""
         return await self.peek(_DEAD_JOBS if limit is None else limit, state="dead", timeout_ms=timeout_ms)
 
+    @observed("queue.redrive", on_queue, rows=int)
     async def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
         """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. A job
         with a group runs before the later jobs that are still blocked. `timeout_ms` applies to each step of 500
@@ -276,11 +300,13 @@ class AsyncQueue(Generic[V]):
             return int(await self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
         return await self._change_all(self._markers(timeout_ms).in_state("dead"), build, timeout_ms)
 
+    @observed("queue.cancel", on_queue, rows=int)
     async def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
         """Delete a job that is not running, and free its `dedup` key and its group. Returns whether it did."""
         build = partial(self._cancel_txn, timeout_ms)
         return await self._change_one(_checked(job_id), ("ready", "dead"), build, timeout_ms)
 
+    @observed("queue.purge", on_queue, rows=int)
     async def purge(self, *, dead: bool = False, timeout_ms: Duration | None = None) -> int:
         """Cancel all ready, delayed and blocked jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms`
         applies to each step of 500 jobs."""
@@ -316,6 +342,7 @@ class AsyncQueue(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> bool: ...
 
+    @observed("queue.schedule", on_queue)
     async def schedule(
         self,
         name: str,
@@ -336,22 +363,25 @@ class AsyncQueue(Generic[V]):
         """
         schedule = Schedule(name, cron, value, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=overlap)
         declared = new_declaration(self._spec, schedule)
-        warn_of_long_steps([declared], stacklevel=2)
+        warn_of_long_steps([declared])
         return await declare_schedule(self._calls, declared, timeout_ms)
 
+    @observed("queue.set_schedules", on_queue)
     async def set_schedules(
         self, schedules: Iterable[Schedule[V] | Schedule[str] | Schedule[bytes]], *, timeout_ms: Duration | None = None
     ) -> bool:
         """Declare up to 1,000 schedules, and remove all others of this queue, in one commit. Returns False, and writes
         nothing, if the queue already has exactly these."""
         declarations = new_declarations((self._spec, schedule) for schedule in checked_set(schedules, Schedule))
-        warn_of_long_steps(declarations, stacklevel=2)
+        warn_of_long_steps(declarations)
         return await replace_schedules(self._calls, [self.name], declarations, timeout_ms)
 
+    @observed("queue.schedules", on_queue)
     async def schedules(self, *, timeout_ms: Duration | None = None) -> list[ScheduleInfo[V]]:
         """List the schedules by name. `timeout_ms` applies to each step of 500 schedules."""
         return await list_schedules(self._calls, self._spec, timeout_ms)
 
+    @observed("queue.unschedule", on_queue)
     async def unschedule(self, name: str, *, timeout_ms: Duration | None = None) -> bool:
         """Remove a schedule. The jobs that it has added stay. Returns False if there is none of that name."""
         return await remove_schedule(self._calls, self._spec, schedule_key(self._spec, name), timeout_ms)

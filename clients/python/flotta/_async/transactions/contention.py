@@ -18,6 +18,9 @@ from flotta._async.turn_queues import AsyncTurn, TurnQueue
 from flotta._core.attempts import Attempts
 from flotta._core.function_inspection import identity_of
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
+from flotta._observers.running_calls import (
+    CallCounts,
+)
 from flotta.errors import UnavailableError
 from flotta.models import Entry
 
@@ -93,8 +96,9 @@ class AsyncContention:
     async def before_rerun(self, lost: RunAccesses, before: RunAccesses, conflicts: int) -> None:
         """A queue at the commit shows contention at once. But those who have lost a race for an empty range mostly
         write nothing in their next run, and reservations in all shards of a query are slow."""
-        if conflicts > CONFLICTS_AT_ONCE and not await self._cluster.rest(self._attempts):
-            raise UnavailableError("nothing was done")
+        with CallCounts():  # this backoff precedes a rerun, so it must not count as a retry
+            if conflicts > CONFLICTS_AT_ONCE and not await self._cluster.rest(self._attempts):
+                raise UnavailableError("nothing was done")
         for place in lost.contended(before)[:1]:
             await self._wait_at_key(place, TurnQueue(1, lost.took_s))
         if lost.only_reads():

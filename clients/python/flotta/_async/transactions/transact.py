@@ -25,6 +25,9 @@ from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
 from flotta._core.transactions.running_functions import mention_bypass
 from flotta._interruptions import is_interruption
+from flotta._observers.running_calls import (
+    note_rerun,
+)
 from flotta.errors import FlottaError, InvalidArgumentError, UnavailableError
 from flotta.models import Data, Duration
 
@@ -42,6 +45,7 @@ async def _prepare_rerun(run: AsyncFunctionRun, before: AsyncFunctionRun, confli
         await run.jobs.check_held(run.new_attempts())
         await run.jobs.note_conflict(run, run.new_attempts())
     await run.contention.before_rerun(run, before, conflicts)
+    note_rerun()
 
 
 async def transact(
@@ -109,6 +113,6 @@ async def update(
     """Read, change and write one key atomically, and keep its TTL."""
 
     async def change(t: AsyncTransaction[Any]) -> Any:
-        return await t.update(key, function, default=default, ttl_ms=ttl_ms)
+        return await t._update(key, function, default, ttl_ms)
 
     return await transact(calls, change, timeout_ms)

@@ -20,6 +20,11 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import calls_of_view, name_of_index
 from flotta._async.indexes.class_checks import check_class, is_check_due
+from flotta._async.observed_methods import (
+    many_rows,
+    observed,
+    one_row,
+)
 from flotta._async.open_calls import tracked, tracked_read
 from flotta._async.primitives import current_caller, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
@@ -33,6 +38,9 @@ from flotta._core.transactions.running_functions import RunningFunction, check_i
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
+from flotta._observers.running_calls import (
+    note_keys,
+)
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import Codec, Consistency, Data, Duration, Entry, IndexInfo, TableInfo, V
 
@@ -97,6 +105,7 @@ class AsyncTransaction(Generic[V]):
             return AsyncTransaction(calls, self._run)
 
     @tracked_read
+    @observed("t.get", rows=one_row)
     async def get(self, key: Data) -> Entry[V] | None:
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
@@ -104,12 +113,14 @@ class AsyncTransaction(Generic[V]):
         return (await self._get_all(keys))[0]
 
     @tracked_read
+    @observed("t.get_many", rows=many_rows)
     async def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given."""
         try:
             names = arguments.keys(keys)
         except InvalidArgumentError as error:
             raise InvalidArgumentError(f"{error} (table {self._table})") from None
+        note_keys(names)
         return await self._get_all(names)
 
     async def _get_all(
@@ -156,6 +167,7 @@ class AsyncTransaction(Generic[V]):
         return self._run.new_attempts().left_s() * 1000
 
     @tracked_read
+    @observed("t.scan", rows=len)
     async def scan(
         self,
         prefix: Data = b"",
@@ -238,12 +250,13 @@ class AsyncTransaction(Generic[V]):
         self._write(name, step)
 
     @tracked
+    @observed("t.increment", rows=one_row)
     async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0) -> int:
         """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time."""
         with KeyErrors(self._table, key) as name:
             by, ttl = arguments.number("by", by), arguments.ttl_ms(ttl_ms)
-        entry = await self.table(self._table).get(name)
+        (entry,) = await self._get_all([name], decode=False)
         with self._lock:
             self._run.check_open()
             if (own := self._written.get(name)) is not None:  # perhaps by another task, during the read
@@ -271,11 +284,15 @@ class AsyncTransaction(Generic[V]):
     ) -> V | None: ...
 
     @tracked
+    @observed("t.update", rows=one_row)
     async def update(
         self, key: Data, function: Callable[[Any], Any], *, default: Any = None, ttl_ms: Duration | None = None
     ) -> Any:
         """Like `AsyncTable.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
         and the stored fields that the table's type does not know."""
+        return await self._update(key, function, default, ttl_ms)
+
+    async def _update(self, key: Data, function: Callable[[Any], Any], default: Any, ttl_ms: Duration | None) -> Any:
         with KeyErrors(self._table, key) as name:
             ttl = None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
             arguments.callback("function", function, "that takes the value and returns a new one")
@@ -407,6 +424,7 @@ class AsyncTransaction(Generic[V]):
             self._accesses.write(key, step)
 
     @tracked
+    @observed("t.commit")
     async def commit(self, *, write: bool = True) -> bool:
         """Commit now and end the transaction. This is optional: `transact` commits when the function returns.
 

@@ -13,6 +13,11 @@ from typing import Any, Generic, NamedTuple
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.observed_methods import (
+    observed,
+    on_index,
+    one_row,
+)
 from flotta._async.open_calls import OpenCalls, tracked_read
 from flotta._async.transactions.queried_rows import AsyncQueryReader
 from flotta._async.transactions.snapshot_reads import AsyncSnapshotReads
@@ -56,9 +61,10 @@ class AsyncTransactionIndex(Generic[V]):
         self.name = index_name(name)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.name!r} of table {self._run.table!r}>"
+        return f"<{type(self).__name__} {self.name!r} in table {self._run.table!r}>"
 
     @tracked_read
+    @observed("t.index.scan", on_index, rows=len)
     async def scan(
         self,
         *values: object,
@@ -78,6 +84,7 @@ class AsyncTransactionIndex(Generic[V]):
         return [self._run.decoded(entry) for entry in entries[offset:]]
 
     @tracked_read
+    @observed("t.index.count", on_index, rows=int)
     async def count(
         self,
         *values: object,
@@ -93,6 +100,7 @@ class AsyncTransactionIndex(Generic[V]):
         return len(await self._read(query, needed))
 
     @tracked_read
+    @observed("t.index.get", on_index, rows=one_row)
     async def get(self, *values: object) -> Entry[V] | None:
         """Like `AsyncIndex.get`."""
         query = query_of(self._calls.table, self.name, values)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import warnings
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, tzinfo
@@ -16,6 +15,7 @@ from flotta_cluster.queues.schedules import CATCH_UP_MS_MAX, SCHEDULE_BODY_BYTES
 from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 
 from flotta._core import arguments
+from flotta._core.caller_warnings import warn
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Entry, Schedule, ScheduleInfo
@@ -93,11 +93,10 @@ def new_declarations(schedules: Iterable[tuple[QueueSpec, Schedule[Any]]]) -> li
     return list(by_name.values())
 
 
-def warn_of_long_steps(declarations: Iterable[ScheduleDeclaration], *, stacklevel: int) -> None:
-    """`stacklevel` counts from the caller."""
+def warn_of_long_steps(declarations: Iterable[ScheduleDeclaration]) -> None:
     for declared in declarations:
         if warning := long_step_warning(declared.row.cron):
-            warnings.warn(warning, FlottaWarning, stacklevel=stacklevel + 1)
+            warn(FlottaWarning(warning))
 
 
 def plan_changes(declarations: Sequence[ScheduleDeclaration], replaced: Iterable[Entry]) -> ScheduleChanges:

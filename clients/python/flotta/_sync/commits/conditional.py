@@ -16,6 +16,9 @@ from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
 from flotta._sync.commits import transactions, value_conditions
 from flotta._sync.indexes.class_checks import check_class
+from flotta._sync.observed_methods import (
+    observed,
+)
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V
 
@@ -129,6 +132,7 @@ class Conditional(Generic[V]):
         step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
         return self._add(lambda result: bool(result.count), touch=step)
 
+    @observed("conditional.commit")
     def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:
         """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the

@@ -21,6 +21,10 @@ from flotta_proto.flotta.txn_pb2 import CommitResponse, CrossShardResponse, Txn
 
 from flotta._core.attempts import Attempts
 from flotta._core.transactions.txn_accesses import Place
+from flotta._observers.running_calls import (
+    CallCounts,
+    note_retries,
+)
 from flotta._sync.batching import CallBatch, CallBatcher
 from flotta._sync.calls import Calls
 from flotta._sync.commits.transactions import commit
@@ -50,6 +54,7 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
 
     def __init__(self, first: CommitMember) -> None:
         super().__init__(first)
+        self._counts = CallCounts()  # its retries delay all members
         self._items = first.items
         self._size = first.size
         self._places = set(first.places)
@@ -67,6 +72,8 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         shared.ended.wait(math.inf)  # its requests have deadlines
         if shared._is_in_flight:
             raise OutcomeUnknownError("the task that sent the request was cancelled")
+        if shared._counts.retries:
+            note_retries(shared._counts.retries)
         if shared._error is not None:
             raise copy.copy(shared._error) from shared._error.__cause__  # callers add notes and tracebacks
         if shared._response is None and member.attempts.is_over():
@@ -99,7 +106,8 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         attempts.deadline_s = max(member.attempts.deadline_s for member in self.members)
         self._is_in_flight = True
         try:
-            response = self.commit(first.calls, txns, attempts)
+            with self._counts:
+                response = self.commit(first.calls, txns, attempts)
             self._response = response if response.succeeded else None
         except Exception as error:
             self._error = _error_for_all(error, attempts)

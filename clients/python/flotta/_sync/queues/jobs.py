@@ -7,6 +7,7 @@ import logging
 import traceback
 import weakref
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Generic, Self
 
@@ -17,6 +18,10 @@ from flotta._core import arguments
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, JobHold
 from flotta._core.transactions.running_functions import check_write
+from flotta._observers.registry import is_observed
+from flotta._observers.running_calls import (
+    observe_job,
+)
 from flotta._sync.open_calls import OpenCalls, tracked
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta.models import Duration, V
@@ -41,6 +46,7 @@ class Job(Generic[V]):
 
     value: V
     _batch: AckBatch | None = None
+    _observed_runs: tuple[AbstractContextManager[object, None], ...] = ()  # one for each open `with` statement
 
     def __init__(self, keeper: JobKeeper, hold: JobHold) -> None:
         self._keeper = keeper
@@ -98,9 +104,17 @@ class Job(Generic[V]):
         self._settle(partial(self._keeper.buried, str(error)))
 
     def __enter__(self) -> Self:
+        if is_observed():
+            run = observe_job(self)
+            run.__enter__()
+            self._observed_runs += (run,)
         return self
 
-    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _trace: object) -> bool:
+        if self._observed_runs:
+            run = self._observed_runs[-1]
+            self._observed_runs = self._observed_runs[:-1]
+            run.__exit__(kind, error, None)
         if self._keeper.is_inherited:
             return False
         if isinstance(error, Exception):

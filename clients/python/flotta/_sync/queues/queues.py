@@ -31,6 +31,11 @@ from flotta._core.request_ids import WriteIds
 from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
 from flotta._sync.commits.shared_commits import commit_with_others
+from flotta._sync.observed_methods import (
+    observed,
+    on_queue,
+    one_row,
+)
 from flotta._sync.queues.consumers import Consumer
 from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_markers import JobMarkers, due_ms_of
@@ -92,6 +97,7 @@ class Queue(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> str | None: ...
 
+    @observed("queue.put", on_queue, rows=one_row)
     def put(
         self,
         value: V | Data,
@@ -138,6 +144,7 @@ class Queue(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> list[str]: ...
 
+    @observed("queue.put_many", on_queue, rows=len)
     def put_many(
         self,
         values: Iterable[V | Data],
@@ -178,15 +185,18 @@ class Queue(Generic[V]):
         """
         return Consumer(self._calls, self._spec, lease_ms, prefetch, run_ms_max, idle_ms)
 
+    @observed("queue.pause", on_queue)
     def pause(self, *, timeout_ms: Duration | None = None) -> None:
         """Hand out no more jobs until `resume`. The queue still accepts jobs, and those that consumers have already
         taken still run."""
         change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=True)
 
+    @observed("queue.resume", on_queue)
     def resume(self, *, timeout_ms: Duration | None = None) -> None:
         """End a pause. The limits stay."""
         change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=False)
 
+    @observed("queue.limit", on_queue)
     def limit(
         self,
         *,
@@ -214,11 +224,13 @@ class Queue(Generic[V]):
         """
         return handler_decorator(self, concurrency, lease_ms, run_ms_max)
 
+    @observed("queue.stats", on_queue)
     def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
         """Count the jobs and consumers as of one moment. The cost grows with their number. Shortly before the timeout,
         it returns lower bounds and sets `partial`."""
         return next(iter(read_queue_stats(self._calls, self.name, timeout_ms)), QueueStats(self.name))
 
+    @observed("queue.get", on_queue, rows=one_row)
     def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:
         """Return a job's state, or None if it is finished, cancelled or unknown."""
         attempts = self._calls.attempts(timeout_ms)
@@ -229,6 +241,7 @@ class Queue(Generic[V]):
                 return next(iter(jobs), None)
         return None
 
+    @observed("queue.peek", on_queue, rows=len)
     def peek(
         self, limit: int | None = _PEEKED_JOBS, *, state: JobState = "ready", timeout_ms: Duration | None = None
     ) -> list[JobInfo[V]]:
@@ -255,16 +268,27 @@ class Queue(Generic[V]):
             arguments.timeout_ms(timeout_ms)
 
         def read_pages() -> Iterator[list[JobInfo[V]]]:
-            with suppress(NoTableError):
-                for rows in self._markers(timeout_ms).in_state(state):
-                    yield self._describe(rows, state, self._calls.attempts(timeout_ms))
+            pages = self._markers(timeout_ms).in_state(state)
+            while (jobs := self._next_jobs(pages, state, timeout_ms)) is not None:
+                yield jobs
 
         return JobScan(read_pages, self.name, state)
+
+    @observed("queue.scan", on_queue, rows=lambda jobs: len(jobs or ()))
+    def _next_jobs(
+        self, pages: Iterator[list[Entry]], state: JobState, timeout_ms: Duration | None
+    ) -> list[JobInfo[V]] | None:
+        """None after the last page."""
+        with suppress(NoTableError):
+            for rows in pages:
+                return self._describe(rows, state, self._calls.attempts(timeout_ms))
+        return None
 
     def dead(self, limit: int | None = _DEAD_JOBS, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
         """List dead jobs, as `peek` does. They stay until you redrive, cancel or purge them."""
         return self.peek(_DEAD_JOBS if limit is None else limit, state="dead", timeout_ms=timeout_ms)
 
+    @observed("queue.redrive", on_queue, rows=int)
     def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
         """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. A job
         with a group runs before the later jobs that are still blocked. `timeout_ms` applies to each step of 500
@@ -277,11 +301,13 @@ class Queue(Generic[V]):
             return int(self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
         return self._change_all(self._markers(timeout_ms).in_state("dead"), build, timeout_ms)
 
+    @observed("queue.cancel", on_queue, rows=int)
     def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
         """Delete a job that is not running, and free its `dedup` key and its group. Returns whether it did."""
         build = partial(self._cancel_txn, timeout_ms)
         return self._change_one(_checked(job_id), ("ready", "dead"), build, timeout_ms)
 
+    @observed("queue.purge", on_queue, rows=int)
     def purge(self, *, dead: bool = False, timeout_ms: Duration | None = None) -> int:
         """Cancel all ready, delayed and blocked jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms`
         applies to each step of 500 jobs."""
@@ -317,6 +343,7 @@ class Queue(Generic[V]):
         timeout_ms: Duration | None = None,
     ) -> bool: ...
 
+    @observed("queue.schedule", on_queue)
     def schedule(
         self,
         name: str,
@@ -337,22 +364,25 @@ class Queue(Generic[V]):
         """
         schedule = Schedule(name, cron, value, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=overlap)
         declared = new_declaration(self._spec, schedule)
-        warn_of_long_steps([declared], stacklevel=2)
+        warn_of_long_steps([declared])
         return declare_schedule(self._calls, declared, timeout_ms)
 
+    @observed("queue.set_schedules", on_queue)
     def set_schedules(
         self, schedules: Iterable[Schedule[V] | Schedule[str] | Schedule[bytes]], *, timeout_ms: Duration | None = None
     ) -> bool:
         """Declare up to 1,000 schedules, and remove all others of this queue, in one commit. Returns False, and writes
         nothing, if the queue already has exactly these."""
         declarations = new_declarations((self._spec, schedule) for schedule in checked_set(schedules, Schedule))
-        warn_of_long_steps(declarations, stacklevel=2)
+        warn_of_long_steps(declarations)
         return replace_schedules(self._calls, [self.name], declarations, timeout_ms)
 
+    @observed("queue.schedules", on_queue)
     def schedules(self, *, timeout_ms: Duration | None = None) -> list[ScheduleInfo[V]]:
         """List the schedules by name. `timeout_ms` applies to each step of 500 schedules."""
         return list_schedules(self._calls, self._spec, timeout_ms)
 
+    @observed("queue.unschedule", on_queue)
     def unschedule(self, name: str, *, timeout_ms: Duration | None = None) -> bool:
         """Remove a schedule. The jobs that it has added stay. Returns False if there is none of that name."""
         return remove_schedule(self._calls, self._spec, schedule_key(self._spec, name), timeout_ms)

@@ -14,6 +14,9 @@ from collections.abc import Sequence
 from flotta._core.attempts import Attempts
 from flotta._core.function_inspection import identity_of
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
+from flotta._observers.running_calls import (
+    CallCounts,
+)
 from flotta._sync.calls import Calls
 from flotta._sync.commits.reservations import Reservation
 from flotta._sync.connections import Cluster
@@ -94,8 +97,9 @@ class Contention:
     def before_rerun(self, lost: RunAccesses, before: RunAccesses, conflicts: int) -> None:
         """A queue at the commit shows contention at once. But those who have lost a race for an empty range mostly
         write nothing in their next run, and reservations in all shards of a query are slow."""
-        if conflicts > CONFLICTS_AT_ONCE and not self._cluster.rest(self._attempts):
-            raise UnavailableError("nothing was done")
+        with CallCounts():  # this backoff precedes a rerun, so it must not count as a retry
+            if conflicts > CONFLICTS_AT_ONCE and not self._cluster.rest(self._attempts):
+                raise UnavailableError("nothing was done")
         for place in lost.contended(before)[:1]:
             self._wait_at_key(place, TurnQueue(1, lost.took_s))
         if lost.only_reads():

@@ -22,6 +22,9 @@ from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
 from flotta._core.transactions.running_functions import mention_bypass
 from flotta._interruptions import is_interruption
+from flotta._observers.running_calls import (
+    note_rerun,
+)
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import cancellations
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
@@ -43,6 +46,7 @@ def _prepare_rerun(run: FunctionRun, before: FunctionRun, conflicts: int) -> Non
         run.jobs.check_held(run.new_attempts())
         run.jobs.note_conflict(run, run.new_attempts())
     run.contention.before_rerun(run, before, conflicts)
+    note_rerun()
 
 
 def transact(
@@ -110,6 +114,6 @@ def update(
     """Read, change and write one key atomically, and keep its TTL."""
 
     def change(t: Transaction[Any]) -> Any:
-        return t.update(key, function, default=default, ttl_ms=ttl_ms)
+        return t._update(key, function, default, ttl_ms)
 
     return transact(calls, change, timeout_ms)

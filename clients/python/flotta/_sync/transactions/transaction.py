@@ -26,9 +26,17 @@ from flotta._core.transactions.running_functions import RunningFunction, check_i
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
+from flotta._observers.running_calls import (
+    note_keys,
+)
 from flotta._sync.calls import Calls
 from flotta._sync.handles import calls_of_view, name_of_index
 from flotta._sync.indexes.class_checks import check_class, is_check_due
+from flotta._sync.observed_methods import (
+    many_rows,
+    observed,
+    one_row,
+)
 from flotta._sync.open_calls import tracked, tracked_read
 from flotta._sync.primitives import current_caller, returned_by
 from flotta._sync.scans import Pager, Scan
@@ -98,6 +106,7 @@ class Transaction(Generic[V]):
             return Transaction(calls, self._run)
 
     @tracked_read
+    @observed("t.get", rows=one_row)
     def get(self, key: Data) -> Entry[V] | None:
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
@@ -105,12 +114,14 @@ class Transaction(Generic[V]):
         return (self._get_all(keys))[0]
 
     @tracked_read
+    @observed("t.get_many", rows=many_rows)
     def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given."""
         try:
             names = arguments.keys(keys)
         except InvalidArgumentError as error:
             raise InvalidArgumentError(f"{error} (table {self._table})") from None
+        note_keys(names)
         return self._get_all(names)
 
     def _get_all(self, keys: list[bytes], *, own_writes: bool = True, decode: bool = True) -> list[Entry[Any] | None]:
@@ -155,6 +166,7 @@ class Transaction(Generic[V]):
         return self._run.new_attempts().left_s() * 1000
 
     @tracked_read
+    @observed("t.scan", rows=len)
     def scan(
         self,
         prefix: Data = b"",
@@ -237,12 +249,13 @@ class Transaction(Generic[V]):
         self._write(name, step)
 
     @tracked
+    @observed("t.increment", rows=one_row)
     def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0) -> int:
         """Like `Table.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time."""
         with KeyErrors(self._table, key) as name:
             by, ttl = arguments.number("by", by), arguments.ttl_ms(ttl_ms)
-        entry = self.table(self._table).get(name)
+        (entry,) = self._get_all([name], decode=False)
         with self._lock:
             self._run.check_open()
             if (own := self._written.get(name)) is not None:  # perhaps by another task, during the read
@@ -270,11 +283,15 @@ class Transaction(Generic[V]):
     ) -> V | None: ...
 
     @tracked
+    @observed("t.update", rows=one_row)
     def update(
         self, key: Data, function: Callable[[Any], Any], *, default: Any = None, ttl_ms: Duration | None = None
     ) -> Any:
         """Like `Table.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
         and the stored fields that the table's type does not know."""
+        return self._update(key, function, default, ttl_ms)
+
+    def _update(self, key: Data, function: Callable[[Any], Any], default: Any, ttl_ms: Duration | None) -> Any:
         with KeyErrors(self._table, key) as name:
             ttl = None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
             arguments.callback("function", function, "that takes the value and returns a new one")
@@ -404,6 +421,7 @@ class Transaction(Generic[V]):
             self._accesses.write(key, step)
 
     @tracked
+    @observed("t.commit")
     def commit(self, *, write: bool = True) -> bool:
         """Commit now and end the transaction. This is optional: `transact` commits when the function returns.
 

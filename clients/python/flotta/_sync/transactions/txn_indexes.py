@@ -21,6 +21,11 @@ from flotta._core.transactions.txn_accesses import RunAccesses
 from flotta._core.transactions.txn_queries import merged_result, record_query, stored_result
 from flotta._core.transactions.txn_scans import rows_needed
 from flotta._sync.calls import Calls
+from flotta._sync.observed_methods import (
+    observed,
+    on_index,
+    one_row,
+)
 from flotta._sync.open_calls import OpenCalls, tracked_read
 from flotta._sync.transactions.queried_rows import QueryReader
 from flotta._sync.transactions.snapshot_reads import SnapshotReads
@@ -57,9 +62,10 @@ class TransactionIndex(Generic[V]):
         self.name = index_name(name)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.name!r} of table {self._run.table!r}>"
+        return f"<{type(self).__name__} {self.name!r} in table {self._run.table!r}>"
 
     @tracked_read
+    @observed("t.index.scan", on_index, rows=len)
     def scan(
         self,
         *values: object,
@@ -79,6 +85,7 @@ class TransactionIndex(Generic[V]):
         return [self._run.decoded(entry) for entry in entries[offset:]]
 
     @tracked_read
+    @observed("t.index.count", on_index, rows=int)
     def count(
         self,
         *values: object,
@@ -94,6 +101,7 @@ class TransactionIndex(Generic[V]):
         return len(self._read(query, needed))
 
     @tracked_read
+    @observed("t.index.get", on_index, rows=one_row)
     def get(self, *values: object) -> Entry[V] | None:
         """Like `Index.get`."""
         query = query_of(self._calls.table, self.name, values)

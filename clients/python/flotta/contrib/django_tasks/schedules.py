@@ -57,7 +57,7 @@ class BackendSchedules:
         handle, schedule = self._translate(task_schedule)
         name = schedule.name
         declared = new_declaration(handle._spec, schedule)
-        warn_of_long_steps([declared], stacklevel=3)
+        warn_of_long_steps([declared])
         others = {QueueKeys(queue).schedule(name): queue for queue in self._all_queues() if queue != declared.queue}
         moved: dict[bytes, str] = {}
         for row in self._read(others):
@@ -79,7 +79,7 @@ class BackendSchedules:
         """Schedules that call no task belong to other programs, and stay."""
         translated = map(self._translate, checked_set(schedules, TaskSchedule))
         declarations = new_declarations((handle._spec, schedule) for handle, schedule in translated)
-        warn_of_long_steps(declarations, stacklevel=3)
+        warn_of_long_steps(declarations)
         queues = sorted({*self._all_queues(), *(declared.queue for declared in declarations)})
         return replace_schedules(self._calls, queues, declarations, None, lambda row: _call_in(row.value) is not None)
 
