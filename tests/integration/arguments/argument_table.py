@@ -31,7 +31,7 @@ DOCUMENTED = """
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix='' start='' limit=0
     Index.scan TransactionIndex.scan | offset=0
     Table.scan Snapshot.scan Transaction.scan Table.count Snapshot.count Conditional.scan | limit=None
-    Index.scan TransactionIndex.scan TransactionIndex.count | limit=None
+    Index.scan TransactionIndex.scan TransactionIndex.count Queue.peek Queue.dead | limit=None
     Table.delete Session.delete Delete | if_version=None
     Queue.set_schedules | schedules=[]
     testing.run_jobs | limit=None

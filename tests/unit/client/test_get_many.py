@@ -91,3 +91,9 @@ async def test_unanswered_get_turns_the_client_to_the_next_gateway(gateway):
     finally:
         await other.kill()
     assert (gateway.batches, other.batches) == ([2], [1])
+
+
+async def test_each_get_has_the_bound_on_staleness(gateway):
+    async with AsyncClient(gateway.address, timeout_ms=30_000) as client:
+        await client.get_many(["a", "b"], consistency=Consistency.EVENTUAL, max_staleness_ms=250)
+    assert [request.options.max_staleness_ms for request in gateway.seen] == [250, 250]
