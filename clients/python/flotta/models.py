@@ -239,7 +239,7 @@ class Put(AnyRequest):
 
     key: Data
     value: Any
-    ttl_ms: Duration = 0
+    ttl_ms: Duration | None = 0
     if_version: int | None = None
     if_absent: bool = False
     request_id: str = ""

@@ -1,8 +1,13 @@
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from conduit import db, jobs  # noqa: F401  (importing jobs registers the handlers)
-from flotta import key
+from flotta import key, observers
 from flotta.testing import run_jobs
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 
 def publish(web, author, title, *tags):
@@ -35,6 +40,44 @@ def test_lists_show_the_newest_article_first(web, ann, bob):
     assert web.get("/articles?offset=-1").status_code == 422
     run_jobs()
     assert web.get("/tags").json() == {"tags": ["cats", "dogs"]}
+
+
+def test_list_makes_six_calls_however_long_it_is(web, ann, bob):
+    for author in (ann, bob, ann):
+        publish(web, author, "One more")
+        with observers.record_calls() as calls:
+            web.get("/articles", headers=bob)
+        assert len(calls) == 6, calls
+
+
+@pytest.fixture
+def exporter():
+    exporter = InMemorySpanExporter()
+    provider = TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    trace.set_tracer_provider(provider)  # FastAPI then creates its own spans
+    observers.start_tracing()
+    yield exporter
+    observers.stop_tracing()
+    provider.shutdown()
+
+
+def test_request_is_one_trace(web, ann, exporter):
+    publish(web, ann, "One")
+    exporter.clear()
+    web.get("/articles", headers=ann)
+    spans = exporter.get_finished_spans()
+    (root,) = [span for span in spans if span.parent is None]
+    assert root.name == "GET /api/articles"
+    assert {span.context.trace_id for span in spans} == {root.context.trace_id}
+    assert sorted(span.name for span in spans if span.kind is trace.SpanKind.CLIENT) == [
+        "get users",
+        "get_many favorites",
+        "get_many follows",
+        "get_many users",
+        "index.count articles",
+        "index.scan articles",
+    ]
 
 
 def test_feed_has_the_followed_authors(web, ann, bob):

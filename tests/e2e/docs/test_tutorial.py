@@ -123,4 +123,4 @@ def test_conduit_runs_as_its_readme_says(tmp_path: Path) -> None:
                 web.post("/articles", json={"article": draft}, headers={"Authorization": f"Token {token}"})
                 output_of(f"{worker} --burst", tmp_path, environ)
                 assert web.get("/tags").json() == {"tags": ["cats"]}
-    assert "8 passed" in output_of(tests, tmp_path, environ | FOR_PYTEST)  # its pytest.ini has the filter
+    assert "10 passed" in output_of(tests, tmp_path, environ | FOR_PYTEST)  # its pytest.ini has the filter

@@ -92,6 +92,38 @@ def test_each_method_is_one_call(client):
     ]
 
 
+def test_each_page_is_one_call(client):
+    users = client.table(client.create_table("users"), dict)
+    age = users.create_index("age", [flotta.IndexField("age", int)])
+    users.put_many({str(number): {"age": number} for number in range(3)})
+    queue = client.queue("scanned")
+    queue.put("job")
+    with users.snapshot() as view, record_calls(keys=True) as calls:
+        list(users.scan(page_size=2))
+        list(age.scan(offset=1, limit=5))
+        age.scan().page(5, where=lambda entry: False)
+        view.scan().first()
+        queue.scan().first()
+        age.get(1)
+        age.count()
+        users.transact(lambda t: t.index(age).scan())
+        with pytest.raises(flotta.NoTableError):
+            client.table("missing").scan().first()
+    assert lines_of(calls) == [
+        "scan table=users rows=2",
+        "scan table=users rows=1",
+        "index.scan table=users index=age rows=2",
+        "index.scan table=users index=age rows=3",
+        "snapshot.scan table=users rows=1",
+        "queue.scan table=queues queue=scanned rows=1",
+        "index.get table=users index=age rows=1",
+        "index.count table=users index=age rows=3",
+        "t.index.scan table=users index=age rows=3",
+        "transact table=users",
+        "scan table=missing error=NoTableError",
+    ]
+
+
 def test_transaction_has_its_reruns_and_its_reads(client, monkeypatch):
     monkeypatch.setattr(contention, "CONFLICTS_AT_ONCE", 0)  # the backoff before a rerun is not a retry
 

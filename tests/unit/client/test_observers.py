@@ -241,7 +241,7 @@ observers.start_tracing()
 
 
 def test_every_method_that_sends_requests_is_observed():
-    classes = ["Client", "Conditional", "Queue", "Session", "Snapshot", "Transaction", "TransactionIndex"]
+    classes = ["Client", "Conditional", "Index", "Queue", "Session", "Snapshot", "Transaction", "TransactionIndex"]
     undecorated = {
         f"{kind}.{name}"
         for kind in classes

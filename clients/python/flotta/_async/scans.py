@@ -7,7 +7,7 @@ has to be requested.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Generic
+from typing import Any, Generic, Self
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
@@ -15,6 +15,10 @@ from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.observed_methods import (
+    observed,
+    on_table,
+)
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.caller_warnings import warn
@@ -23,6 +27,9 @@ from flotta._core.cursors import CURSORS, CursorCodec
 from flotta._core.messages import PAGE_ROWS_MAX, checked_offset, raise_unless_read
 from flotta._core.offsets import can_replace_skip, including_offset, is_worth_fetching
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
+from flotta._core.tracing import add_trace
+from flotta._observers.call_info import CallInfo
+from flotta._observers.registry import is_observed
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service
@@ -34,6 +41,9 @@ _SCAN_FROM = service(kv_tables_pb2, "Kv", CURSORS)["ScanFrom"]._replace(parse=Sc
 class AsyncPager:
     """Requests the pages of a scan. `timeout_ms` is for each page; None: the timeout of the client. `attempts`: those
     of a longer call; then all pages share its time."""
+
+    operation = ""  # for observers; empty if the pages are steps of another call
+    index = ""
 
     def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None = None, attempts: Attempts | None = None) -> None:
         self._calls = calls
@@ -54,6 +64,12 @@ class AsyncPager:
         reply: ScanReply = await self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         reply.dropped = dropped
         return reply
+
+    def observed_as(self, operation: str, index: str = "") -> Self:
+        """For a scan that the program iterates over itself."""
+        self.operation = operation
+        self.index = index
+        return self
 
     async def count(self, request: ScanRequest, limit: int | None = 0) -> int:
         limit = arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "to count all rows")
@@ -102,6 +118,12 @@ class AsyncPager:
             in_table = kv_tables_pb2.ScanRequest(table=table, scan=request)
             return await self._calls.cluster.exchange(method, in_table, attempts, table=table)
         return await self._calls.cluster.scan(table, request, attempts)
+
+
+def _on_scan(_operation: str, scan: AsyncScan[Any], first: object) -> CallInfo:
+    """The pager knows which kind of scan it is."""
+    pager = scan._pager
+    return on_table(pager.operation, pager, first, index=pager.index)
 
 
 class LazyResult:
@@ -205,10 +227,22 @@ class AsyncScan(LazyResult, Generic[V]):
             raise InvalidArgumentError(f"size is {size}; the limit is {PAGE_ROWS_MAX}")
         builder = PageBuilder(self._request, CursorCodec(self._pager.scope(self._request)), rules, after, before)
         while not builder.is_complete:
-            builder.add(await self._pager.ask(builder.request))
+            builder.add(await self._next_page(builder.request))
         return builder.page()
 
     def _next_page(self, request: ScanRequest) -> Awaitable[ScanReply]:
+        if self._pager.operation and is_observed():
+            return self._observed_page(request)
+        return self._fetch_page(request)
+
+    @observed("scan", _on_scan, rows=lambda reply: len(reply.columns.entries.key[reply.dropped :]))
+    async def _observed_page(self, request: ScanRequest) -> ScanReply:
+        add_trace(request)
+        reply = await self._fetch_page(request)
+        raise_unless_read(reply.status)
+        return reply
+
+    def _fetch_page(self, request: ScanRequest) -> Awaitable[ScanReply]:
         if self._offset and not request.page_token:
             return self._pager.ask_at(request, self._offset)
         return self._pager.ask(request)

@@ -237,7 +237,8 @@ class AsyncSnapshot(Generic[V]):
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)
         request.keys_only = bool(keys_only)
-        return AsyncScan(self._pager(timeout_ms), request, limit, page_size, on_decode_error, offset)
+        pager = self._pager(timeout_ms).observed_as("snapshot.scan")
+        return AsyncScan(pager, request, limit, page_size, on_decode_error, offset)
 
     @observed("snapshot.count", rows=int)
     async def count(
@@ -252,7 +253,7 @@ class AsyncSnapshot(Generic[V]):
         """The number of keys that a scan of the range would return with this `limit`."""
         request = scan_request(prefix, start, end)
         request.count_only = True
-        return await self._pager(timeout_ms).count(request, 0 if limit is None else limit)
+        return await self._pager(timeout_ms).count(request, limit)
 
     def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncIndex[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""

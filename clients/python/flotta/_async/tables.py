@@ -148,7 +148,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         )
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
-        return AsyncScan(AsyncPager(self._calls, timeout_ms), request, limit, page_size, on_decode_error, offset)
+        pager = AsyncPager(self._calls, timeout_ms).observed_as("scan")
+        return AsyncScan(pager, request, limit, page_size, on_decode_error, offset)
 
     @observed("count", rows=int)
     async def count(
@@ -166,7 +167,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         page."""
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return await AsyncPager(self._calls, timeout_ms).count(request, 0 if limit is None else limit)
+        return await AsyncPager(self._calls, timeout_ms).count(request, limit)
 
     def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncIndex[V]:
         """Return a secondary index of the table, without checking that it exists."""

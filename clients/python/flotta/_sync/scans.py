@@ -8,7 +8,7 @@ has to be requested.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Generic
+from typing import Any, Generic, Self
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
@@ -23,7 +23,14 @@ from flotta._core.cursors import CURSORS, CursorCodec
 from flotta._core.messages import PAGE_ROWS_MAX, checked_offset, raise_unless_read
 from flotta._core.offsets import can_replace_skip, including_offset, is_worth_fetching
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
+from flotta._core.tracing import add_trace
+from flotta._observers.call_info import CallInfo
+from flotta._observers.registry import is_observed
 from flotta._sync.calls import Calls
+from flotta._sync.observed_methods import (
+    observed,
+    on_table,
+)
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service
@@ -35,6 +42,9 @@ _SCAN_FROM = service(kv_tables_pb2, "Kv", CURSORS)["ScanFrom"]._replace(parse=Sc
 class Pager:
     """Requests the pages of a scan. `timeout_ms` is for each page; None: the timeout of the client. `attempts`: those
     of a longer call; then all pages share its time."""
+
+    operation = ""  # for observers; empty if the pages are steps of another call
+    index = ""
 
     def __init__(self, calls: Calls, timeout_ms: Duration | None = None, attempts: Attempts | None = None) -> None:
         self._calls = calls
@@ -55,6 +65,12 @@ class Pager:
         reply: ScanReply = self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         reply.dropped = dropped
         return reply
+
+    def observed_as(self, operation: str, index: str = "") -> Self:
+        """For a scan that the program iterates over itself."""
+        self.operation = operation
+        self.index = index
+        return self
 
     def count(self, request: ScanRequest, limit: int | None = 0) -> int:
         limit = arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "to count all rows")
@@ -103,6 +119,12 @@ class Pager:
             in_table = kv_tables_pb2.ScanRequest(table=table, scan=request)
             return self._calls.cluster.exchange(method, in_table, attempts, table=table)
         return self._calls.cluster.scan(table, request, attempts)
+
+
+def _on_scan(_operation: str, scan: Scan[Any], first: object) -> CallInfo:
+    """The pager knows which kind of scan it is."""
+    pager = scan._pager
+    return on_table(pager.operation, pager, first, index=pager.index)
 
 
 class LazyResult:
@@ -206,10 +228,22 @@ class Scan(LazyResult, Generic[V]):
             raise InvalidArgumentError(f"size is {size}; the limit is {PAGE_ROWS_MAX}")
         builder = PageBuilder(self._request, CursorCodec(self._pager.scope(self._request)), rules, after, before)
         while not builder.is_complete:
-            builder.add(self._pager.ask(builder.request))
+            builder.add(self._next_page(builder.request))
         return builder.page()
 
     def _next_page(self, request: ScanRequest) -> ScanReply:
+        if self._pager.operation and is_observed():
+            return self._observed_page(request)
+        return self._fetch_page(request)
+
+    @observed("scan", _on_scan, rows=lambda reply: len(reply.columns.entries.key[reply.dropped :]))
+    def _observed_page(self, request: ScanRequest) -> ScanReply:
+        add_trace(request)
+        reply = self._fetch_page(request)
+        raise_unless_read(reply.status)
+        return reply
+
+    def _fetch_page(self, request: ScanRequest) -> ScanReply:
         if self._offset and not request.page_token:
             return self._pager.ask_at(request, self._offset)
         return self._pager.ask(request)

@@ -236,7 +236,8 @@ class Snapshot(Generic[V]):
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)
         request.keys_only = bool(keys_only)
-        return Scan(self._pager(timeout_ms), request, limit, page_size, on_decode_error, offset)
+        pager = self._pager(timeout_ms).observed_as("snapshot.scan")
+        return Scan(pager, request, limit, page_size, on_decode_error, offset)
 
     @observed("snapshot.count", rows=int)
     def count(
@@ -251,7 +252,7 @@ class Snapshot(Generic[V]):
         """The number of keys that a scan of the range would return with this `limit`."""
         request = scan_request(prefix, start, end)
         request.count_only = True
-        return self._pager(timeout_ms).count(request, 0 if limit is None else limit)
+        return self._pager(timeout_ms).count(request, limit)
 
     def index(self, name: str | IndexInfo | Index[Any]) -> Index[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""

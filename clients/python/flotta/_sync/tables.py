@@ -149,7 +149,8 @@ class Table(KeyCalls[V]):
         )
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
-        return Scan(Pager(self._calls, timeout_ms), request, limit, page_size, on_decode_error, offset)
+        pager = Pager(self._calls, timeout_ms).observed_as("scan")
+        return Scan(pager, request, limit, page_size, on_decode_error, offset)
 
     @observed("count", rows=int)
     def count(
@@ -167,7 +168,7 @@ class Table(KeyCalls[V]):
         page."""
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return Pager(self._calls, timeout_ms).count(request, 0 if limit is None else limit)
+        return Pager(self._calls, timeout_ms).count(request, limit)
 
     def index(self, name: str | IndexInfo | Index[Any]) -> Index[V]:
         """Return a secondary index of the table, without checking that it exists."""

@@ -18,6 +18,11 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import expire_checks
 from flotta._async.indexes.index_audits import AsyncIndexAudit, is_empty_tag_query, needs_audit
 from flotta._async.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
+from flotta._async.observed_methods import (
+    observed,
+    on_index,
+    one_row,
+)
 from flotta._async.primitives import Event
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
@@ -183,8 +188,11 @@ class AsyncIndex(Generic[V]):
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
         pager = AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
-        return AsyncScan(pager, request, *sizes(limit, page_size), on_decode_error, offset)
+        return AsyncScan(
+            pager.observed_as("index.scan", self.name), request, *sizes(limit, page_size), on_decode_error, offset
+        )
 
+    @observed("index.count", on_index, rows=int)
     async def count(
         self,
         *values: object,
@@ -202,6 +210,7 @@ class AsyncIndex(Generic[V]):
         pager = AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return await pager.count(request, limit)
 
+    @observed("index.get", on_index, rows=one_row)
     async def get(
         self,
         *values: object,
@@ -237,12 +246,14 @@ class AsyncIndex(Generic[V]):
         request.page_token = page_token(token)
         query.invalid = True
         pager = AsyncIndexPager(self._calls.of_table(self._calls.table), timeout_ms, query)
-        return AsyncScan(pager, request, *sizes(limit, page_size))
+        return AsyncScan(pager.observed_as("index.invalid", self.name), request, *sizes(limit, page_size))
 
+    @observed("index.info", on_index)
     async def info(self, *, timeout_ms: Duration | None = None) -> IndexInfo:
         """Return the definition and the state of the index."""
         return info_of(await get_status(self._calls, self.name, self._calls.attempts(timeout_ms)))
 
+    @observed("index.wait", on_index)
     async def wait(
         self, *, on_progress: Callable[[IndexInfo], object] | None = None, timeout_ms: Duration | None = None
     ) -> IndexInfo:

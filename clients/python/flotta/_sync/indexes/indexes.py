@@ -28,6 +28,11 @@ from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import expire_checks
 from flotta._sync.indexes.index_audits import IndexAudit, is_empty_tag_query, needs_audit
 from flotta._sync.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
+from flotta._sync.observed_methods import (
+    observed,
+    on_index,
+    one_row,
+)
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
@@ -182,8 +187,11 @@ class Index(Generic[V]):
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
         pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
-        return Scan(pager, request, *sizes(limit, page_size), on_decode_error, offset)
+        return Scan(
+            pager.observed_as("index.scan", self.name), request, *sizes(limit, page_size), on_decode_error, offset
+        )
 
+    @observed("index.count", on_index, rows=int)
     def count(
         self,
         *values: object,
@@ -201,6 +209,7 @@ class Index(Generic[V]):
         pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return pager.count(request, limit)
 
+    @observed("index.get", on_index, rows=one_row)
     def get(
         self,
         *values: object,
@@ -236,12 +245,14 @@ class Index(Generic[V]):
         request.page_token = page_token(token)
         query.invalid = True
         pager = IndexPager(self._calls.of_table(self._calls.table), timeout_ms, query)
-        return Scan(pager, request, *sizes(limit, page_size))
+        return Scan(pager.observed_as("index.invalid", self.name), request, *sizes(limit, page_size))
 
+    @observed("index.info", on_index)
     def info(self, *, timeout_ms: Duration | None = None) -> IndexInfo:
         """Return the definition and the state of the index."""
         return info_of(get_status(self._calls, self.name, self._calls.attempts(timeout_ms)))
 
+    @observed("index.wait", on_index)
     def wait(
         self, *, on_progress: Callable[[IndexInfo], object] | None = None, timeout_ms: Duration | None = None
     ) -> IndexInfo:
