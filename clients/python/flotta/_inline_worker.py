@@ -10,10 +10,12 @@ import sys
 import traceback
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from contextvars import copy_context
 from functools import partial
 from typing import Any
+
+from flotta_cluster.queue_rows import DELAY_MS_MAX
 
 from flotta._async.queues.queues import AsyncQueue
 from flotta._core import arguments
@@ -21,20 +23,34 @@ from flotta._core.queues.handlers import REGISTERED, JobHandler
 from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks, run_start_hooks, run_stop_hooks
 from flotta._hooks.registry import HOOKS
 from flotta._hooks.repeated_setups import remove_earlier_setups
+from flotta._queue_clock import QueueClock
 from flotta._sync.queues.queues import Queue
 from flotta.errors import InvalidArgumentError
+from flotta.models import Duration
 
 LEASE_MS = 3_600_000  # a debugger stops the renewals
+JOBS_MAX = 1_000  # of a call that could otherwise retry or repeat a job almost endlessly
 
 
 class InlineWorker:
     """`run_on_loop` returns the result of a coroutine, which it runs with the calling thread's context variables."""
 
     def __init__(
-        self, queues: Sequence[object], limit: int | None, run_on_loop: Callable[[Coroutine[Any, Any, Any]], Any]
+        self,
+        queues: Sequence[object],
+        limit: int | None,
+        advance_ms: Duration | None,
+        retry_on: object,
+        tick: str | None,
+        run_on_loop: Callable[[Coroutine[Any, Any, Any]], Any],
     ) -> None:
         self._handlers = _select_handlers(queues)
         self._limit = sys.maxsize if limit is None else arguments.within("limit", limit, 1, sys.maxsize)
+        self._left_ms = 0 if advance_ms is None else arguments.delay_ms("advance_ms", advance_ms, DELAY_MS_MAX)
+        self._retry_on = _exception_classes(retry_on)
+        self._tick = None if tick is None else arguments.text("tick", tick)
+        self._is_capped = limit is None and bool(self._left_ms or self._retry_on)
+        self._count = 0
         self._run_on_loop = run_on_loop
         self._is_cancelled = False
         self._handler_task: asyncio.Task[Any] | None = None
@@ -45,23 +61,44 @@ class InlineWorker:
         with ExitStack() as stack:
             stack.callback(run_stop_hooks, self._run_on_loop)
             turns = deque((handler, self._open_consumer(handler, stack)) for handler in self._handlers)
-            count = 0
-            empty_takes = 0  # in a row; any job may add jobs to any queue
-            while empty_takes < len(turns) and count < self._limit and not self._is_cancelled:
-                handler, consumer = turns[0]
-                turns.rotate(-1)
-                empty_takes += 1
-                for job in self._request(handler, partial(consumer.take, timeout_ms=0)):
-                    self._run_job(handler, job)
-                    count += 1
-                    empty_takes = 0
-            return count
+            clocks = [stack.enter_context(closing(QueueClock(handler.queue))) for handler in self._handlers]
+            if self._tick is not None:
+                _tick_schedules(clocks, self._tick)
+            self._run_ready_jobs(turns)
+            while self._left_ms and self._may_continue():
+                self._advance_to_next_timer(clocks)
+                self._run_ready_jobs(turns)
+            return self._count
 
     def cancel(self) -> None:
         """Call this in the event loop. A synchronous handler still finishes."""
         self._is_cancelled = True
         if self._handler_task is not None:
             self._handler_task.cancel()
+
+    def _may_continue(self) -> bool:
+        return self._count < self._limit and not self._is_cancelled
+
+    def _run_ready_jobs(self, turns: deque[tuple[JobHandler, Any]]) -> None:
+        empty_takes = 0  # in a row; any job may add jobs to any queue
+        while empty_takes < len(turns) and self._may_continue():
+            handler, consumer = turns[0]
+            turns.rotate(-1)
+            empty_takes += 1
+            for job in self._request(handler, partial(consumer.take, timeout_ms=0)):
+                if self._is_capped and self._count == JOBS_MAX:
+                    self._request(handler, job.release)
+                    raise InvalidArgumentError(f"{JOBS_MAX} jobs have run, and {job!r} is next; pass limit to run more")
+                self._run_job(handler, job)
+                self._count += 1
+                empty_takes = 0
+
+    def _advance_to_next_timer(self, clocks: list[QueueClock]) -> None:
+        timers = {clock: clock.read_timers() for clock in clocks}
+        step_ms = min([self._left_ms, *(timer.left_ms for clock in clocks for timer in timers[clock])])
+        for clock in clocks:
+            clock.advance(timers[clock], step_ms)
+        self._left_ms -= step_ms
 
     def _open_consumer(self, handler: JobHandler, stack: ExitStack) -> Any:
         """The consumer yields bytes, because a typed one would only log a DecodeError."""
@@ -79,8 +116,10 @@ class InlineWorker:
         except BaseException as error:
             reason = "".join(traceback.format_exception_only(error)).strip()
             self._settle(handler, job, partial(job.retry, error=reason))
-            raise
-        self._settle(handler, job, job.ack)
+            if not isinstance(error, self._retry_on):
+                raise
+        else:
+            self._settle(handler, job, job.ack)
 
     def _call_handler(self, handler: JobHandler, job: Any) -> None:
         if not handler.runs_in_tasks:
@@ -116,17 +155,36 @@ class InlineWorker:
         return self._run_on_loop(send_on_loop()) if handler.has_async_client else send()
 
 
+def _exception_classes(retry_on: object) -> tuple[type[Exception], ...]:
+    classes: tuple[Any, ...] = retry_on if isinstance(retry_on, tuple) else (retry_on,)
+    if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in classes):
+        raise InvalidArgumentError(
+            f"retry_on is {retry_on!r:.80}; it must be a subclass of Exception, or a tuple of them"
+        )
+    return classes
+
+
+def _tick_schedules(clocks: list[QueueClock], name: str) -> None:
+    schedules = {clock: clock.read_schedules() for clock in clocks}
+    names = sorted({declared for rows in schedules.values() for declared in rows})
+    if name not in names:
+        raise InvalidArgumentError(f"tick is {name!r:.80}, but the schedules of these queues are {names!r:.500}")
+    for clock, rows in schedules.items():
+        if name in rows:
+            clock.tick(rows[name])
+
+
 def _select_handlers(queues: Sequence[object]) -> list[JobHandler]:
     """A queue's last handler counts, because a test suite may set up its application many times."""
     handlers = {(handler.queue.table, handler.queue.name): handler for handler in REGISTERED}
     advice = "import the module that has the @queue.handler(), or call your application's factory"
-    selected = []
+    selected = {}
     for queue in queues:
         if not isinstance(queue, Queue | AsyncQueue):
             raise InvalidArgumentError(f"a queue is of type {type(queue).__name__}; pass what client.queue returns")
         if (queue.table, queue.name) not in handlers:
             raise InvalidArgumentError(f"queue {queue.name!r} of table {queue.table!r} has no handler; {advice}")
-        selected.append(handlers[queue.table, queue.name])
+        selected[queue.table, queue.name] = handlers[queue.table, queue.name]
     if not handlers:
         raise InvalidArgumentError(f"no queue has a handler; {advice}")
-    return selected or list(handlers.values())
+    return list((selected or handlers).values())

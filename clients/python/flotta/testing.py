@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from flotta._inline_worker import InlineWorker
 from flotta.errors import InvalidArgumentError
+from flotta.models import Duration
 
 if TYPE_CHECKING:
     from flotta import AsyncQueue, Queue
@@ -18,21 +19,37 @@ if TYPE_CHECKING:
 __all__ = ["run_jobs", "run_jobs_async"]
 
 
-def run_jobs(*queues: Queue[Any] | AsyncQueue[Any], limit: int | None = None) -> int:
+def run_jobs(
+    *queues: Queue[Any] | AsyncQueue[Any],
+    limit: int | None = None,
+    advance_ms: Duration | None = None,
+    retry_on: type[Exception] | tuple[type[Exception], ...] = (),
+    tick: str | None = None,
+) -> int:
     """Run ready jobs in this thread, one at a time and with all hooks, until none is left or `limit` have run. Returns
     how many ran. Without `queues`, it serves every queue that has a handler.
 
     The first exception of a handler or hook is raised, after its job has been retried or made dead as in a worker.
     `run_ms_max` does not apply, so a debugger can stop in a handler.
+
+    `advance_ms` lets that much time pass for the queues, without waiting, and runs delayed jobs and retries as they
+    become due. An exception of a class in `retry_on` fails its attempt, but is not raised. `tick` is the name of a
+    schedule, which first adds the job of its next tick.
     """
     if _is_in_event_loop():
         raise InvalidArgumentError("run_jobs would block the event loop; use `await run_jobs_async()`")
     # With a factory, the runner leaves the thread's current loop alone, which other tests may use.
     with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
-        return InlineWorker(queues, limit, partial(_run_to_end, runner)).run()
+        return InlineWorker(queues, limit, advance_ms, retry_on, tick, partial(_run_to_end, runner)).run()
 
 
-async def run_jobs_async(*queues: Queue[Any] | AsyncQueue[Any], limit: int | None = None) -> int:
+async def run_jobs_async(
+    *queues: Queue[Any] | AsyncQueue[Any],
+    limit: int | None = None,
+    advance_ms: Duration | None = None,
+    retry_on: type[Exception] | tuple[type[Exception], ...] = (),
+    tick: str | None = None,
+) -> int:
     """Like `run_jobs`, for asynchronous tests. An `async def` runs in the caller's event loop, and a `def` in a
     thread."""
     loop = asyncio.get_running_loop()
@@ -40,7 +57,7 @@ async def run_jobs_async(*queues: Queue[Any] | AsyncQueue[Any], limit: int | Non
     def run_on_loop(work: Coroutine[Any, Any, Any]) -> Any:
         return asyncio.run_coroutine_threadsafe(work, loop).result()
 
-    worker = InlineWorker(queues, limit, run_on_loop)
+    worker = InlineWorker(queues, limit, advance_ms, retry_on, tick, run_on_loop)
 
     def run_in_thread() -> int:
         try:

@@ -8,14 +8,19 @@ import signal
 import sys
 import threading
 import uuid
+from contextlib import closing
+from datetime import timedelta
 
 import pytest
 from flotta import AsyncClient, Client, DecodeError, InvalidArgumentError, hooks
+from flotta._queue_clock import QueueClock
 from flotta.testing import run_jobs, run_jobs_async
 
 from tests.harness.cluster.dev_process import dev
 from tests.harness.queues.registrations import no_registrations
 
+HOUR_MS = 3_600_000
+LEAP_DAY = "0 0 29 2 *"
 CUSTOMER = contextvars.ContextVar("customer", default="")
 
 
@@ -212,3 +217,144 @@ async def test_misuse_is_explained(queue):
     for queues, message in (([], "no queue has"), ([queue], "has no handler"), (["mail"], "of type str")):
         with pytest.raises(InvalidArgumentError, match=message):
             await run_jobs_async(*queues)
+
+
+@pytest.fixture
+def values(queue):
+    """Those of the jobs that have run."""
+    values = []
+    queue.handler()(lambda job: values.append(job.value))
+    return values
+
+
+def test_advances_add_up_and_run_jobs_when_due(client, queue, handle, run):
+    values = []
+    handle(lambda job: values.append(job.value))
+    other = client.queue(uuid.uuid4().hex, int)
+    other.handler()(lambda job: values.append(job.value))
+    for target, hours in ((queue, 4), (queue, 3), (other, 2), (queue, 1)):
+        target.put(hours, delay_ms=hours * HOUR_MS)
+    assert run(queue, other, queue, advance_ms=timedelta(minutes=40)) == 0
+    assert run(advance_ms=timedelta(minutes=140)) == 3
+    assert run(advance_ms=HOUR_MS) == 1
+    assert values == [1, 2, 3, 4]
+    assert client.table("queues").count(f"!q{{{queue.name}}}") == 0
+
+
+def test_advance_keeps_the_order_of_a_group(queue, values):
+    for hours in (2, 1, 0, 3, 5):
+        queue.put(hours, delay_ms=hours * HOUR_MS, group="ann")
+    assert run_jobs(advance_ms=HOUR_MS) == 0
+    run_jobs(advance_ms=2 * HOUR_MS)
+    assert values == [2, 1, 0, 3]
+
+
+def test_advance_frees_deduplication_keys(queue, values):
+    queue.put(1, dedup="timed", dedup_ms=2 * HOUR_MS)
+    queue.put(2, dedup="until taken", delay_ms=2 * HOUR_MS)
+    for is_free in (False, True):
+        run_jobs(advance_ms=HOUR_MS)
+        assert [queue.put(3, dedup=key) is not None for key in ("timed", "until taken")] == [is_free, is_free]
+
+
+def test_advance_follows_the_rate(queue, values):
+    queue.limit(rate="2/h", running=1)
+    queue.put_many(range(12))
+    counts = [run_jobs(advance_ms=timedelta(minutes=minutes)) for minutes in (0, 30, 40, 180)]
+    assert counts == [2, 0, 2, 6]
+
+
+def test_paused_jobs_become_ready_but_do_not_run(queue, values):
+    queue.pause()
+    queue.put_many(range(600), delay_ms=2 * HOUR_MS)
+    for ready in (0, 600):
+        assert run_jobs(advance_ms=HOUR_MS) == 0
+        assert queue.stats().ready == ready
+
+
+def test_marker_that_moves_during_an_advance_is_advanced_once(queue, values):
+    queue.put(1, delay_ms=3 * HOUR_MS)
+    with closing(QueueClock(queue)) as clock:
+        timers = clock.read_timers()
+        run_jobs()
+        assert clock.read_timers() != timers
+        clock.advance(timers, HOUR_MS)
+        assert [timer.left_ms for timer in clock.read_timers()] == [2 * HOUR_MS]
+
+
+@pytest.mark.parametrize("way", ["snooze", "put", "put in group"])
+def test_repeating_job_runs_once_per_delay(queue, way):
+    @queue.handler()
+    def repeat(job):
+        if way == "snooze":
+            job.snooze(HOUR_MS)
+        else:
+            queue.put(1, delay_ms=HOUR_MS, dedup="next", group=job.group)
+
+    queue.put(1, group="ann" if way == "put in group" else "")
+    assert run_jobs(advance_ms=4 * HOUR_MS) == 5
+    assert run_jobs(advance_ms=4 * HOUR_MS, limit=2) == 2
+    assert run_jobs() == 0
+
+
+def test_only_expected_exceptions_are_retried_silently(client, run):
+    queue = client.queue(uuid.uuid4().hex, int, attempts_max=4, backoff_ms=HOUR_MS)
+    queue.handler()(lambda job: 1 / job.value)
+    queue.put(0)
+    with pytest.raises(ZeroDivisionError):
+        run(advance_ms=24 * HOUR_MS, retry_on=OSError)
+    assert run(retry_on=ArithmeticError) == 0
+    assert run(advance_ms=24 * HOUR_MS, retry_on=(OSError, ArithmeticError)) == 3
+    assert [job.attempts for job in queue.dead()] == [4]
+
+
+def test_endless_retries_are_reported(client, monkeypatch):
+    monkeypatch.setattr("flotta._inline_worker.JOBS_MAX", 3)
+    queue = client.queue(uuid.uuid4().hex, int, attempts_max=1_000_000, backoff_ms=0)
+    queue.handler()(lambda job: 1 / job.value)
+    job_id = queue.put(0)
+    with pytest.raises(InvalidArgumentError, match=f"3 jobs have run, and <Job {job_id}"):
+        run_jobs(retry_on=Exception)
+    assert queue.get(job_id).attempts == 3
+    assert run_jobs(retry_on=Exception, limit=5) == 5
+
+
+def test_tick_runs_one_job_and_leaves_the_schedule(queue, handle, run):
+    jobs = []
+    handle(lambda job: jobs.append((job.value, job.priority, job.attempts_max, job.tick_ms)))
+    queue.schedule("leap", LEAP_DAY, 1, priority=5)
+    queue.schedule("leap2", LEAP_DAY, 2)
+    schedules = queue.schedules()
+    run(tick="leap", advance_ms=timedelta(days=3_000))
+    assert jobs == [(1, 5, 2, schedules[0].next_ms)]
+    assert queue.schedules() == schedules
+
+
+@pytest.mark.parametrize(("overlap", "count"), [(True, 3), (False, 1)])
+def test_ticks_pile_up_only_with_overlap(queue, overlap, count):
+    queue.handler()(lambda job: job.bury())
+    queue.schedule("leap", LEAP_DAY, 1, overlap=overlap)
+    queue.put(2, delay_ms=HOUR_MS)
+    assert run_jobs(tick="leap") == 1
+    queue.pause()
+    assert [run_jobs(tick="leap") for _ in range(3)] == [0, 0, 0]
+    assert queue.stats().ready == count
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("advance_ms", -1),
+        ("advance_ms", True),
+        ("advance_ms", 10**15),
+        ("tick", True),
+        ("tick", "unknown"),
+        ("retry_on", True),
+        ("retry_on", KeyboardInterrupt),
+    ],
+)
+def test_invalid_option_runs_no_job(queue, values, name, value):
+    queue.put(1)
+    with pytest.raises(InvalidArgumentError, match=name):
+        run_jobs(**{name: value})
+    assert values == []

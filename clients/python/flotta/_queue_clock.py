@@ -1,0 +1,86 @@
+"""Lets time pass for one queue in a test. It changes the queue's rows, so servers need no clock that can be set."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from flotta_cluster.queue_rows import JOB_ID_CHARS, QueueKeys, job_id_of
+from flotta_cluster.queue_txns import enqueue_txn
+from flotta_cluster.queues.limits import LimitKeys, decode_limits
+from flotta_cluster.queues.schedules import StoredSchedule, tick_job_id
+from flotta_proto.flotta.queues_pb2 import Marker
+from flotta_proto.flotta.txn_pb2 import Compare
+
+from flotta._core.queues.timers import Timer, advance_txn, timer_in
+from flotta._core.request_ids import WriteIds
+from flotta._sync.calls import Calls
+from flotta._sync.commits.transactions import commit
+from flotta._sync.connections import Connections
+from flotta._sync.queues.queue_calls import JOBS_PER_COMMIT, scan_rows
+from flotta.errors import InvalidArgumentError, NoTableError, UnavailableError
+from flotta.models import Entry
+
+_SCHEDULE_HASH = slice(18, JOB_ID_CHARS)  # the part of an id that all jobs of a schedule share
+
+
+class QueueClock:
+    """`queue` is a Queue or an AsyncQueue, so the clock has connections of its own."""
+
+    def __init__(self, queue: Any) -> None:
+        access = queue._calls.connections.gateway_access()
+        if access is None:
+            raise InvalidArgumentError(f"queue {queue.name!r} belongs to a smart client; queues need a gateway")
+        self._calls = Calls(Connections.to_gateways(access), queue._calls.timeout_ms, WriteIds(), table=queue.table)
+        self._keys = QueueKeys(queue.name)
+
+    def close(self) -> None:
+        self._calls.connections.close()
+
+    def read_timers(self) -> list[Timer]:
+        """Reads in the direction in which the leader moves markers, so it misses none."""
+        keys = self._keys
+        limit_keys = LimitKeys(keys)
+        rate_ms = decode_limits((row.value for row in self._scan(limit_keys.rate)), has_meter=True).rate_ms
+        rows = self._scan(keys.blocked(), keys.waiting(), keys.dedup(), limit_keys.meter)
+        by_name = {timer.name: timer for row in rows if (timer := timer_in(keys, row, rate_ms))}
+        return list(by_name.values())
+
+    def advance(self, timers: list[Timer], step_ms: int) -> None:
+        """Advance each timer once, even if the leader has moved its row since it was read."""
+        attempts = self._calls.attempts(None)
+        while timers:
+            if commit(self._calls, advance_txn(self._keys, timers[:JOBS_PER_COMMIT], step_ms), attempts).succeeded:
+                timers = timers[JOBS_PER_COMMIT:]
+                attempts = self._calls.attempts(None)
+            elif attempts.is_over():
+                raise UnavailableError("the queue's delayed jobs kept changing until the call timed out")
+            else:
+                names = {timer.name for timer in timers}
+                timers = [timer for timer in self.read_timers() if timer.name in names]
+
+    def read_schedules(self) -> dict[str, Entry]:
+        prefix = self._keys.schedule()
+        return {row.key.removeprefix(prefix).decode(): row for row in self._scan(prefix)}
+
+    def tick(self, row: Entry) -> None:
+        """Add the job of the next tick that has none. The schedule's row stays as it is, because the leader resets one
+        that is far ahead."""
+        keys = self._keys
+        schedule = StoredSchedule(row.value, row.update_time_ms)
+        ticked = schedule.after_tick(schedule.next_ms)
+        job_ids = {job_id_of(body.key) for body in self._scan(keys.body())}
+        while (job_id := tick_job_id(row.key, ticked)) in job_ids:
+            schedule = StoredSchedule(ticked.SerializeToString(), row.update_time_ms)
+            ticked = schedule.after_tick(schedule.next_ms)
+        unfinished = job_ids - {job_id_of(marker.key) for marker in self._scan(keys.dead())}
+        if ticked.no_overlap and any(other[_SCHEDULE_HASH] == job_id[_SCHEDULE_HASH] for other in unfinished):
+            return
+        txn = enqueue_txn(keys, {job_id: ticked.body}, Marker(attempts_max=ticked.attempts_max))
+        txn.compares.add(key=keys.body(job_id), target=Compare.VERSION)  # fails if the leader has just added this job
+        commit(self._calls, txn, self._calls.attempts(None))
+
+    def _scan(self, *prefixes: bytes) -> list[Entry]:
+        with suppress(NoTableError):
+            return [row for prefix in prefixes for row in scan_rows(self._calls, prefix, None)]
+        return []
