@@ -8,11 +8,12 @@ from __future__ import annotations
 import inspect
 import os
 import platform
+import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -28,22 +29,40 @@ START_S = 120.0
 STOP_S = 30.0
 TIMEOUT_MS = 30_000  # test machines are often busy
 _SERVER = """
-import os, signal, threading
+import faulthandler, os, signal, threading
+faulthandler.enable()
+faulthandler.register(signal.SIGUSR1, chain=True)
 from flotta.cli import main
 threading.Thread(target=lambda: (os.read(0, 1), os.kill(os.getpid(), signal.SIGTERM)), daemon=True).start()
 main()
 """
-"""The command line, which stops when its input ends: pytest may be killed before it cleans up."""
+"""The command line, which stops when its input ends: pytest may be killed before it cleans up. SIGUSR1 makes it print
+its stacks and exit."""
 _OTHER_CLUSTERS = (
     *("FLOTTA_COORDINATORS", "FLOTTA_ADMIN", "FLOTTA_TOKEN", "FLOTTA_TOKEN_FILE"),
     *("FLOTTA_TLS_CA_FILE", "FLOTTA_TLS_CERT_FILE", "FLOTTA_TLS_KEY_FILE", "FLOTTA_TLS_SERVER_NAME"),
     *("PRIMATOMIC_ENDPOINT", "PRIMATOMIC_TOKEN"),
 )
+_GUARD = "flotta_forbid_other_clusters"
 _REDIRECT = pytest.StashKey[partial[None]]()  # present during a test that uses the server
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--flotta-url", help="an empty, running server for Flotta's fixtures, which delete all its data")
+    parser.addini(_GUARD, "fail a test that calls any Flotta cluster but that of the fixtures", "bool", False)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Start the guard before `conftest.py` imports the application. pytest skips this if that file loads the plugin."""
+    pytest_configure(early_config)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getini(_GUARD) and not config.pluginmanager.has_plugin(_GUARD):
+        from flotta_pytest._guard import GuardPlugin
+
+        config.pluginmanager.register(GuardPlugin(config), _GUARD)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -146,6 +165,7 @@ def _redirect_clients(url: str, folder: Path, patch: pytest.MonkeyPatch) -> None
 
 def _borrow_server(url: str) -> Iterator[str]:
     from flotta import Client, FlottaError
+    from flotta._core import cluster_guard, isolation
     from flotta.urls import client_url
 
     from flotta_pytest._cleanup import delete_all_data
@@ -153,6 +173,7 @@ def _borrow_server(url: str) -> Iterator[str]:
     with ExitStack() as stack:
         try:
             client = stack.enter_context(Client(url, token=client_url(url).token or "", timeout_ms=TIMEOUT_MS))
+            cluster_guard.allow(isolation.addresses_in(url).split(","))
             has_data = any(table.name != "default" for table in client.tables()) or list(client.scan(limit=1))
         except FlottaError as error:  # a traceback would reveal the token
             raise pytest.fail.Exception(f"--flotta-url: {error}", pytrace=False) from None
@@ -165,6 +186,7 @@ def _borrow_server(url: str) -> Iterator[str]:
 def _run_server(folder: Path) -> Iterator[str]:
     from importlib.util import find_spec
 
+    from flotta._core import cluster_guard
     from flotta.local_cluster import look
 
     if platform.system() == "Windows":
@@ -185,11 +207,28 @@ def _run_server(folder: Path) -> Iterator[str]:
         end_s = time.monotonic() + START_S
         while "gateway" not in (addresses := look(data).addresses):
             if server.poll() is not None or time.monotonic() > end_s:
-                pytest.fail(f"`flotta dev` did not start:\n{log_path.read_text()[-2000:]}", pytrace=False)
+                pytest.fail(_abort_start(server, log_path), pytrace=False)
             time.sleep(0.02)
+        cluster_guard.allow([addresses["gateway"], addresses["coordinators"], addresses["admin"]])
         yield f"flotta://{addresses['gateway']}"
     finally:
         try:
             server.communicate(timeout=STOP_S)
         finally:
             server.kill()
+
+
+def _abort_start(server: subprocess.Popen[bytes], log_path: Path) -> str:
+    """End the server if it still runs, and return why it did not start."""
+    if server.returncode is None:
+        reason = f"it was not ready after {START_S:g} s"
+        server.send_signal(signal.SIGUSR1)
+        with suppress(subprocess.TimeoutExpired):
+            server.wait(STOP_S)
+        server.kill()
+    elif server.returncode < 0:
+        reason = f"it was ended by signal {-server.returncode} ({signal.strsignal(-server.returncode)})"
+    else:
+        reason = f"it exited with code {server.returncode}"
+    log = log_path.read_text(errors="replace")[-8000:] or "(empty)"
+    return f"`flotta dev` did not start: {reason}. The end of {log_path}:\n{log}"

@@ -17,7 +17,7 @@ from flotta_runtime.tls.process_tls import Tls
 from flotta._async.channels import CLOSED
 from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import current_owner, is_gone, run_all
-from flotta._core import isolation
+from flotta._core import cluster_guard, isolation
 from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta.errors import UnavailableError
@@ -77,6 +77,8 @@ class AsyncConnections:
         """The connections of the current owner, made if it has none. After `close` none are made: UnavailableError."""
         if isolation.url and self._is_redirected():
             return self._redirect(isolation.url).here()
+        if cluster_guard.folder:  # for each call, because the client may have connected before pytest started
+            cluster_guard.check(self.addresses.split(","))
         owner = current_owner()
         found = self._by_owner.get(owner)
         if found is None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Self, TypeAlias
 
 from flotta_runtime.tls.process_tls import Tls
 
-from flotta._core import isolation
+from flotta._core import cluster_guard, isolation
 from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._sync.channels import CLOSED
@@ -78,6 +78,8 @@ class Connections:
         """The connections of the current owner, made if it has none. After `close` none are made: UnavailableError."""
         if isolation.url and self._is_redirected():
             return self._redirect(isolation.url).here()
+        if cluster_guard.folder:  # for each call, because the client may have connected before pytest started
+            cluster_guard.check(self.addresses.split(","))
         owner = current_owner()
         found = self._by_owner.get(owner)
         if found is None:

@@ -1,0 +1,48 @@
+"""Turns `cluster_guard` on for a run, and fails the step of the run during which it has refused a call."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+from flotta._core import cluster_guard
+
+
+class GuardPlugin:
+    def __init__(self, config: pytest.Config) -> None:
+        stack = ExitStack()
+        config.add_cleanup(stack.close)
+        folder = stack.enter_context(TemporaryDirectory(prefix="flotta-guard-"))
+        Path(folder, cluster_guard.ALLOWED_FILE).touch()
+        refused = Path(folder, cluster_guard.REFUSED_FILE)
+        self._refused = stack.enter_context(refused.open("a+", encoding="utf-8"))  # now: a test may mock `open`
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
+        patch.setattr(cluster_guard, "folder", folder)
+        patch.setenv(cluster_guard.FOLDER_VARIABLE, folder)
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # the outermost wrapper, so that it overrules xfail
+    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+        report = (yield).get_result()
+        refusals = self._take_refusals()
+        if refusals and report.failed:
+            report.sections.append(("Flotta", refusals))
+        elif refusals:
+            report.outcome = "failed"
+            report.longrepr = refusals
+            vars(report).pop("wasxfail", None)  # or pytest would exit with 0
+
+    pytest_make_collect_report = pytest_runtest_makereport
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        if refusals := self._take_refusals():
+            sys.stderr.write(f"\n{refusals}\n")
+            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
+
+    def _take_refusals(self) -> str:
+        return "\n".join(dict.fromkeys(self._refused.read().splitlines()))
