@@ -22,7 +22,7 @@ def gateway_calls(
     timeout_ms = duration_ms(timeout, "--timeout")
     with explained(gateway_hint(where), unknown_hint, condition_hint):
         tls = tls_of(where.tls)
-        calls = Calls(Connections(lambda: Gateways(where.gateway, tls, where.token)), timeout_ms, ids)
+        calls = Calls(Connections(lambda: Gateways(where.gateway, tls, where.token), where.gateway), timeout_ms, ids)
         try:
             yield calls
         finally:

@@ -14,6 +14,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles
 from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 from flotta import errors
+from flotta._core import cluster_guard
 
 
 class HttpTarget:
@@ -30,6 +31,7 @@ class HttpTarget:
         self._server_name = tls.server_name
 
     def connection(self) -> http.client.HTTPConnection:
+        cluster_guard.check([f"{self.url.scheme}://{self.url.netloc}"])
         host = self.url.hostname or ""
         return _HttpConnection(host, self.url.port, self._timeout_s, self._context, self._server_name or host)
 

@@ -31,6 +31,7 @@ from flotta_runtime.security.loopback import host_of, is_among, is_loopback
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 
+from flotta._core import cluster_guard
 from flotta._core.addresses import GRPC_TARGETS
 from flotta._core.arguments import tls_of
 from flotta.command_line.admin_api import AdminApi
@@ -60,6 +61,7 @@ async def gather(
     """Ask all named processes at once, then the others that the cluster knows; without `gateways`, only the
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
     process may get several, one after the other. `has_token`: commands here send a credential's token."""
+    cluster_guard.check([*gateways, *coordinators])
     loaded = tls_of(tls)
     replies, named, found, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded, guesses)
     peers = gateway_peers(replies, named, found, unasked)

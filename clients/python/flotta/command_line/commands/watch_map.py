@@ -13,6 +13,7 @@ from typer import Option
 
 from flotta._async.channels import AsyncChannels
 from flotta._async.map_watch import AsyncMapWatch
+from flotta._core import cluster_guard
 from flotta._core.arguments import tls_of
 from flotta.command_line.commands.keys import Json
 from flotta.command_line.commands.status import NO_MAP_HINT, Coordinators
@@ -40,6 +41,7 @@ def watch_map(count: Count = None, coordinators: Coordinators = None, json_: Jso
 
 
 async def _follow(where: Endpoints, count: int | None, json_: bool) -> None:
+    cluster_guard.check(where.coordinators)
     news: asyncio.Queue[tuple[ShardMap, ShardMap]] = asyncio.Queue()
     channels = AsyncChannels(tls_of(where.tls))
     watch = AsyncMapWatch(
