@@ -1,18 +1,24 @@
 """The pytest fixtures keep a user's tests away from the cluster that the environment names."""
 
+import math
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import flotta
+import flotta_pytest
 import pytest
 
 from tests.harness.cluster.dev_process import dev
 
 CHECKS = Path(__file__).resolve().parents[2] / "campaigns" / "frameworks" / "test_fixture_checks.py"
+GUARD = "-oflotta_forbid_other_clusters=true"
 PAGE = CHECKS.parents[3] / "docs/how-to/test/pytest.md"
 
 
@@ -23,10 +29,14 @@ def gateway(tmp_path_factory):
         yield server.endpoints()["gateway"]
 
 
-def run_pytest(folder, *flags, **variables):
+def pytest_result(folder, *flags, **variables):
     command = [sys.executable, "-m", "pytest", "-q", "-p", "flotta_pytest", "--basetemp", "base", *flags]
     environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
-    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100).stdout
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100)
+
+
+def run_pytest(folder, *flags, **variables):
+    return pytest_result(folder, *flags, **variables).stdout
 
 
 def test_real_cluster_is_untouched(gateway, tmp_path):
@@ -58,7 +68,7 @@ def test_schema_is_kept_until_a_test_changes_it(gateway, tmp_path):
     (tmp_path / "test_user.py").write_text(checks + test)
     with flotta.Client(gateway, timeout_ms=30_000) as client:
         client.delete_range(everything=True)
-    output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}")
+    output = run_pytest(tmp_path, GUARD, f"--flotta-url=flotta://{gateway}")
     assert "\n6 passed in" in output, output
 
 
@@ -69,3 +79,74 @@ def test_filter_of_the_guide_makes_a_warning_an_error(tmp_path):
         "import flotta, warnings\ndef test_it():\n warnings.warn('planted', flotta.FlottaWarning)"
     )
     assert "\n1 failed in" in run_pytest(tmp_path, PYTHONWARNINGS="")
+
+
+def test_guide_lets_time_pass(gateway, tmp_path):
+    module, *tests = re.findall(r"```python\n(.*?)```", PAGE.with_name("delayed-jobs.md").read_text(), re.DOTALL)
+    (tmp_path / "booking.py").write_text(module)
+    (tmp_path / "test_booking.py").write_text("\n".join(tests))
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        client.delete_range(everything=True)
+    output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}", FLOTTA_GATEWAY=gateway)
+    assert "\n4 passed in" in output, output
+
+
+@pytest.fixture
+def forbidden():
+    """An address to which nothing may connect."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+        listener.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            listener.accept()
+
+
+def test_guard_fails_tests_that_hide_the_error(forbidden, tmp_path):
+    shutil.copy(CHECKS.with_name("test_guard_checks.py"), tmp_path / "test_user.py")
+    output = run_pytest(tmp_path, GUARD, "--show-capture=no", FLOTTA_GATEWAY=forbidden)
+    assert "\n14 failed, 1 passed in" in output, output
+    assert len(re.findall(f"_\nflotta_forbid_other_clusters refused a call to .*{forbidden};", output)) == 14, output
+
+
+@pytest.mark.parametrize(
+    ("file", "code", "exit_code"),
+    [
+        ("conftest.py", "call()", pytest.ExitCode.INTERRUPTED),
+        ("conftest.py", "def pytest_sessionfinish(): call()", pytest.ExitCode.TESTS_FAILED),
+        ("test_user.py", "@pytest.mark.xfail\ndef test_it(): assert call()", pytest.ExitCode.TESTS_FAILED),
+    ],
+    ids=["import", "after the tests", "xfail"],
+)
+def test_guard_fails_the_run(forbidden, tmp_path, file, code, exit_code):
+    call = f"def call():\n with contextlib.suppress(Exception): flotta.Client({forbidden!r}).ping()"
+    (tmp_path / "test_user.py").write_text("def test_it(): pass")
+    (tmp_path / file).write_text(f"import contextlib, flotta, pytest\n{call}\n{code}")
+    result = pytest_result(tmp_path, GUARD)
+    assert f"refused a call to {forbidden}" in result.stdout + result.stderr
+    assert result.returncode == exit_code
+
+
+def test_guard_refuses_a_client_that_is_already_connected(gateway, tmp_path):
+    (tmp_path / "early.py").write_text(f"import flotta\nclient = flotta.Client({gateway!r})\nclient.ping()")
+    (tmp_path / "test_user.py").write_text("import early\ndef test_it(): early.client.put('leak', '1')")
+    assert "\n1 failed in" in run_pytest(tmp_path, GUARD, "-pearly")
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        assert client.get("leak") is None
+
+
+@pytest.mark.parametrize(
+    ("code", "reason"),
+    [
+        ("os.write(2, b'\\xff no licence'); os._exit(7)", "exited with code 7.*no licence"),
+        ("os.kill(os.getpid(), 9)", "ended by signal 9"),
+        ("open('hangs', 'w').close(); time.sleep(100)", r'not ready after.*flotta\.py", line 2'),
+    ],
+    ids=["exit", "signal", "hang"],
+)
+def test_server_says_why_it_does_not_start(tmp_path, monkeypatch, code, reason):
+    (tmp_path / "flotta.py").write_text(f"import os, time\n{code}")  # the server imports it instead of the SDK
+    monkeypatch.chdir(tmp_path)
+    clock = SimpleNamespace(sleep=time.sleep, monotonic=lambda: math.inf if Path("hangs").exists() else 0)
+    monkeypatch.setattr(flotta_pytest, "time", clock)
+    with pytest.raises(pytest.fail.Exception, match=f"(?s){reason}"):
+        next(flotta_pytest._run_server(tmp_path))
