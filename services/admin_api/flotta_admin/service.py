@@ -201,7 +201,7 @@ class AdminService:
         found = self._certificates.notices() | exposure.plaintext_notices(self._tls) | self._admin_keys.notices()
         if self._signed is not None:
             found |= self._signed.notices()
-        if self._archiver is not None and (problem := self._archiver.report.problem(SYSTEM_CLOCK.wall_ms())):
+        if self._archiver is not None and (problem := self._archiver.report.public_problem(SYSTEM_CLOCK.wall_ms())):
             found[ARCHIVE_FAILING] = problem
         elif self._keep_warning:
             found[ARCHIVE_FAILING] = self._keep_warning

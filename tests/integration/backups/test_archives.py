@@ -135,7 +135,7 @@ async def test_unwritable_archive_is_reported_and_resumes_later(
 
             return is_reported
 
-        await until(reports(f"the archive in {folder} does not work: Not a directory"))
+        await until(reports(f"the archive in {folder} does not work: its files cannot be accessed (Not a directory)"))
         assert (await cluster.web.get("/admin/archive")).status_code == 503
         assert list(await until(lambda: cluster.leader.store.state().archives)) == [str(folder)]
         assert "is still archiving" in await flotta(cluster, "archive", "--end", code=3)

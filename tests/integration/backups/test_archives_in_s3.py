@@ -211,7 +211,7 @@ async def test_cluster_survives_store_outage_and_archives_changes_later(
         await archived(cluster)
         proxy.stall()
         await fill(cluster, "orders", KEYS[100:])
-        await until(reports(cluster, "the archive in s3://backups/lost does not work: http://127.0.0.1:"))
+        await until(reports(cluster, "the archive in s3://backups/lost does not work: its S3 service is unreachable"))
         with monkeypatch.context() as patched:
             patched.setattr(archiver, "ANSWER_S", 0.5)
             assert "the archive in s3://backups/lost does not work" in await flotta(cluster, "archive", code=4)

@@ -184,10 +184,15 @@ class _FolderFile:
             self._growing.unlink(missing_ok=True)
 
 
-def reason(error: BaseException) -> str:
-    """An error in words; of a group, the first."""
+def first_error(error: BaseException) -> BaseException:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
+    return error
+
+
+def reason(error: BaseException) -> str:
+    """An error in words; of a group, the first."""
+    error = first_error(error)
     if isinstance(error, ServiceError):
         return error.message
     if isinstance(error, OSError) and error.strerror:

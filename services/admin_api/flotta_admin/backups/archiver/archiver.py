@@ -86,10 +86,10 @@ class Archiver:
             try:
                 await self._archive()
             except* (OSError, ServiceError) as errors:
-                self.report.store_problem = reason(errors)
+                self.report.note_error(errors)
                 self._log.warning("restarting the archiver", reason=reason(errors))
             except* Exception as errors:
-                self.report.store_problem = "the archiver failed: see this service's log"
+                self.report.note_error(Unavailable("the archiver failed: see this service's log"))
                 self._log.error("unexpected error in the archiver", exc_info=errors)
             await asyncio.sleep(AGAIN_S)
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.reading import ForeignArchive
+from flotta_backup.stores.store import StoreFailed, first_error, reason
 from flotta_cluster.text_format import name_some
+from flotta_runtime.system_errors import system_error_note
 
 LATE_MS: Final = 60_000
 """An archive that is further behind than this is named by `flotta status`."""
@@ -20,6 +23,7 @@ class ArchiveReport:
     until_ms: int = 0  # every change that was acknowledged before this time was stored, except in gaps and new tables
     behind: str = ""  # why it is not later
     store_problem: str = ""
+    public_store_problem: str = ""
     full_problem: str = ""
     full_ms: int = 0  # when the newest full backup ended
     corruption: str = ""
@@ -29,6 +33,35 @@ class ArchiveReport:
     def take(self, coverage: Coverage) -> None:
         self.full_ms = max((full.ended_ms for full in coverage.full_backups.values()), default=0)
         self.corruption = name_some([f"{name} ({why})" for name, why in coverage.corrupt_files.items()])
+
+    def note_error(self, error: BaseException) -> None:
+        """Records why nothing is archived."""
+        self.store_problem = reason(error)
+        match first_error(error):
+            case ForeignArchive():  # its message has only the archive's location, names and ids
+                self.public_store_problem = self.store_problem
+            case StoreFailed():
+                self.public_store_problem = "its S3 service is unreachable or refuses access"
+            case OSError():
+                self.public_store_problem = _redact(self.store_problem, "its files cannot be accessed")
+            case _:
+                self.public_store_problem = "the archiver failed"
+
+    def clear_error(self) -> None:
+        self.store_problem = ""
+        self.public_store_problem = ""
+
+    def public_problem(self, now_ms: int) -> str:
+        """`problem` for unauthenticated clients. A store's error can quote an access key, an account or a file's
+        contents, so none of its text is included."""
+        public = replace(
+            self,
+            store_problem=self.public_store_problem,
+            full_problem=_redact(self.full_problem, "several attempts have failed"),
+            corruption=_redact(self.corruption, "they cannot be read"),
+        )
+        problem = public.problem(now_ms)
+        return problem if problem == self.problem(now_ms) else f"{problem}; `flotta archive` has the details"
 
     def lag_ms(self, now_ms: int) -> int:
         return max(0, now_ms - (self.until_ms or self.begun_ms))
@@ -57,3 +90,7 @@ class ArchiveReport:
             advice = "a new full backup replaces them, and `flotta archive` shows which times can still be restored"
             return f"the archive in {self.place} has lost files of {self.lost}; {advice}"
         return ""
+
+
+def _redact(text: str, summary: str) -> str:
+    return summary + system_error_note(text) if text else ""

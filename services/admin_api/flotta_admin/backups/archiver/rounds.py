@@ -75,9 +75,9 @@ class ArchiveRounds:
         except OSError as error:
             if not self._report.store_problem:
                 self._log.warning("the archive cannot be written", reason=reason(error))
-            self._report.store_problem = reason(error)
+            self._report.note_error(error)
             return
-        self._report.store_problem = ""
+        self._report.clear_error()
         limits = [(shard.since_ms, shard.why) for shard in behind if shard.table_id in self._chains.wanted]
         limits += [
             (covered_ms, ""),

@@ -1,0 +1,40 @@
+"""The finding about a failing archive is public, so it names the kind of cause without quoting the store."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+from flotta_admin.backups.archiver.report import ArchiveReport
+from flotta_backup.stores.store import StoreFailed
+from flotta_cluster.errors import Unavailable
+
+SECRET = "account-4711"
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (StoreFailed(errno.EIO, f"S3 refuses: {SECRET} may not write"), "its S3 service is unreachable or refuses"),
+        (OSError(errno.EACCES, "Permission denied", SECRET), "its files cannot be accessed (Permission denied)"),
+        (Unavailable(SECRET), "the archiver failed"),
+    ],
+)
+def test_store_error_is_shown_only_to_operators(error: Exception, cause: str) -> None:
+    report = ArchiveReport("archive")
+    report.note_error(ExceptionGroup("tasks", [error]))
+    assert SECRET in report.problem(0)
+    assert SECRET not in report.public_problem(0)
+    assert f"does not work: {cause}" in report.public_problem(0)
+    report.clear_error()
+    assert report.public_problem(0) == ""
+
+
+@pytest.mark.parametrize("field", ["full_problem", "corruption"])
+def test_errors_of_single_files_are_redacted(field: str) -> None:
+    report = ArchiveReport("archive")
+    setattr(report, field, f"Input/output error: {SECRET}")
+    public = report.public_problem(0)
+    assert SECRET not in public
+    assert "(Input/output error)" in public
+    assert public.endswith("`flotta archive` has the details")
