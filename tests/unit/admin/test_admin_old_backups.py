@@ -255,3 +255,25 @@ async def test_first_backup_inside_another_is_refused_and_other_nesting_warns(tm
         assert ("warning: it is inside" in (await copier.begin_backup(name)).message) == (name != "daily/new")
         await until(lambda number=number: not under_way(number))
         assert files.read_manifest(tmp_path / name).ended_ms == NOW_MS
+
+
+@pytest.mark.usefixtures("now")
+@pytest.mark.parametrize(
+    ("directory", "removed"),
+    [
+        ("daily/", set()),
+        ("db1//", set()),
+        ("2027/", set()),
+        ("2027-01-02/", {"2026-12-24"}),
+        ("./Sat-02-Jan/", {"Thu-24-Dec"}),
+        ("release_0c4e9d1/", {"release_fa31b77"}),
+    ],
+)
+async def test_trailing_slash_removes_only_its_own_series(tmp_path: Path, directory: str, removed: set[str]) -> None:
+    names = {"before-upgrade", "monday", "20261224", "2026-12-24", "Thu-24-Dec", "release_fa31b77"}
+    for name in names:
+        made(tmp_path / name, NOW_MS - 9 * DAY_MS)
+    operation = await backed_up(Remembering(), tmp_path, directory)
+    assert names - set(os.listdir(tmp_path)) == removed
+    assert operation.status == "DONE"
+    assert "warning: kept " in operation.outcome

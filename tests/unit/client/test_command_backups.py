@@ -302,7 +302,7 @@ def test_empty_token_file_fails_only_commands_that_send_the_token(run: Run, admi
 def test_directory_without_a_last_name_warns(run: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/backups": {"message": "it has begun", "map_version": 3, "operation": copying()}}
     begun = run("backup", "daily/", "--keep", "7d")
-    assert begun.exit_code == 0 and "itself becomes the backup, and --keep deletes" in begun.stderr
+    assert begun.exit_code == 0 and "itself becomes the backup, and --keep applies to its parent" in begun.stderr
     assert run("backup", "daily/monday", "--keep", "7d").stderr == ""
 
 

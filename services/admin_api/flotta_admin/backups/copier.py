@@ -55,6 +55,7 @@ from flotta_admin.backups.restoring.restored_tables import RestoreSource, check_
 from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
 from flotta_admin.backups.saving.backup import Backup, find_outdated
 from flotta_admin.backups.saving.nesting import check_nesting
+from flotta_admin.backups.saving.retention import may_replace
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import ArchivedTables
@@ -156,7 +157,14 @@ class Copier:
         if tables is not None:
             chosen_tables(await self._coordinators.state(all_tables=True), tables)
         copy = Backup(
-            self._coordinators, self._clock, path, tables, armada=armada, keep_ms=keep_ms, confirm_keep=confirm_keep
+            self._coordinators,
+            self._clock,
+            path,
+            tables,
+            armada=armada,
+            keep_ms=keep_ms,
+            confirm_keep=confirm_keep,
+            requested=directory,
         )
         reply = await self._begin(pb.BeginCopyRequest(directory=str(path)), copy)
         if warning is not None:
@@ -174,7 +182,7 @@ class Copier:
         old = await find_outdated(
             self._coordinators, path, state.cluster_id, names, self._clock.wall_ms() - keep_ms, has_all=tables is None
         )
-        return PlannedBackup(path, names, [one.name for one in old])
+        return PlannedBackup(path, names, [one.name for one in old if may_replace(directory, one.name)])
 
     def _check_nesting(self, path: Path) -> str | None:
         return None if self._root is None else check_nesting(path, self._root.resolve())

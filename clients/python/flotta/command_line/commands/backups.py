@@ -65,7 +65,7 @@ def backup(
             fail("--confirm-keep needs --keep", Exit.USAGE, "for example: --keep 30m --confirm-keep")
         body["confirm_keep"] = True
     if directory.endswith("/"):  # as in "daily/$DATE" without a date
-        removes = "" if keep is None else ", and --keep deletes old backups beside it"
+        removes = "" if keep is None else ", and --keep applies to its parent directory"
         print_warning(f"{directory} has no name after the slash, so that directory itself becomes the backup{removes}")
     report_started(service, service.ask("post", "backups", body=body), wait)
 

@@ -28,7 +28,7 @@ from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.clock import Clock
 
 from flotta_admin.backups.saving import old_backups
-from flotta_admin.backups.saving.retention import OldBackup, outdated
+from flotta_admin.backups.saving.retention import OldBackup, may_replace, outdated
 from flotta_admin.backups.saving.whole_transactions import WholeTransactions
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -42,7 +42,8 @@ DUMPS_MAX: Final = 4  # of a shard whose changes are lost
 class Backup:
     """A backup, which `copier.py` carries out. `armada`: in Armada's format. `names`: the tables to save; None: all
     that are not partly restored, but with `armada` neither `default` nor namespaces, which Armada's clients cannot
-    see. `keep_ms`: how old other backups may get; None: they stay. `confirm_keep`: a short one is meant."""
+    see. `keep_ms`: how old other backups may get; None: they stay. `confirm_keep`: a short one is meant.
+    `requested`: the directory as it was typed."""
 
     def __init__(
         self,
@@ -54,6 +55,7 @@ class Backup:
         armada: bool = False,
         keep_ms: int | None = None,
         confirm_keep: bool = False,
+        requested: str = "",
     ) -> None:
         self._coordinators = coordinators
         self._clock = clock
@@ -65,6 +67,7 @@ class Backup:
         self._completed = False
         self.keep_ms = keep_ms
         self._confirm_keep = confirm_keep
+        self._requested = requested
         self._made: Manifest | None = None
         self._has_replaced = False  # others were removed, so this one stays
 
@@ -164,7 +167,7 @@ class Backup:
                 'year is 365d): if it is intended, add --confirm-keep, or "confirm_keep": true, to the next backup'
             )
         removed: list[str] = []
-        wrong = ""
+        warnings = ""
         try:
             await operation.check()
             old = await find_outdated(
@@ -175,13 +178,19 @@ class Backup:
                 self._made.ended_ms - self.keep_ms,
                 has_all=self._names is None,
             )
-            for one in old:
+            kept = [one.name for one in old if not may_replace(self._requested, one.name)]
+            if kept:
+                warnings = (
+                    f"; warning: kept {name_some(kept)}, because a directory that ends in a slash replaces only "
+                    "backups with similar names"
+                )
+            for one in (one for one in old if one.name not in kept):
                 self._has_replaced = True
                 await run_to_completion(asyncio.to_thread(old_backups.remove, self._directory.with_name(one.name)))
                 removed.append(one.name)
         except (ServiceError, OSError) as error:
-            wrong = f"; old backups could not be removed: {reason(error)}"
-        return (f"; removed as too old: {name_some(removed)}" if removed else "") + wrong
+            warnings += f"; old backups could not be removed: {reason(error)}"
+        return (f"; removed as too old: {name_some(removed)}" if removed else "") + warnings
 
     def undo(self) -> None:
         """Blocks. Deletes the backup, even if `commit` has completed it, unless it has replaced others."""

@@ -7,8 +7,17 @@ that may be that backup.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from dataclasses import dataclass
+from typing import Final
+
+_CALENDAR_WORDS: Final = (
+    "monday tuesday wednesday thursday friday saturday sunday "
+    "january february march april may june july august september october november december"
+)
+_CALENDAR_NAMES: Final = frozenset(name for word in _CALENDAR_WORDS.split() for name in (word, word[:3]))
+_HEX_ID_OR_DIGIT: Final = re.compile(r"(?<![a-z0-9])[0-9a-f]{4,}(?![a-z0-9])|[0-9]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,3 +58,21 @@ def outdated(
         and one.backup not in needed
         and (has_all or one.tables <= set(saved))
     ]
+
+
+def may_replace(requested: str, name: str) -> bool:
+    """Whether a backup to the directory `requested`, as it was typed, may replace its sibling `name`.
+
+    A trailing slash is ambiguous. `daily/` is probably `daily/$DATE` without a date, whose siblings are unrelated
+    backups. But `daily/2026-12-24/` is meant, and its disk would fill without retention. So such a backup replaces only
+    those of its own series.
+    """
+    if not requested.endswith("/"):
+        return True
+    return _series(requested.rstrip("/").rpartition("/")[2]) == _series(name)
+
+
+def _series(name: str) -> str:
+    """The name with placeholders for the parts that a script varies: dates, counters and hexadecimal ids."""
+    masked = _HEX_ID_OR_DIGIT.sub(lambda match: "0" * len(match[0]), name.lower())
+    return re.sub(r"[a-z]+", lambda match: "/" if match[0] in _CALENDAR_NAMES else match[0], masked)
