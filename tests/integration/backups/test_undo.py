@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 
 import pytest
 from flotta import IndexField
@@ -136,6 +137,21 @@ async def test_unique_conflicts_are_retried_and_listed(cluster, monkeypatch):
     assert await values(table) == {b"ann": {"email": "a"}, b"eve": {"email": "b"}}
 
 
+async def test_writes_to_the_earlier_copy_do_not_reach_the_live_table(cluster):
+    good = dict.fromkeys([b"changed", b"deleted-in-copy", b"edited-in-copy"], b"good")
+    await cluster.client.put_many(good)
+    await copy(cluster, "default", "before")
+    await cluster.client.put("changed", "bad")
+    await copy(cluster, "default", "after")
+    await cluster.client.table("before").delete("deleted-in-copy")
+    await cluster.client.table("before").put("edited-in-copy", "edit")
+
+    assert (await undo(cluster, "default", code=3)).stdout.endswith("1 row reverted, 0 already reverted, 2 skipped\n")
+    assert await values(cluster.client) == good
+    await undo(cluster, "default", "--trust-copies")
+    assert await values(cluster.client) == {b"changed": b"good", b"edited-in-copy": b"edit"}
+
+
 async def test_locks_and_unsuitable_copies_are_refused(cluster, monkeypatch):
     async def fail(*_):
         raise PreconditionFailed("interrupted")
@@ -178,14 +194,16 @@ async def test_copies_must_come_from_the_live_table_in_order(cluster, monkeypatc
         ("orders", "before", "other", (), "the source and time of other are unknown"),
         ("orders", "older-release", "after", (), "the source and time of older-release are unknown"),
         ("other", "before", "after", (), "before is a copy of orders (t"),
+        ("other", "after", "before", (), "after is a copy of orders (t"),
         ("twin", "before", "after", (), "not of twin (t"),
     ):
         assert message in (await undo(cluster, table, *flags, code=2, before=before, after=after)).stderr
     assert await values(orders) == {b"b": b"1"}
     assert await values(other) == {}
 
-    assert (await undo(cluster, "orders", "--dry-run")).stderr == ""
-    assert (await undo(cluster, "orders", "--dry-run", "--prefix", "b")).stderr == ""
+    for flags in ((), ("--prefix", "b")):
+        notes = (await undo(cluster, "orders", "--dry-run", *flags)).stderr
+        assert re.fullmatch(r"flotta: before is as of \d.*, and after as of \d.*\n", notes)
     assert "--prefix is empty" in (await undo(cluster, "orders", "--dry-run", "--prefix", "")).stderr
     assert "has the prefix 'z'" in (await undo(cluster, "orders", "--prefix", "z")).stderr
     for table, before in (("twin", "before"), ("orders", "older-release")):

@@ -7,7 +7,16 @@ from dataclasses import replace
 import pytest
 from flotta import DuplicateError, InvalidArgumentError, OutcomeUnknownError, UnavailableError
 from flotta.bulk import undo_plan, undoing
-from flotta.bulk.undo_plan import KeyRows, Revert, Verdict, decide, ignored_prefixes, join, request_for
+from flotta.bulk.undo_plan import (
+    KeyRows,
+    Revert,
+    Verdict,
+    check_earlier_copy,
+    decide,
+    ignored_prefixes,
+    join,
+    request_for,
+)
 from flotta.bulk.undoing import Undo
 from flotta.models import Delete, Entry, Put
 
@@ -24,7 +33,7 @@ def small_batches(monkeypatch):
 @pytest.mark.usefixtures("small_batches")
 def test_undo_agrees_with_the_model():
     verdicts = {verdict for seed in SEEDS for verdict in check_seed(seed)}
-    assert verdicts == set(Verdict) - {Verdict.NEVER_CHANGED, Verdict.REFUSED}
+    assert verdicts == set(Verdict) - {Verdict.NEVER_CHANGED, Verdict.COPY_MODIFIED, Verdict.REFUSED}
 
 
 def unconditional(revert, now_ms):
@@ -61,6 +70,17 @@ PLANTED_BUGS = {
     "keeps inserted rows": (undoing, "decide", lambda rows, ignored: rows.before and decide(rows, ignored)),
     "misses deleted rows": (undoing, "decide", lambda rows, ignored: rows.after and decide(rows, ignored)),
     "reverts queues": (undoing, "decide", lambda rows, _: decide(rows, ())),
+    "trusts a modified copy": (undoing, "check_earlier_copy", lambda revert, *_: revert),
+    "misses deletes in a copy": (
+        undoing,
+        "check_earlier_copy",
+        lambda revert, row, _: check_earlier_copy(revert, row, 0),
+    ),
+    "doubts the first millisecond": (
+        undoing,
+        "check_earlier_copy",
+        lambda revert, row, ms: check_earlier_copy(revert, row, ms + 1),
+    ),
     "retries only one conflict": (undoing, "RETRY_ROWS_MAX", 1),
     "expects exact expiry times": (undo_plan, "EXPIRY_SLACK_MS", 0),
 }

@@ -43,6 +43,7 @@ class ModelTable:
         self.is_busy = False
         self._run_application("early", 12)
         self.before = dict(self.rows)
+        self.before_ms = self.revision + 1  # a row's version also serves as its update time
         self._run_application("early", 12)
         self.after = dict(self.rows)
         self._run_application("late", 2)
@@ -61,7 +62,7 @@ class ModelTable:
 
     def undo(self, results: list[RowResult], *, dry_run: bool = False) -> None:
         scans = [self._scan(rows) for rows in (self.before, self.after, self.rows)]
-        Undo(self, (QUEUE,), results.append).run(join(*scans), dry_run=dry_run)
+        Undo(self, (QUEUE,), results.append).run(join(*scans), dry_run=dry_run, before_ms=self.before_ms)
 
     def time_ms(self, key: bytes) -> int:
         self._interleave()
@@ -104,7 +105,7 @@ class ModelTable:
         for key in KEYS:
             self._interleave()
             if row := self.visible(rows, key):
-                yield Entry(key, row.value, row.version, 0, 0, row.expire_ms)
+                yield Entry(key, row.value, row.version, 0, row.version, row.expire_ms)
 
     def _interleave(self, *, may_tick: bool = True) -> None:
         if self.is_busy and self.random.random() < 0.1:
@@ -156,7 +157,22 @@ def check_seed(seed: int) -> set[Verdict]:
     again: list[RowResult] = []
     table.undo(again)
     assert not [result for result in again if result.verdict in WRITES], "a second run found more to do"
+    _check_modified_copy(ModelTable(seed))
+    assert Verdict.COPY_MODIFIED not in {result.verdict for result in results}, "a good copy was doubted"
     return {result.verdict for result in (*results, *done)}
+
+
+def _check_modified_copy(table: ModelTable) -> None:
+    """Writes to the earlier copy harm no row that was unchanged between the copies, and their values replace none."""
+    unchanged = {key for key, row in table.after.items() if table.before.get(key) == row}
+    overwritten = {key for key in KEYS if table.visible(table.after, key) and table.random.random() < 0.5}
+    for key in unchanged:
+        del table.before[key]
+    for key in overwritten:
+        table.before[key] = Row(b"stray", 0, 1 << 32, "late")
+    protected = {key: table.rows.get(key) for key in unchanged | overwritten}
+    table.undo([])
+    assert {key: table.rows.get(key) for key in protected} == protected, "a modified copy has damaged the table"
 
 
 def _check_result(table: ModelTable, results: list[RowResult]) -> None:

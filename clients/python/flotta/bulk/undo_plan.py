@@ -32,6 +32,7 @@ class Verdict(enum.StrEnum):
     IGNORED = "ignored"  # it belongs to a queue
     CHANGED_LATER = "changed_later"
     NEVER_CHANGED = "never_changed"  # the live row contradicts the order of the copies
+    COPY_MODIFIED = "copy_modified"  # the earlier copy was probably written to
     CONFLICT = "conflict"  # in a unique index
     REFUSED = "refused"
 
@@ -108,6 +109,22 @@ def decide(rows: KeyRows, ignored: tuple[bytes, ...]) -> Revert | Verdict | None
     if _has_same_content(live, before, EXPIRY_SLACK_MS):
         return Verdict.ALREADY_REVERTED
     return Verdict.CHANGED_LATER
+
+
+def check_earlier_copy(revert: Revert, after: Entry | None, before_ms: int) -> Revert | Verdict | None:
+    """Withholds a write that no change after `before_ms`, the time of the earlier copy, can explain.
+
+    A restore keeps versions and times. If a row was last written before that time, or has a higher version in the
+    earlier copy, then the copies differ because that copy was modified.
+    """
+    if after is None:
+        return revert
+    if revert.target is not None and revert.target.version > after.version:
+        return Verdict.COPY_MODIFIED
+    if after.update_time_ms >= before_ms:
+        return revert
+    may_have_expired = revert.target is None and after.expire_time_ms > 0  # between the reads of the two copies
+    return None if may_have_expired else Verdict.COPY_MODIFIED
 
 
 def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from flotta.bulk.undo_plan import KeyRows, Revert, Verdict, decide, request_for
+from flotta.bulk.undo_plan import KeyRows, Revert, Verdict, check_earlier_copy, decide, request_for
 from flotta.errors import (
     DuplicateError,
     FlottaError,
@@ -81,9 +81,12 @@ class Undo:
         self._conflicts = _Reverts(RETRY_ROWS_MAX, RETRY_BYTES_MAX)
         self._may_retry = True
 
-    def run(self, keys: Iterable[KeyRows], *, dry_run: bool) -> None:
+    def run(self, keys: Iterable[KeyRows], *, dry_run: bool, before_ms: int | None = None) -> None:
+        """`before_ms`: the time of the earlier copy. Without it, that copy's rows are not checked."""
         for rows in keys:
             decision = decide(rows, self._ignored)
+            if isinstance(decision, Revert) and before_ms is not None:
+                decision = check_earlier_copy(decision, rows.after, before_ms)
             if decision is None:
                 continue
             if isinstance(decision, Verdict):

@@ -36,6 +36,7 @@ _RESTORE_COPIES = "restore two copies of the table with `flotta restore --table 
 _LEFT_ROWS = {
     Verdict.CHANGED_LATER: ("skipped", "it was changed after the time of --after"),
     Verdict.NEVER_CHANGED: ("skipped", "it is unchanged since the time of --before; are the copies swapped?"),
+    Verdict.COPY_MODIFIED: ("skipped", "its row in --before does not fit that time; was the copy written to?"),
     Verdict.CONFLICT: ("conflict", ""),
     Verdict.REFUSED: ("refused", ""),
 }
@@ -51,7 +52,7 @@ def undo(
     ] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="List the changes, and write nothing.")] = False,
     trust_copies: Annotated[
-        bool, Option("--trust-copies", help="Accept copies that are not known to come from TABLE.")
+        bool, Option("--trust-copies", help="Accept copies that may be modified, or not from TABLE.")
     ] = False,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
@@ -81,17 +82,22 @@ def undo(
     where = find(gateway=gateway)
     display = _Display(dry_run, json_)
     with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
-        live = _check_tables(client, table, before, after, trust_copies=trust_copies)
+        calls = calls_of_table(client)
+        live, earlier, later = (table_admin.described(calls, name, None) for name in (table, before, after))
+        _check_tables(live, earlier, later, trust_copies=trust_copies)
+        before_ms = None if trust_copies else earlier.options.origin.saved_ms
         scans = [client.table(name).scan(os.fsencode(prefix or "")) for name in (before, after, table)]
         run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
         try:
-            run.run(display.with_progress(join(*scans)), dry_run=dry_run)
+            run.run(display.with_progress(join(*scans)), dry_run=dry_run, before_ms=before_ms)
         except BaseException as error:
             display.show_interruption()
             if isinstance(error, KeyboardInterrupt):
                 fail("interrupted", Exit.UNKNOWN, _INCOMPLETE)
             raise
     display.show_summary()
+    if dry_run and earlier.options.origin.saved_ms and later.options.origin.saved_ms:
+        print(f"flotta: {_describe_times(earlier, later)}", file=sys.stderr)
     if prefix and not display.has_seen_copies:
         print_warning(f"no key in {before} or {after} has the prefix {prefix!r}; check --prefix")
     if dry_run and any(index.unique for index in live.options.indexes):
@@ -101,24 +107,22 @@ def undo(
         fail(f"{count(display.left, 'row')} cannot be reverted", Exit.CONDITION, hint)
 
 
-def _check_tables(client: Client, table: str, before: str, after: str, *, trust_copies: bool) -> tables_pb2.Table:
-    """Returns the live table. A row that a copy lacks would count as inserted or deleted, so each must be complete."""
-    calls = calls_of_table(client)
-    tables = [table_admin.described(calls, name, None) for name in (table, before, after)]
-    live = tables[0]
-    for described in tables:
+def _check_tables(
+    live: tables_pb2.Table, before: tables_pb2.Table, after: tables_pb2.Table, *, trust_copies: bool
+) -> None:
+    """A row that a copy lacks would count as inserted or deleted, so each must be complete."""
+    for described in (live, before, after):
         if described.options.restoring:
             fail(f"{described.name} is still being restored", Exit.CONDITION, "wait for its restore, or resume it")
-    for copy in tables[1:]:
+    for copy in (before, after):
         if copy.options.HasField("mirror") or has_tags(copy.table_id) != has_tags(live.table_id):
-            fail(f"{copy.name} is not a restored copy of {table}", Exit.USAGE, _RESTORE_COPIES)
-    _check_order(tables[1], tables[2])
-    for doubt in filter(None, (_origin_doubt(copy, live) for copy in tables[1:])):
+            fail(f"{copy.name} is not a restored copy of {live.name}", Exit.USAGE, _RESTORE_COPIES)
+    for doubt in filter(None, (_origin_doubt(copy, live) for copy in (before, after))):
         if not trust_copies:
-            hint = f"nothing was done; check the names. If you are sure that both hold {table}'s earlier rows"
+            hint = f"nothing was done; check the names. If you are sure that both hold {live.name}'s earlier rows"
             fail(doubt, Exit.USAGE, f"{hint}, add --trust-copies, and begin with --dry-run")
         print_warning(f"{doubt}; continuing because of --trust-copies")
-    return live
+    _check_order(before, after)
 
 
 def _check_order(before: tables_pb2.Table, after: tables_pb2.Table) -> None:
@@ -129,8 +133,14 @@ def _check_order(before: tables_pb2.Table, after: tables_pb2.Table) -> None:
     if before_ms == after_ms:
         text = f"{before.name} and {after.name} are both as of {local_time(before_ms)}"
         fail(text, Exit.USAGE, "nothing was done; restore one copy from before the changes, and one from after them")
-    times = f"{before.name} is as of {local_time(before_ms)}, and {after.name} as of {local_time(after_ms)}"
+    times = _describe_times(before, after)
     fail(f"--before is newer than --after: {times}", Exit.USAGE, "nothing was done; swap --before and --after")
+
+
+def _describe_times(before: tables_pb2.Table, after: tables_pb2.Table) -> str:
+    before_time = local_time(before.options.origin.saved_ms)
+    after_time = local_time(after.options.origin.saved_ms)
+    return f"{before.name} is as of {before_time}, and {after.name} as of {after_time}"
 
 
 def _origin_doubt(copy: tables_pb2.Table, live: tables_pb2.Table) -> str | None:
@@ -209,7 +219,7 @@ class _Display:
         parts = [
             f"{reverted} would be reverted" if self._dry_run else f"{reverted} reverted",
             f"{counts[Verdict.ALREADY_REVERTED]} already reverted",
-            f"{counts[Verdict.CHANGED_LATER] + counts[Verdict.NEVER_CHANGED]} skipped",
+            f"{counts[Verdict.CHANGED_LATER] + counts[Verdict.NEVER_CHANGED] + counts[Verdict.COPY_MODIFIED]} skipped",
         ]
         if counts[Verdict.CONFLICT]:
             parts.append(count(counts[Verdict.CONFLICT], "unique conflict"))
