@@ -69,7 +69,7 @@ def test_error_shows_how_to_build_the_key(users, key, parts):
             call(key)
 
 
-@pytest.mark.parametrize("key", [True, 1.5, (), ("ann", None)])
+@pytest.mark.parametrize("key", [True, 1.5, (), ("ann", None), 10**30, (10**5000,), ("\ud800",)])
 def test_error_suggests_no_call_that_would_fail(users, key):
     with pytest.raises(InvalidArgumentError, match=r"str or bytes$"):
         users.get(key)

@@ -8,11 +8,12 @@ import operator
 import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import date, timedelta
+from datetime import timedelta
 from importlib import import_module
 from numbers import Integral, Real
 from typing import Any, TypeVar, cast
 
+from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from flotta_runtime.config.texts import expanded, secret_in, trimmed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
@@ -55,12 +56,15 @@ def data(name: str, given: object) -> bytes:
 
 def _key_advice(given: object) -> str:
     """The call of `flotta.key` that turns `given` into a key, if there is one."""
-    from uuid import UUID  # slow to import
+    from flotta_cluster.indexes.values import encode_part  # slow to import
 
     parts = given if isinstance(given, tuple) else (given,)
-    if not parts or any(
-        isinstance(part, bool) or not isinstance(part, Data | Integral | UUID | date) for part in parts
-    ):
+    if not parts or any(part is None or isinstance(part, bool | float) for part in parts):  # only indexes have these
+        return ""
+    try:
+        for part in parts:
+            encode_part("key", part)
+    except (InvalidArgument, TypeError):  # a numpy array has an `__index__` that raises
         return ""
     listed = ", ".join(map(repr, parts))
     return f"; write flotta.key({listed if len(listed) <= _ADVICE_CHARS_MAX else '*parts'})"
