@@ -16,6 +16,7 @@ import inspect
 import signal
 import sys
 import traceback
+from importlib.machinery import ExtensionFileLoader
 from itertools import pairwise
 from types import FrameType
 
@@ -96,13 +97,18 @@ def _has_handler_arguments(frame: FrameType, caller: FrameType) -> bool:
 
 def _is_injected(error: BaseException) -> bool:
     """Whether another thread raised it with PyThreadState_SetAsyncExc. That takes a class, so the exception has no
-    arguments, and no `raise` statement is at its origin. Native code raises its errors so, too. Therefore built-in
-    classes are left out, and those with a constructor of their own, such as pydantic's ValidationError."""
+    arguments, and no `raise` statement is at its origin. Native code raises its errors so, too. Therefore the classes
+    of native modules are left out, and those with a constructor of their own, such as pydantic's ValidationError."""
     origin = error.__traceback__
     kind = type(error)
     constructor = next(base for base in kind.__mro__ if "__new__" in vars(base))
-    if error.args or origin is None or kind.__module__ == "builtins" or constructor.__module__ != "builtins":
+    if error.args or origin is None or _is_native(kind.__module__) or constructor.__module__ != "builtins":
         return False
     while origin.tb_next is not None:
         origin = origin.tb_next
     return _RAISE not in origin.tb_frame.f_code.co_code[origin.tb_lasti : origin.tb_lasti + 1]
+
+
+def _is_native(module_name: str) -> bool:
+    loader = getattr(sys.modules.get(module_name), "__loader__", None)
+    return module_name in sys.builtin_module_names or isinstance(loader, ExtensionFileLoader)

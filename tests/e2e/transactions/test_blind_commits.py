@@ -118,7 +118,7 @@ async def test_request_ids_traces_and_token_functions_do_not_share(client, addre
         await put(other, "first")
         await asyncio.gather(*(put(other, key) for key in KEYS))
     assert await commit_count(client) == 3
-    monkeypatch.setattr(batching, "trace_headers", lambda: (("traceparent", "any"),))
+    monkeypatch.setattr(batching, "is_sampled", lambda: True)
     await asyncio.gather(*(put(client, key) for key in KEYS))
     assert await commit_count(client) == 3
 

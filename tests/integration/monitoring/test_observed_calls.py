@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import flotta
 import pytest
@@ -12,9 +13,10 @@ from flotta._async.commits import shared_commits
 from flotta._sync.transactions import contention
 from flotta.observers import record_calls
 from flotta.testing import run_jobs
+from opentelemetry.sdk.trace import TracerProvider, sampling
 from opentelemetry.trace import SpanKind
 
-from tests.harness.client.observing import traced
+from tests.harness.client.observing import added, traced
 from tests.harness.cluster.whole_cluster import running_in_thread
 from tests.harness.queues.registrations import no_registrations
 
@@ -145,6 +147,33 @@ def test_observed_call_still_warns_at_the_programs_line(client):
     with record_calls(), pytest.warns(flotta.FlottaWarning, match="bypasses") as caught:
         client.transact(lambda t: client.put("bypass", ""))
     assert caught[0].filename == __file__
+
+
+@pytest.mark.filterwarnings("error::flotta.FlottaWarning")
+def test_calls_of_an_observer_cause_no_warning_in_a_transaction(client):
+    def audit(call):
+        client.get("audited")
+        client.increment("audits")
+
+    def write(t):
+        t.get("other")
+        t.put("audited", "1")
+
+    with added(audit):
+        client.transact(write)
+    assert [entry.value for entry in client.get_many(["audited", "audits"])] == [b"1", b"2"]
+
+
+@pytest.mark.parametrize(("sampler", "is_shared"), [(sampling.ALWAYS_OFF, True), (sampling.ALWAYS_ON, False)])
+async def test_only_sampled_calls_commit_alone(address, monkeypatch, sampler, is_shared):
+    commit = mock.AsyncMock(wraps=shared_commits.commit)
+    async with flotta.AsyncClient(address, timeout_ms=30_000) as client:
+        queue = client.queue("sampled")
+        await queue.put("creates the table")
+        monkeypatch.setattr(shared_commits, "commit", commit)
+        with traced(TracerProvider(sampler, shutdown_on_exit=False)):
+            await asyncio.gather(*(queue.put("job") for _ in range(20)))
+    assert (commit.await_count < 20) == is_shared
 
 
 async def test_retry_of_a_shared_commit_counts_for_each_member(address, monkeypatch):

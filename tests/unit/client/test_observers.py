@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import logging
+import queue
 import signal
 import subprocess
 import sys
@@ -91,6 +92,21 @@ def test_nothing_shows_keys_values_tokens_or_messages(gateway, client, caplog):
     assert "secret" not in f"{calls} {caplog.text} {[span.to_json() for span in spans]}"
     assert [span.status.status_code for span in spans] == [StatusCode.UNSET, StatusCode.UNSET, StatusCode.ERROR]
     assert spans[2].attributes["error.type"] == "flotta.errors.InvalidArgumentError"
+
+
+@pytest.mark.parametrize("parent", ["root", "flotta"])
+def test_inherited_debug_level_logs_no_calls(client, caplog, parent):
+    caplog.set_level(logging.DEBUG, parent)
+    client.get("a")
+    with record_calls():
+        client.get("a")
+    assert "flotta.calls" not in [record.name for record in caplog.records]
+
+
+def test_native_error_of_an_observer_is_no_interruption(client, caplog):
+    with added(lambda call: queue.SimpleQueue().get_nowait()):
+        assert client.put("a", "1") == 1
+    assert "Empty" in caplog.text
 
 
 def test_name_cannot_forge_a_log_line():

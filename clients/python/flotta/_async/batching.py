@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
 from flotta._async.primitives import RUNS_IN_TURNS, Event, spawn
-from flotta._core.tracing import trace_headers
+from flotta._core.tracing import is_sampled
 
 PAUSE_S = 1.0  # after a batch has saved no request: the next one would probably waste one too
 PAUSES_MAX = 1_000
@@ -58,7 +58,7 @@ class CallBatcher:
 
     def join(self, key: Hashable, member: M, new_batch: Callable[[M], B]) -> B | None:
         """The member's batch, which it shares with others of the same key. None: it needs a request of its own."""
-        if not self.is_enabled or trace_headers() or (self._paused_until_s and self.is_paused(key)):
+        if not self.is_enabled or is_sampled() or (self._paused_until_s and self.is_paused(key)):
             return None
         unsent = self.unsent.get(key)
         if unsent is not None and unsent.add(member):

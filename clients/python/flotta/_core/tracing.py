@@ -6,6 +6,7 @@ import sys
 from typing import Any
 
 _MODULE = "opentelemetry.trace"
+_SAMPLED = 0x01
 
 
 def trace_headers() -> tuple[tuple[str, str], ...]:
@@ -17,6 +18,14 @@ def trace_headers() -> tuple[tuple[str, str], ...]:
         return ()
     parent = ("traceparent", f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}")
     return (parent, ("tracestate", span.trace_state.to_header())) if span.trace_state else (parent,)
+
+
+def is_sampled() -> bool:
+    """Whether servers record spans for the current trace."""
+    if not trace_headers():
+        return False
+    span = sys.modules[_MODULE].get_current_span().get_span_context()
+    return bool(span.trace_flags & _SAMPLED)
 
 
 def add_trace(request: Any) -> None:

@@ -1,6 +1,7 @@
 """The observers of this process, and those of the blocks that a caller is within.
 
-Invariants: an observer's exception never reaches the call. An observer's own calls are not observed.
+Invariants: an observer's exception never reaches the call. An observer's own calls are not observed, and do not count
+as mistakes of a transaction's function.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
+from flotta._core.transactions.running_functions import outside_transaction
 from flotta._interruptions import is_from_outside
 from flotta._observers.call_info import CallInfo
 
@@ -46,14 +48,19 @@ def is_observed() -> bool:
     """The only work that a call without observers does for them."""
     if PROCESS_OBSERVERS or BLOCK_OBSERVERS.get():
         return True
-    return _CALL_LOG.isEnabledFor(logging.DEBUG)
+    return _is_logging()
+
+
+def _is_logging() -> bool:
+    """An inherited level does not count: a root handler that stores its records in Flotta would log its own calls."""
+    return logging.NOTSET < _CALL_LOG.level <= logging.DEBUG
 
 
 def current_observers() -> list[Observer]:
     if _IN_OBSERVER.get():
         return []
     observers = [*PROCESS_OBSERVERS.copy().values(), *BLOCK_OBSERVERS.get()]
-    if _CALL_LOG.isEnabledFor(logging.DEBUG):
+    if _is_logging():
         observers.append(_LOG_OBSERVER)
     return observers
 
@@ -62,7 +69,8 @@ def notify(function: Callable[[CallInfo], T], call: CallInfo) -> T | None:
     """None if the function has failed. A time limit that strikes inside it is meant for the call, and propagates."""
     try:
         _IN_OBSERVER.set(True)
-        return function(call)
+        with outside_transaction():
+            return function(call)
     except Exception as error:
         if is_from_outside(error):
             raise
