@@ -25,9 +25,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError
 from flotta._async.connection import AsyncConnection
 from flotta._async.primitives import Event, from_any_thread
 from flotta._core.attempts import Attempts
-from flotta._observers.running_calls import (
-    note_retries,
-)
+from flotta._observers.running_calls import note_retries
 from flotta.transport.calls import SHORT, Kind, Rpc
 from flotta.transport.dial import dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long

@@ -20,11 +20,7 @@ from flotta_runtime.tls.process_tls import TlsFiles
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.handles import TableOrName, name_of_table
-from flotta._async.observed_methods import (
-    observed,
-    on_cluster,
-    on_named_table,
-)
+from flotta._async.observed_methods import observed, on_cluster, on_named_table
 from flotta._async.tables import AsyncTable
 from flotta._core import arguments
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse

@@ -16,10 +16,7 @@ from flotta_proto.primatomic import locks_pb2 as pb
 
 from flotta._async import locks, primatomic
 from flotta._async.calls import AsyncCalls
-from flotta._async.observed_methods import (
-    observed,
-    on_cluster,
-)
+from flotta._async.observed_methods import observed, on_cluster
 from flotta._core import arguments
 from flotta._core.lock_lease import Lease
 from flotta._with_blocks import Block, watched_exit

@@ -15,9 +15,7 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from flotta._observers.running_calls import (
-    background_context,
-)
+from flotta._observers.running_calls import background_context
 from flotta._threads import start_thread
 from flotta.errors import InvalidArgumentError
 

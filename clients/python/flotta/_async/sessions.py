@@ -10,11 +10,7 @@ from flotta_proto.kvdb.gateway_pb2 import GetRequest
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import check_class, is_check_due
-from flotta._async.observed_methods import (
-    many_rows,
-    observed,
-    one_row,
-)
+from flotta._async.observed_methods import many_rows, observed, one_row
 from flotta._core import arguments
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
@@ -22,9 +18,7 @@ from flotta._core.retries import nothing_written
 from flotta._core.tracing import add_trace
 from flotta._core.transactions.running_functions import check_write, note_read
 from flotta._observers.registry import is_observed
-from flotta._observers.running_calls import (
-    note_keys,
-)
+from flotta._observers.running_calls import note_keys
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
 

@@ -16,20 +16,14 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
-from flotta._async.observed_methods import (
-    many_rows,
-    observed,
-    one_row,
-)
+from flotta._async.observed_methods import many_rows, observed, one_row
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
-from flotta._observers.running_calls import (
-    note_keys,
-)
+from flotta._observers.running_calls import note_keys
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 from flotta.transport.methods import service

@@ -11,21 +11,14 @@ from flotta_cluster.ranges import bounds_of
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import name_of_index
-from flotta._async.observed_methods import (
-    observed,
-    on_named_index,
-    one_row,
-)
+from flotta._async.observed_methods import observed, on_named_index, one_row
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._core.arguments import callback, check_deleted_range, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
-from flotta._observers.running_calls import (
-    note_keys,
-    note_rows,
-)
+from flotta._observers.running_calls import note_keys, note_rows
 from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
 from flotta.rewrite_progress import RewriteProgress

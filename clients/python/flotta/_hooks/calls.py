@@ -14,9 +14,7 @@ from flotta._core.function_inspection import is_body_of
 from flotta._hooks.async_blocks import RunOnLoop, call_inside
 from flotta._hooks.registry import HOOKS, Hook
 from flotta._interruptions import is_signal_exit
-from flotta._observers.running_calls import (
-    observe_job,
-)
+from flotta._observers.running_calls import observe_job
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import JobInfo
 

@@ -27,11 +27,7 @@ from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
 from flotta._sync.handles import TableOrName, name_of_table
-from flotta._sync.observed_methods import (
-    observed,
-    on_cluster,
-    on_named_table,
-)
+from flotta._sync.observed_methods import observed, on_cluster, on_named_table
 from flotta._sync.tables import Table
 from flotta.errors import InvalidArgumentError, NoTableError
 from flotta.local_cluster import Named, named_in

@@ -19,10 +19,7 @@ from flotta._core import arguments
 from flotta._core.lock_lease import Lease
 from flotta._sync import locks, primatomic
 from flotta._sync.calls import Calls
-from flotta._sync.observed_methods import (
-    observed,
-    on_cluster,
-)
+from flotta._sync.observed_methods import observed, on_cluster
 from flotta._with_blocks import Block, watched_exit
 from flotta.errors import FlottaError, InvalidArgumentError, LockLostError, LockTimeoutError
 from flotta.models import Duration

@@ -16,16 +16,10 @@ from flotta._core.retries import nothing_written
 from flotta._core.tracing import add_trace
 from flotta._core.transactions.running_functions import check_write, note_read
 from flotta._observers.registry import is_observed
-from flotta._observers.running_calls import (
-    note_keys,
-)
+from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import check_class, is_check_due
-from flotta._sync.observed_methods import (
-    many_rows,
-    observed,
-    one_row,
-)
+from flotta._sync.observed_methods import many_rows, observed, one_row
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
 

@@ -20,16 +20,10 @@ from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
-from flotta._observers.running_calls import (
-    note_keys,
-)
+from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
-from flotta._sync.observed_methods import (
-    many_rows,
-    observed,
-    one_row,
-)
+from flotta._sync.observed_methods import many_rows, observed, one_row
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V

@@ -14,17 +14,10 @@ from flotta._core.arguments import callback, check_deleted_range, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
-from flotta._observers.running_calls import (
-    note_keys,
-    note_rows,
-)
+from flotta._observers.running_calls import note_keys, note_rows
 from flotta._sync.calls import Calls
 from flotta._sync.handles import name_of_index
-from flotta._sync.observed_methods import (
-    observed,
-    on_named_index,
-    one_row,
-)
+from flotta._sync.observed_methods import observed, on_named_index, one_row
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
 from flotta.errors import DecodeError, NoIndexError

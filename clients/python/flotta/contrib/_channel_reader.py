@@ -17,9 +17,7 @@ from typing import NamedTuple
 import msgpack
 
 from flotta import AsyncTable, AsyncWatch, CompactedError, Entry, NoTableError
-from flotta._observers.running_calls import (
-    background_context,
-)
+from flotta._observers.running_calls import background_context
 from flotta.contrib._tables import OUTAGE_ERRORS, SharedTable
 
 logger = logging.getLogger("flotta.contrib.channels")

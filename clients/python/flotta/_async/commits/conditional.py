@@ -11,9 +11,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import transactions, value_conditions
 from flotta._async.indexes.class_checks import check_class
-from flotta._async.observed_methods import (
-    observed,
-)
+from flotta._async.observed_methods import observed
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.messages import scan_request, sizes

@@ -23,10 +23,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import commit
 from flotta._core.attempts import Attempts
 from flotta._core.transactions.txn_accesses import Place
-from flotta._observers.running_calls import (
-    CallCounts,
-    note_retries,
-)
+from flotta._observers.running_calls import CallCounts, note_retries
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
 
 DEADLINES_APART_S = 0.025

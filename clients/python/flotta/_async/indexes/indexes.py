@@ -18,11 +18,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import expire_checks
 from flotta._async.indexes.index_audits import AsyncIndexAudit, is_empty_tag_query, needs_audit
 from flotta._async.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
-from flotta._async.observed_methods import (
-    observed,
-    on_index,
-    one_row,
-)
+from flotta._async.observed_methods import observed, on_index, one_row
 from flotta._async.primitives import Event
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments

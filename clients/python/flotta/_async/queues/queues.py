@@ -17,11 +17,7 @@ from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.shared_commits import commit_with_others
-from flotta._async.observed_methods import (
-    observed,
-    on_queue,
-    one_row,
-)
+from flotta._async.observed_methods import observed, on_queue, one_row
 from flotta._async.queues.consumers import AsyncConsumer
 from flotta._async.queues.group_positions import read_position
 from flotta._async.queues.job_markers import AsyncJobMarkers, due_ms_of

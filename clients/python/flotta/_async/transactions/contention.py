@@ -18,9 +18,7 @@ from flotta._async.turn_queues import AsyncTurn, TurnQueue
 from flotta._core.attempts import Attempts
 from flotta._core.function_inspection import identity_of
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
-from flotta._observers.running_calls import (
-    CallCounts,
-)
+from flotta._observers.running_calls import CallCounts
 from flotta.errors import UnavailableError
 from flotta.models import Entry
 

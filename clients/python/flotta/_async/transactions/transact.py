@@ -25,9 +25,7 @@ from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
 from flotta._core.transactions.running_functions import mention_bypass
 from flotta._interruptions import is_interruption
-from flotta._observers.running_calls import (
-    note_rerun,
-)
+from flotta._observers.running_calls import note_rerun
 from flotta.errors import FlottaError, InvalidArgumentError, UnavailableError
 from flotta.models import Data, Duration
 

@@ -13,11 +13,7 @@ from typing import Any, Generic, NamedTuple
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.observed_methods import (
-    observed,
-    on_index,
-    one_row,
-)
+from flotta._async.observed_methods import observed, on_index, one_row
 from flotta._async.open_calls import OpenCalls, tracked_read
 from flotta._async.transactions.queried_rows import AsyncQueryReader
 from flotta._async.transactions.snapshot_reads import AsyncSnapshotReads

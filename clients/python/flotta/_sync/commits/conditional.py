@@ -16,9 +16,7 @@ from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
 from flotta._sync.commits import transactions, value_conditions
 from flotta._sync.indexes.class_checks import check_class
-from flotta._sync.observed_methods import (
-    observed,
-)
+from flotta._sync.observed_methods import observed
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V
 

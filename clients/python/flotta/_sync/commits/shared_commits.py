@@ -21,10 +21,7 @@ from flotta_proto.flotta.txn_pb2 import CommitResponse, CrossShardResponse, Txn
 
 from flotta._core.attempts import Attempts
 from flotta._core.transactions.txn_accesses import Place
-from flotta._observers.running_calls import (
-    CallCounts,
-    note_retries,
-)
+from flotta._observers.running_calls import CallCounts, note_retries
 from flotta._sync.batching import CallBatch, CallBatcher
 from flotta._sync.calls import Calls
 from flotta._sync.commits.transactions import commit

@@ -28,11 +28,7 @@ from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import expire_checks
 from flotta._sync.indexes.index_audits import IndexAudit, is_empty_tag_query, needs_audit
 from flotta._sync.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
-from flotta._sync.observed_methods import (
-    observed,
-    on_index,
-    one_row,
-)
+from flotta._sync.observed_methods import observed, on_index, one_row
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError

@@ -19,9 +19,7 @@ from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, JobHold
 from flotta._core.transactions.running_functions import check_write
 from flotta._observers.registry import is_observed
-from flotta._observers.running_calls import (
-    observe_job,
-)
+from flotta._observers.running_calls import observe_job
 from flotta._sync.open_calls import OpenCalls, tracked
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta.models import Duration, V

@@ -31,11 +31,7 @@ from flotta._core.request_ids import WriteIds
 from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
 from flotta._sync.commits.shared_commits import commit_with_others
-from flotta._sync.observed_methods import (
-    observed,
-    on_queue,
-    one_row,
-)
+from flotta._sync.observed_methods import observed, on_queue, one_row
 from flotta._sync.queues.consumers import Consumer
 from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_markers import JobMarkers, due_ms_of

@@ -14,9 +14,7 @@ from collections.abc import Sequence
 from flotta._core.attempts import Attempts
 from flotta._core.function_inspection import identity_of
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
-from flotta._observers.running_calls import (
-    CallCounts,
-)
+from flotta._observers.running_calls import CallCounts
 from flotta._sync.calls import Calls
 from flotta._sync.commits.reservations import Reservation
 from flotta._sync.connections import Cluster

@@ -22,9 +22,7 @@ from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
 from flotta._core.transactions.running_functions import mention_bypass
 from flotta._interruptions import is_interruption
-from flotta._observers.running_calls import (
-    note_rerun,
-)
+from flotta._observers.running_calls import note_rerun
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import cancellations
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun

@@ -26,17 +26,11 @@ from flotta._core.transactions.running_functions import RunningFunction, check_i
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
-from flotta._observers.running_calls import (
-    note_keys,
-)
+from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
 from flotta._sync.handles import calls_of_view, name_of_index
 from flotta._sync.indexes.class_checks import check_class, is_check_due
-from flotta._sync.observed_methods import (
-    many_rows,
-    observed,
-    one_row,
-)
+from flotta._sync.observed_methods import many_rows, observed, one_row
 from flotta._sync.open_calls import tracked, tracked_read
 from flotta._sync.primitives import current_caller, returned_by
 from flotta._sync.scans import Pager, Scan
@@ -303,9 +297,8 @@ class Transaction(Generic[V]):
             if entry is not None and self._values is not None:
                 value, data = self._values.update(name, entry.value, function)
             else:
-                value = arguments.new_value(
-                    function, copy.deepcopy(cast("V", default)) if entry is None else entry.value
-                )
+                old = copy.deepcopy(default) if entry is None else entry.value
+                value = arguments.new_value(function, old)
                 data = self._encode(name, value)
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read

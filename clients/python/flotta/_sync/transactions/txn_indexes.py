@@ -21,11 +21,7 @@ from flotta._core.transactions.txn_accesses import RunAccesses
 from flotta._core.transactions.txn_queries import merged_result, record_query, stored_result
 from flotta._core.transactions.txn_scans import rows_needed
 from flotta._sync.calls import Calls
-from flotta._sync.observed_methods import (
-    observed,
-    on_index,
-    one_row,
-)
+from flotta._sync.observed_methods import observed, on_index, one_row
 from flotta._sync.open_calls import OpenCalls, tracked_read
 from flotta._sync.transactions.queried_rows import QueryReader
 from flotta._sync.transactions.snapshot_reads import SnapshotReads
