@@ -15,10 +15,13 @@ CERTIFICATE_ENDS: Final = "certificate-ends"
 CERTIFICATE_REJECTED: Final = "certificate-rejected"
 TOKEN_KEYS_REJECTED: Final = "token-keys-rejected"
 MIRROR_TOKEN_REJECTED: Final = "mirror-token-rejected"
+INTERNAL_TOKEN_REJECTED: Final = "internal-token-rejected"
 ARCHIVE_FAILING: Final = "archive-failing"
 MIRROR_OPEN: Final = "mirror-open"
 MIRROR_STOPPED: Final = "mirror-stopped"
-REJECTION_KINDS: Final = frozenset({CERTIFICATE_REJECTED, TOKEN_KEYS_REJECTED, MIRROR_TOKEN_REJECTED})
+REJECTION_KINDS: Final = frozenset(
+    {CERTIFICATE_REJECTED, TOKEN_KEYS_REJECTED, MIRROR_TOKEN_REJECTED, INTERNAL_TOKEN_REJECTED}
+)
 """A process with such a notice would not work after a restart."""
 
 REASON_CHARS_MAX: Final = 500  # leaves room for the advice within a notice's limit

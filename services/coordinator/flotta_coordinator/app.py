@@ -25,6 +25,7 @@ from flotta_runtime.readiness import follow_readiness
 from flotta_runtime.release_levels import ReleaseLevels
 from flotta_runtime.rpc.server import GrpcService, service_of
 from flotta_runtime.security import exposure
+from flotta_runtime.security.token_file_watch import TokenFileWatch
 from flotta_runtime.stats.log_disk import LogDiskStats
 from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.tls.certificate_times import CertificateTimes
@@ -91,6 +92,7 @@ class CoordinatorApp:
             )
         self._coordinators = settings.coordinators()
         self._tls = settings.tls()
+        self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(self._tls, self.metrics)
         options = NodeOptions(
             data_dir=settings.data_dir,
@@ -176,6 +178,8 @@ class CoordinatorApp:
             await self.node.start_tasks()
             self.node.tasks.spawn("figures", self._recorder.run(), critical=False)
             self.node.tasks.spawn("health", follow_readiness(server, waiting, self.readiness))
+            if self.settings.internal_token_file is not None:
+                self.node.tasks.spawn("token file", self._token_file.run())
             self.node.tasks.spawn("form", self._form())
         except BaseException:
             await self.stop()
@@ -308,7 +312,7 @@ class CoordinatorApp:
 
     def _own_notices(self, disk: DiskWatch) -> list[ReportedNotice]:
         texts = {"disk-filling": disk.filling(), LOG_SYNCS_SLOW: disk.slow(), LOG_SYNC_HANGS: disk.hang()}
-        texts |= self._certificates.notices()
+        texts |= self._certificates.notices() | self._token_file.notices()
         texts |= exposure.plaintext_notices(self._tls)
         return [ReportedNotice(kind, f"{self.settings.node_id}: {text}") for kind, text in texts.items() if text]
 

@@ -41,6 +41,7 @@ from flotta_runtime.security import exposure
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, Access, token_metadata
 from flotta_runtime.security.signed_tokens import SignedTokens
+from flotta_runtime.security.token_file_watch import TokenFileWatch
 from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes
@@ -75,6 +76,7 @@ class Gateway:
         self._supervisor = Supervisor("gateway")
         self._tls = settings.tls()
         self._certificate_refusal = ""
+        self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(self._tls, self.metrics)
         self._credentials = Credentials(SYSTEM_CLOCK, own=holders(settings))
         self._signed = SignedTokens.of(settings, self._credentials)
@@ -205,6 +207,8 @@ class Gateway:
         if self._tls is not None:
             self._supervisor.spawn("tls files", follow_files(self._tls, coordinators=self._settings.coordinators))
             self._supervisor.spawn("client usage", self._check_client_usage())
+        if self._settings.internal_token_file is not None:
+            self._supervisor.spawn("token file", self._token_file.run())
         if self._source_tls is not None:
             self._supervisor.spawn("tls files of the source", follow_files(self._source_tls, prefix="mirror_"))
         if self._signed is not None:
@@ -238,7 +242,7 @@ class Gateway:
     def _notices(self) -> list[NodeNotice]:
         """The problems of this gateway that `flotta status` shows."""
         address = self._settings.advertised(self.port)
-        found = self._certificates.notices() | exposure.plaintext_notices(self._tls)
+        found = self._certificates.notices() | self._token_file.notices() | exposure.plaintext_notices(self._tls)
         if self._signed is not None:
             found |= self._signed.notices()
         if self.core.source_token is not None:

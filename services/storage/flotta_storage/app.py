@@ -28,6 +28,7 @@ from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.notice_kinds import INTERNAL_TOKEN_REJECTED
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.log_sync_metrics import LogSyncMetrics
@@ -36,6 +37,7 @@ from flotta_runtime.readiness import follow_readiness
 from flotta_runtime.release_levels import ReleaseLevels
 from flotta_runtime.rpc.server import CALLS_MAX, REQUEST_BYTES_MAX, GrpcServer, build_server, service_of
 from flotta_runtime.security import exposure
+from flotta_runtime.security.token_file_watch import TokenFileWatch
 from flotta_runtime.stats.log_disk import LogDiskStats
 from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.threads import to_thread
@@ -91,6 +93,7 @@ class StorageNode:
         self.backend: Backend | None = None
         network = NodeNetwork(settings, self.directory, clock, self._failpoints, self._account, self._address_of)
         self._network = network
+        self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(network.tls, self.metrics)
         self._stamps = Stamps(
             network.clock, network.transport.peer_clocks, settings.clock_skew_max_ms, settings.node_id
@@ -146,6 +149,8 @@ class StorageNode:
     async def start(self) -> None:
         """Bind the ports, join the cluster if the data directory is new, open the replicas, and serve."""
         await self._supervisor.start()
+        if self._settings.internal_token_file is not None:
+            self._supervisor.spawn("token file", self._token_file.run())
         if self._network.tls is not None:
             self._supervisor.spawn("tls files", follow_files(self._network.tls))
         if self._tracer is not None:
@@ -259,6 +264,7 @@ class StorageNode:
     async def _serve(self, backend: Backend, parts: NodeParts) -> None:
         for kind in CERTIFICATE_KINDS:
             backend.notices.add(kind, partial(self._certificates.notice, kind))
+        backend.notices.add(INTERNAL_TOKEN_REJECTED, lambda: "".join(self._token_file.notices().values()))
         backend.notices.add(PLAINTEXT_ACCEPTED, lambda: "".join(exposure.plaintext_notices(self._network.tls).values()))
         backend.heartbeats.on_failure = partial(self._server.report, PROBLEM)
         await backend.run(self._supervisor)
