@@ -81,6 +81,14 @@ PLANTED_BUGS = {
         "check_earlier_copy",
         lambda revert, row, ms: check_earlier_copy(revert, row, ms + 1),
     ),
+    "judges updates by their time": (
+        undoing,
+        "check_earlier_copy",
+        lambda revert, row, ms: (
+            Verdict.COPY_MODIFIED if row and row.update_time_ms < ms else check_earlier_copy(revert, row, ms)
+        ),
+    ),
+    "hides new rows with a TTL": (undoing, "EXPIRY_SLACK_MS", 1 << 62),
     "retries only one conflict": (undoing, "RETRY_ROWS_MAX", 1),
     "expects exact expiry times": (undo_plan, "EXPIRY_SLACK_MS", 0),
 }

@@ -158,6 +158,7 @@ def check_seed(seed: int) -> set[Verdict]:
     table.undo(again)
     assert not [result for result in again if result.verdict in WRITES], "a second run found more to do"
     _check_modified_copy(ModelTable(seed))
+    _check_slow_backup(ModelTable(seed))
     assert Verdict.COPY_MODIFIED not in {result.verdict for result in results}, "a good copy was doubted"
     return {result.verdict for result in (*results, *done)}
 
@@ -173,6 +174,18 @@ def _check_modified_copy(table: ModelTable) -> None:
     protected = {key: table.rows.get(key) for key in unchanged | overwritten}
     table.undo([])
     assert {key: table.rows.get(key) for key in protected} == protected, "a modified copy has damaged the table"
+
+
+def _check_slow_backup(table: ModelTable) -> None:
+    """The changes happen after the shard was saved, but before the earlier backup ends. Only new rows are in doubt."""
+    table.before_ms = table.revision + 1
+    table.now_ms -= TICK_MS  # so that no row is about to expire
+    results: list[RowResult] = []
+    table.undo(results, dry_run=True)
+    differing = [key for key in KEYS if table.content(table.before, key) != table.content(table.after, key)]
+    assert [result.key for result in results] == differing, "a row was silently left"
+    doubted = {result.key for result in results if result.verdict is Verdict.COPY_MODIFIED}
+    assert doubted.isdisjoint(table.before), "an updated row was skipped"
 
 
 def _check_result(table: ModelTable, results: list[RowResult]) -> None:

@@ -111,20 +111,18 @@ def decide(rows: KeyRows, ignored: tuple[bytes, ...]) -> Revert | Verdict | None
     return Verdict.CHANGED_LATER
 
 
-def check_earlier_copy(revert: Revert, after: Entry | None, before_ms: int) -> Revert | Verdict | None:
-    """Withholds a write that no change after `before_ms`, the time of the earlier copy, can explain.
+def check_earlier_copy(revert: Revert, after: Entry | None, before_ms: int) -> Revert | Verdict:
+    """Withholds a write that no change since the earlier copy can explain.
 
-    A restore keeps versions and times. If a row was last written before that time, or has a higher version in the
-    earlier copy, then the copies differ because that copy was modified.
+    A restore keeps versions and times, and a write to a copy gets a far higher version. So versions decide if both
+    copies have the row. Otherwise only `before_ms`, the time of the earlier copy, is left. It is inexact: a backup
+    saves each shard some time before it ends, and clocks differ.
     """
     if after is None:
         return revert
-    if revert.target is not None and revert.target.version > after.version:
-        return Verdict.COPY_MODIFIED
-    if after.update_time_ms >= before_ms:
-        return revert
-    may_have_expired = revert.target is None and after.expire_time_ms > 0  # between the reads of the two copies
-    return None if may_have_expired else Verdict.COPY_MODIFIED
+    if revert.target is not None:
+        return Verdict.COPY_MODIFIED if revert.target.version > after.version else revert
+    return Verdict.COPY_MODIFIED if after.update_time_ms < before_ms else revert
 
 
 def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:

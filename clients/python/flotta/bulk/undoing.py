@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from flotta.bulk.undo_plan import KeyRows, Revert, Verdict, check_earlier_copy, decide, request_for
+from flotta.bulk.undo_plan import EXPIRY_SLACK_MS, KeyRows, Revert, Verdict, check_earlier_copy, decide, request_for
 from flotta.errors import (
     DuplicateError,
     FlottaError,
@@ -87,7 +87,7 @@ class Undo:
             decision = decide(rows, self._ignored)
             if isinstance(decision, Revert) and before_ms is not None:
                 decision = check_earlier_copy(decision, rows.after, before_ms)
-            if decision is None:
+            if decision is None or (decision is Verdict.COPY_MODIFIED and self._may_have_expired(rows)):
                 continue
             if isinstance(decision, Verdict):
                 self._report(RowResult(rows.key, decision))
@@ -97,6 +97,12 @@ class Undo:
                 self._write(decision)
         self._flush()
         self._retry_conflicts()
+
+    def _may_have_expired(self, rows: KeyRows) -> bool:
+        """Whether the earlier copy may lack the row only because it was read later, or by another clock."""
+        if rows.before is not None or rows.after is None or not rows.after.expire_time_ms:
+            return False
+        return rows.after.expire_time_ms <= self._table.time_ms(rows.key) + EXPIRY_SLACK_MS
 
     def _retry_conflicts(self) -> None:
         """Each round reverses the order, which resolves a chain of conflicts that runs against the key order."""

@@ -36,7 +36,7 @@ _RESTORE_COPIES = "restore two copies of the table with `flotta restore --table 
 _LEFT_ROWS = {
     Verdict.CHANGED_LATER: ("skipped", "it was changed after the time of --after"),
     Verdict.NEVER_CHANGED: ("skipped", "it is unchanged since the time of --before; are the copies swapped?"),
-    Verdict.COPY_MODIFIED: ("skipped", "its row in --before does not fit that time; was the copy written to?"),
+    Verdict.COPY_MODIFIED: ("skipped", "either --before was written to, or the row was created during its backup"),
     Verdict.CONFLICT: ("conflict", ""),
     Verdict.REFUSED: ("refused", ""),
 }
