@@ -262,6 +262,9 @@ async def test_first_backup_inside_another_is_refused_and_other_nesting_warns(tm
     ("directory", "removed"),
     [
         ("daily/", set()),
+        ("daily/.", set()),
+        ("2027-1-2/", {"2026-12-24"}),
+        ("2027-01-02/.", {"2026-12-24"}),
         ("db1//", set()),
         ("2027/", set()),
         ("2027-01-02/", {"2026-12-24"}),

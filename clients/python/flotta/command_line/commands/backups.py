@@ -51,7 +51,7 @@ def backup(
 
     Examples:
         flotta backup monday --wait
-        flotta backup 2026-12-24 --keep 7d
+        flotta backup daily/2026-12-24 --keep 7d
     """
     body: dict[str, Any] = {"directory": directory, **({"tables": tables} if tables else {})}
     if format_ != "flotta":  # earlier releases of the admin service know no such field

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 from typing import Final
 
 _CALENDAR_WORDS: Final = (
@@ -67,12 +68,13 @@ def may_replace(requested: str, name: str) -> bool:
     backups. But `daily/2026-12-24/` is meant, and its disk would fill without retention. So such a backup replaces only
     those of its own series.
     """
-    if not requested.endswith("/"):
+    if not requested.endswith(("/", "/.")):
         return True
-    return _series(requested.rstrip("/").rpartition("/")[2]) == _series(name)
+    return _series(PurePosixPath(requested).name) == _series(name)
 
 
 def _series(name: str) -> str:
     """The name with placeholders for the parts that a script varies: dates, counters and hexadecimal ids."""
     masked = _HEX_ID_OR_DIGIT.sub(lambda match: "0" * len(match[0]), name.lower())
-    return re.sub(r"[a-z]+", lambda match: "/" if match[0] in _CALENDAR_NAMES else match[0], masked)
+    padded = re.sub(r"(?<!0)0(?!0)", "00", masked)  # days, months and hours may lack a leading zero
+    return re.sub(r"[a-z]+", lambda match: "/" if match[0] in _CALENDAR_NAMES else match[0], padded)
