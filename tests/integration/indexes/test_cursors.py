@@ -303,6 +303,22 @@ def test_undecodable_row_fails_only_its_page_or_is_skipped(client):
     assert page.cursors == client.scan("int").page(3).cursors[::2]
 
 
+def test_filter_leaves_an_undecodable_row_to_its_own_page(client):
+    client.put_many({"odd1": "1", "odd2": "2", "odd3": "three", "odd5": "5"})
+    numbers = client.table("default", int)
+    errors = []
+    scan = numbers.scan("odd", on_decode_error=errors.append)
+
+    def is_odd(entry):
+        return entry.value % 2
+
+    first = scan.page(1, where=is_odd)
+    assert first == numbers.scan("odd").page(1, where=is_odd)
+    assert (keys(first), errors) == ([b"odd1"], [])
+    assert keys(scan.page(1, where=is_odd, after=first.next)) == [b"odd5"]
+    assert [error.key for error in errors] == [b"odd3"]
+
+
 def test_bad_arguments_are_refused(table):
     async def is_visible(entry):
         return False

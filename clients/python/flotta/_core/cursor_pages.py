@@ -41,13 +41,27 @@ class PageRules:
         if not rows:
             return None
         (entry,) = entries_in(rows, guarantee)
+        return entry if self._matches(entry) else None
+
+    def rejects(self, row: Row, guarantee: Guarantee) -> bool:
+        """Whether `where` rejects a row beyond the page. One that cannot be decoded is left for its page to report."""
         if self.where is None:
-            return entry
+            return False
+        try:
+            rows = [row] if self.values is None else decode_rows([row], self.values, None)
+        except DecodeError:
+            return False
+        (entry,) = entries_in(rows, guarantee)
+        return not self._matches(entry)
+
+    def _matches(self, entry: Entry[Any]) -> bool:
+        if self.where is None:
+            return True
         matches = self.where(entry)
         if inspect.iscoroutine(matches):  # it is true, so every row would pass
             matches.close()
             raise InvalidArgumentError("where returned a coroutine; it must be an ordinary function")
-        return entry if matches else None
+        return bool(matches)
 
 
 class PageBuilder:
@@ -118,7 +132,7 @@ class PageBuilder:
             return False
         self._examined += 1
         if len(self._entries) == rules.size:
-            return rules.where is not None and rules.select(row, guarantee) is None
+            return rules.rejects(row, guarantee)
         self._end = cursor
         if (entry := rules.select(row, guarantee)) is not None:
             self._entries.append(entry)
