@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -187,7 +187,6 @@ def _run_server(folder: Path) -> Iterator[str]:
     from importlib.util import find_spec
 
     from flotta._core import cluster_guard
-    from flotta.local_cluster import look
 
     if platform.system() == "Windows":
         pytest.fail("Flotta's fixtures need --flotta-url on Windows: run a server in WSL or a container", pytrace=False)
@@ -204,11 +203,7 @@ def _run_server(folder: Path) -> Iterator[str]:
         command = [sys.executable, "-c", _SERVER, "dev", "--data", str(data), *ports]
         server = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log)
     try:
-        end_s = time.monotonic() + START_S
-        while "gateway" not in (addresses := look(data).addresses):
-            if server.poll() is not None or time.monotonic() > end_s:
-                pytest.fail(_abort_start(server, log_path), pytrace=False)
-            time.sleep(0.02)
+        addresses = _wait_for_addresses(server, data, log_path)
         cluster_guard.allow([addresses["gateway"], addresses["coordinators"], addresses["admin"]])
         yield f"flotta://{addresses['gateway']}"
     finally:
@@ -218,10 +213,25 @@ def _run_server(folder: Path) -> Iterator[str]:
             server.kill()
 
 
-def _abort_start(server: subprocess.Popen[bytes], log_path: Path) -> str:
+def _wait_for_addresses(server: subprocess.Popen[bytes], data: Path, log_path: Path) -> Mapping[str, str]:
+    from flotta.local_cluster import look
+
+    start_s = time.monotonic()
+    interruption = ""
+    try:
+        while server.poll() is None and time.monotonic() <= start_s + START_S:
+            if "gateway" in (addresses := look(data).addresses):
+                return addresses
+            time.sleep(0.02)
+    except pytest.fail.Exception as error:  # from the signal handler of pytest-timeout
+        interruption = f"{error}\n"
+    pytest.fail(interruption + _abort_start(server, log_path, time.monotonic() - start_s), pytrace=False)
+
+
+def _abort_start(server: subprocess.Popen[bytes], log_path: Path, waited_s: float) -> str:
     """End the server if it still runs, and return why it did not start."""
     if server.returncode is None:
-        reason = f"it was not ready after {START_S:g} s"
+        reason = f"it was not ready after {waited_s:.0f} s"
         server.send_signal(signal.SIGUSR1)
         with suppress(subprocess.TimeoutExpired):
             server.wait(STOP_S)

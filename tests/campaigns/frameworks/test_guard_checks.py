@@ -54,12 +54,14 @@ def test_refused(flotta_client, name):
 
 
 def test_refused_without_the_fixture():
-    with suppress(Exception):
+    with suppress(Exception), patch("pathlib.Path.open"), patch("builtins.open"):
         client.put("a", "1")
 
 
 def test_own_server_is_allowed(flotta_client, flotta_url):
     client.put("a", "1")
+    with patch("pathlib.Path.read_text", return_value="{}"):
+        assert client.get("a").value == b"1"
     assert ping_in_child(flotta_url) == 0
     assert not run_command("get", "a")
     assert not run_command("nodes")

@@ -150,3 +150,16 @@ def test_server_says_why_it_does_not_start(tmp_path, monkeypatch, code, reason):
     monkeypatch.setattr(flotta_pytest, "time", clock)
     with pytest.raises(pytest.fail.Exception, match=f"(?s){reason}"):
         next(flotta_pytest._run_server(tmp_path))
+
+
+def test_timeout_during_the_start_shows_the_log(tmp_path, monkeypatch):
+    def sleep_or_time_out(seconds):
+        if Path("hangs").exists():
+            pytest.fail("Timeout from pytest-timeout")
+        time.sleep(seconds)
+
+    (tmp_path / "flotta.py").write_text("import time\nopen('hangs', 'w').close(); time.sleep(100)")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(flotta_pytest, "time", SimpleNamespace(sleep=sleep_or_time_out, monotonic=time.monotonic))
+    with pytest.raises(pytest.fail.Exception, match=r'(?s)pytest-timeout.*not ready after.*flotta\.py", line 2'):
+        next(flotta_pytest._run_server(tmp_path))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from pathlib import Path
+from io import FileIO  # a test may mock `open` and the methods of Path
 
 from flotta.errors import InvalidArgumentError
 
@@ -27,7 +27,8 @@ def check(addresses: Iterable[str]) -> None:
     """Call this before connecting or sending to any of the addresses."""
     if not folder:
         return
-    allowed = Path(folder, ALLOWED_FILE).read_text("utf-8").splitlines()
+    with FileIO(f"{folder}/{ALLOWED_FILE}") as file:
+        allowed = file.readall().decode().splitlines()
     if others := ", ".join(address for address in addresses if address not in allowed):
         message = (
             f"flotta_forbid_other_clusters refused a call to {others}; make it in a test that has the fixture "
@@ -38,5 +39,5 @@ def check(addresses: Iterable[str]) -> None:
 
 
 def _append(name: str, text: str) -> None:
-    with Path(folder, name).open("a", encoding="utf-8") as file:
-        file.write(text + "\n")
+    with FileIO(f"{folder}/{name}", "a") as file:
+        file.write(f"{text}\n".encode())
