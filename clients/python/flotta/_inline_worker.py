@@ -66,8 +66,7 @@ class InlineWorker:
                 _tick_schedules(clocks, self._tick)
             self._run_ready_jobs(turns)
             while self._left_ms and self._may_continue():
-                self._advance_to_next_timer(clocks)
-                self._run_ready_jobs(turns)
+                self._run_to_next_timer(clocks, turns)
             return self._count
 
     def cancel(self) -> None:
@@ -93,12 +92,19 @@ class InlineWorker:
                 self._count += 1
                 empty_takes = 0
 
-    def _advance_to_next_timer(self, clocks: list[QueueClock]) -> None:
+    def _run_to_next_timer(self, clocks: list[QueueClock], turns: deque[tuple[JobHandler, Any]]) -> None:
         timers = {clock: clock.read_timers() for clock in clocks}
-        step_ms = min([self._left_ms, *(timer.left_ms for clock in clocks for timer in timers[clock])])
+        count_before = self._count
+        self._run_ready_jobs(turns)  # real time may have ended a timer just before the read
+        if self._count > count_before:
+            return
+        delays_ms = {timer.left_ms for clock in clocks for timer in timers[clock]}
+        step_ms = min([self._left_ms, *delays_ms])
         for clock in clocks:
             clock.advance(timers[clock], step_ms)
         self._left_ms -= step_ms
+        if step_ms in delays_ms:  # otherwise, a job with a moment left could run early
+            self._run_ready_jobs(turns)
 
     def _open_consumer(self, handler: JobHandler, stack: ExitStack) -> Any:
         """The consumer yields bytes, because a typed one would only log a DecodeError."""
@@ -116,7 +122,7 @@ class InlineWorker:
         except BaseException as error:
             reason = "".join(traceback.format_exception_only(error)).strip()
             self._settle(handler, job, partial(job.retry, error=reason))
-            if not isinstance(error, self._retry_on):
+            if not _is_expected(error, self._retry_on):
                 raise
         else:
             self._settle(handler, job, job.ack)
@@ -155,7 +161,16 @@ class InlineWorker:
         return self._run_on_loop(send_on_loop()) if handler.has_async_client else send()
 
 
+def _is_expected(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
+    """`retry_on=Exception` must not hide a failed `assert`."""
+    if isinstance(error, AssertionError):
+        retry_on = tuple(kind for kind in retry_on if kind is not Exception)
+    return isinstance(error, retry_on)
+
+
 def _exception_classes(retry_on: object) -> tuple[type[Exception], ...]:
+    if retry_on is None:
+        return ()
     classes: tuple[Any, ...] = retry_on if isinstance(retry_on, tuple) else (retry_on,)
     if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in classes):
         raise InvalidArgumentError(

@@ -23,7 +23,7 @@ def run_jobs(
     *queues: Queue[Any] | AsyncQueue[Any],
     limit: int | None = None,
     advance_ms: Duration | None = None,
-    retry_on: type[Exception] | tuple[type[Exception], ...] = (),
+    retry_on: type[Exception] | tuple[type[Exception], ...] | None = (),
     tick: str | None = None,
 ) -> int:
     """Run ready jobs in this thread, one at a time and with all hooks, until none is left or `limit` have run. Returns
@@ -47,7 +47,7 @@ async def run_jobs_async(
     *queues: Queue[Any] | AsyncQueue[Any],
     limit: int | None = None,
     advance_ms: Duration | None = None,
-    retry_on: type[Exception] | tuple[type[Exception], ...] = (),
+    retry_on: type[Exception] | tuple[type[Exception], ...] | None = (),
     tick: str | None = None,
 ) -> int:
     """Like `run_jobs`, for asynchronous tests. An `async def` runs in the caller's event loop, and a `def` in a

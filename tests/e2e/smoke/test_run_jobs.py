@@ -7,6 +7,7 @@ import pdb
 import signal
 import sys
 import threading
+import time
 import uuid
 from contextlib import closing
 from datetime import timedelta
@@ -306,6 +307,44 @@ def test_only_expected_exceptions_are_retried_silently(client, run):
     assert run(retry_on=ArithmeticError) == 0
     assert run(advance_ms=24 * HOUR_MS, retry_on=(OSError, ArithmeticError)) == 3
     assert [job.attempts for job in queue.dead()] == [4]
+
+
+def test_failed_assert_is_retried_only_if_named(queue):
+    @queue.handler()
+    def check(job):
+        assert job.value
+
+    for retry_on in (None, Exception):
+        queue.put(0)
+        with pytest.raises(AssertionError):
+            run_jobs(retry_on=retry_on)
+        assert run_jobs(retry_on=AssertionError) == 1
+
+
+def test_job_does_not_run_a_moment_before_it_is_due(queue, values, monkeypatch):
+    advance = QueueClock.advance
+
+    def advance_slowly(*args):
+        advance(*args)
+        time.sleep(0.1)
+
+    monkeypatch.setattr(QueueClock, "advance", advance_slowly)
+    queue.put(1, delay_ms=HOUR_MS)
+    assert run_jobs(advance_ms=HOUR_MS - 1) == 0
+    assert run_jobs(advance_ms=1) == 1
+
+
+def test_job_that_becomes_ready_by_itself_runs_before_time_passes(queue, monkeypatch):
+    read_timers = QueueClock.read_timers
+
+    def read_after_a_job_is_ready(clock):
+        monkeypatch.undo()
+        queue.put(1)
+        return read_timers(clock)
+
+    monkeypatch.setattr(QueueClock, "read_timers", read_after_a_job_is_ready)
+    queue.handler()(lambda job: job.snooze(HOUR_MS))
+    assert run_jobs(advance_ms=2 * HOUR_MS) == 3
 
 
 def test_endless_retries_are_reported(client, monkeypatch):
