@@ -30,12 +30,18 @@ def ping_in_child(address):
     return subprocess.call([sys.executable, "-c", f"import flotta; flotta.Client({address!r}).ping()"])
 
 
+def take_lock():
+    """Closing the client waits for the background release that follows a failed acquisition."""
+    with flotta.Client(OTHER) as other, other.lock("a"):
+        pass
+
+
 CALLS = {
     "async": lambda: asyncio.run(flotta.AsyncClient(OTHER).get("a")),
     "failover": lambda: flotta.Client(os.environ["FLOTTA_GATEWAY"], OTHER).get("a"),
     "smart": lambda: flotta.Client.smart(OTHER, internal_token="token").get("a"),
     "watch": lambda: flotta.Client(OTHER).watch().__enter__(),
-    "lock": lambda: flotta.Client(OTHER).lock("a").__enter__(),
+    "lock": take_lock,
     "primatomic": lambda: primatomic.Client(endpoint=OTHER).list_keys("shop"),
     "adapter": lambda: FlottaCache(f"flotta://{OTHER}/cache").get("a"),
     "thread": lambda: ThreadPoolExecutor().submit(flotta.Client(OTHER).ping).result(),
