@@ -22,14 +22,14 @@ WARNS = """
 """Calls, and the blanks for which they give a warning."""
 
 DOCUMENTED = """
-    Table.scan Snapshot.scan Transaction.scan | prefix='' start='' end='' limit=0 offset=0
+    Table.scan Snapshot.scan Transaction.scan | prefix='' start='' end='' limit=0 offset=0 offset=None
     Table.count Snapshot.count Conditional.scan | prefix='' start='' end='' limit=0
     Table.rewrite | prefix='' end=''
     Index.count | limit=None
     Table.live Table.watch primatomic.Client.live watch | prefix=''
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix=None start=None end=None
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix='' start='' limit=0
-    Index.scan TransactionIndex.scan | offset=0
+    Index.scan TransactionIndex.scan | offset=0 offset=None
     Table.scan Snapshot.scan Transaction.scan Table.count Snapshot.count Conditional.scan | limit=None
     Index.scan TransactionIndex.scan TransactionIndex.count Queue.peek Queue.dead | limit=None
     Table.delete Session.delete Delete | if_version=None

@@ -43,6 +43,7 @@ def test_none_is_the_default_ttl(client):
 
 
 def test_none_is_the_default_limit_and_token(client, users):
+    assert len(list(users.scan(offset=None, page_size=None))) == 2
     assert len(list(users.scan(limit=None, token=None))) == users.count(limit=None) == 2
     assert users.transact(lambda t: (len(t.scan(limit=None)), t.index("age").count(limit=None))) == (2, 2)
     with users.snapshot() as view:

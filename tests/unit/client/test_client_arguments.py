@@ -68,6 +68,8 @@ class Array:
         (lambda c: c.put("k", "v", ttl_ms=-1), "ttl_ms is -1; it must be 0 or more"),
         (lambda c: c.put("k", "v", ttl_ms=0.5), "ttl_ms is 0.5; it must be a whole number of milliseconds"),
         (lambda c: c.touch("k", ttl_ms=None), "ttl_ms is None"),
+        (lambda c: c.put("k", "v", ttl_ms=-datetime.timedelta(days=1)), "ttl_ms is -1 day, 0:00:00; it must be more"),
+        (lambda c: c.queue("q").put("v", delay_ms=datetime.timedelta.max), "delay_ms is 86400000000000000"),
         (lambda c: c.put("k", "v", ttl_ms=datetime.timedelta(0)), "ttl_ms is 0:00:00; it must be more than 0"),
         (lambda c: c.put("k", "v", ttl_ms=1 << 64), "ttl_ms is 18446744073709551616; the limit is"),
         (lambda c: c.increment("k", ttl_ms=1 << 43), "ttl_ms is 8796093022208; the limit is 4398046511104"),

@@ -148,7 +148,7 @@ class AsyncScan(LazyResult, Generic[V]):
         rows_max: int,
         page_rows: int,
         on_decode_error: Callable[[DecodeError], object] | None = None,
-        offset: int = 0,
+        offset: int | None = 0,
     ) -> None:
         self._offset = checked_offset(offset)
         if offset and request.page_token:

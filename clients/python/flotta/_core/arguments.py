@@ -44,7 +44,7 @@ def data(name: str, given: object) -> bytes:
         return given.encode() if given.isascii() else _utf8(name, given, "; pass it as bytes")
     if isinstance(given, _BYTES):
         return bytes(given)
-    empty = '; write "" for an empty one' if given is None else ""
+    empty = '; write "" for an empty one' if given is None and not name.startswith("key") else ""
     if given is None and name in _BOUNDS:
         empty = '. Check the variable: "" would mean that the range has no such bound'
     if given is not None and name.startswith(("value", "the value")):
@@ -265,7 +265,7 @@ def duration_ms(name: str, given: Duration, most: int = UINT64_MAX) -> int:
         return 0
     if not isinstance(given, timedelta):
         return _whole(name, given, "a whole number of milliseconds, or a timedelta", most=most)
-    ms = -(-given // timedelta(milliseconds=1))
+    ms = -(given // timedelta(milliseconds=-1))
     if ms < 1:
         raise InvalidArgumentError(f"{name} is {given}; it must be more than 0")
     return _whole(name, ms, most=most)

@@ -260,12 +260,14 @@ def page_token(token: bytes | str | None) -> bytes:
     raise errors.InvalidArgumentError("token is corrupt: it must be the token_text of a page")
 
 
-def sizes(limit: int | None, page_size: int) -> tuple[int, int]:
+def sizes(limit: int | None, page_size: int | None) -> tuple[int, int]:
     return (
         arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "for all rows"),
-        arguments.count("page_size", page_size, PAGE_ROWS_MAX, "to leave it to the gateway"),
+        arguments.count(
+            "page_size", 0 if page_size is None else page_size, PAGE_ROWS_MAX, "to leave it to the gateway"
+        ),
     )
 
 
-def checked_offset(offset: int) -> int:
-    return arguments.count("offset", offset, arguments.UINT64_MAX, "to skip no rows")
+def checked_offset(offset: int | None) -> int:
+    return arguments.count("offset", 0 if offset is None else offset, arguments.UINT64_MAX, "to skip no rows")

@@ -69,7 +69,7 @@ class AsyncTransactionIndex(Generic[V]):
         prefix: str | None = None,
         reverse: bool = False,
         limit: int | None = 0,
-        offset: int = 0,
+        offset: int | None = 0,
     ) -> list[Entry[V]]:
         """Like `AsyncIndex.scan`, as a list. If it stops at `limit`, rows beyond the last one cause no conflict.
         The rows that `offset` skips count as read."""

@@ -35,7 +35,7 @@ class MergedScan(NamedTuple):
     stored: list[Entry]  # all in `covered`, including those that a write hides
 
 
-def rows_needed(limit: int | None, offset: int) -> int:
+def rows_needed(limit: int | None, offset: int | None) -> int:
     """Checks both arguments. The commit validates skipped rows too, so they are read like the others. 0: all rows."""
     limit, _ = sizes(limit, 0)
     offset = checked_offset(offset)

@@ -169,7 +169,7 @@ class Transaction(Generic[V]):
         end: Data = b"",
         limit: int | None = 0,
         reverse: bool = False,
-        offset: int = 0,
+        offset: int | None = 0,
     ) -> list[Entry[V]]:
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. The scan includes this
         transaction's earlier writes. The rows that `offset` skips count as read."""

@@ -70,7 +70,7 @@ class TransactionIndex(Generic[V]):
         prefix: str | None = None,
         reverse: bool = False,
         limit: int | None = 0,
-        offset: int = 0,
+        offset: int | None = 0,
     ) -> list[Entry[V]]:
         """Like `Index.scan`, as a list. If it stops at `limit`, rows beyond the last one cause no conflict.
         The rows that `offset` skips count as read."""
