@@ -71,6 +71,7 @@ mixed-releases: build ## test a cluster that mixes this release with the built c
 	$(PYTHON) tests/releases/mixed_groups.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_queries.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_extended_puts.py $(OTHER)
+	$(PYTHON) tests/releases/mixed_roster.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
 
 mixed-full-disk: build ## test full disks in such a cluster (two minutes; needs root)

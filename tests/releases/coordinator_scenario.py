@@ -706,6 +706,7 @@ def recover_coordinators(cluster: Cluster) -> Fields:
         "gone": ["coordinator-1"],
         "given_up": ["coordinator-3"],
         "seen_map_version": version + cluster.random.randrange(3),
+        **({"roster": roster_of(cluster)} if roster_of(cluster)["version"] else {}),
     }
 
 
@@ -726,9 +727,31 @@ def admit_coordinator(cluster: Cluster) -> Fields:
     return {"node_id": f"coordinator-{place}", "place": place, "store_id": store}
 
 
+def roster_of(cluster: Cluster) -> Fields:
+    founders = [{"node_id": f"coordinator-{place}", "address": f"c{place}:9001", "place": place} for place in (1, 2, 3)]
+    return cluster.recoveries().get("roster", {"version": 0, "members": founders})
+
+
+def begin_roster_change(cluster: Cluster) -> Fields:
+    """From three coordinators to five, or back."""
+    roster = roster_of(cluster)
+    members = roster["members"]
+    added = [{"node_id": f"coordinator-{place}", "place": place} for place in (4, 5) if place > len(members)]
+    return {
+        "version": roster["version"],
+        "members": members,
+        "target": [*members[:3], *(member | {"address": f"c{member['place']}:9001"} for member in added)],
+        "newcomers": [member | {"store_id": f"store-{len(cluster.entries)}"} for member in added],
+    }
+
+
+def end_roster_change(cluster: Cluster) -> Fields:
+    return {"version": roster_of(cluster)["version"], "cancelled": cluster.random.random() < 0.3}
+
+
 OFTEN = {
     report_shards: 60, observe_nodes: 14, hello_node: 6, end_job: 5, end_copy: 5, create_tables_for_restore: 20,
-    switch_split: 6, grow_table: 8, finish_index: 4, drop_index: 2,
+    switch_split: 6, grow_table: 8, finish_index: 4, drop_index: 2, end_roster_change: 3,
     remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
     recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
     cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16, rejoin_mirror: 3,
@@ -744,7 +767,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     rotate_credential, set_grant, create_namespace, hold_default, restore_tables, finish_restore, abandon_restore,
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
-    mirror_indexes, expect_archive, mark_archive_stopped, end_archives,
+    mirror_indexes, expect_archive, mark_archive_stopped, end_archives, begin_roster_change, end_roster_change,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -71,6 +71,8 @@ class Feature(enum.Enum):
     EXPECTED_ARCHIVES = 27, "a record of archives"  # expect_archive, mark_archive_stopped, end_archives
     MERGED_TERMS = 28, "term logs that survive a merge"
     TABLE_ORIGINS = 28, "origins of restored tables"  # `saved_ms` of restore_tables
+    # begin_roster_change, end_roster_change; `roster` of recover_coordinators
+    ROSTER_CHANGES = 29, "changes of the coordinators"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

@@ -70,7 +70,7 @@ class AdminService:
         dial = dialer(settings.token(), self._tls, own)
         self._list = CoordinatorList(own, settings.coordinators, dial, follows=True)
         self._coordinators = CoordinatorClient(
-            settings.coordinators,
+            self._list.addresses,
             dial,
             self._list.admits,
             call_timeout_ms=settings.call_timeout_ms,
@@ -82,7 +82,7 @@ class AdminService:
             self._archiver = Archiver(
                 store,
                 self._coordinators,
-                settings.coordinators,
+                self._list.addresses,
                 dial,
                 SYSTEM_CLOCK,
                 every_ms=settings.archive_full_every,
@@ -103,7 +103,7 @@ class AdminService:
             copier=self._copier,
             keys=KeyClient(self._coordinators, dial_without_token),
             compactions=Compactions(self._coordinators, orders),
-            recovery_commands=RecoveryCommands(settings.coordinators, dial, orders, self._tls),
+            recovery_commands=RecoveryCommands(self._list.addresses, dial, orders, self._tls),
             metrics=self.metrics,
             clock=SYSTEM_CLOCK,
             readiness=lambda: self._readiness,
@@ -117,7 +117,7 @@ class AdminService:
         rates = RequestRates(per_minute / 60, per_minute) if settings.rate_limit_enabled else None
         self._credentials = Credentials(SYSTEM_CLOCK)
         self._signed = SignedTokens.of(settings, self._credentials)
-        self._follow = partial(follow_credentials, self._credentials, settings.coordinators, dial)
+        self._follow = partial(follow_credentials, self._credentials, self._list.addresses, dial)
         self._callers = callers = Callers(settings.key(), self._credentials, SYSTEM_CLOCK)
         self._seals = seals = Seals(settings.key(), settings.token(), SYSTEM_CLOCK)
         self._admin_keys = AdminKeys(settings)
@@ -164,7 +164,7 @@ class AdminService:
         self._supervisor.spawn("readiness", self._watch_readiness())
         archive = "" if self._archiver is None else self._archiver.report.place
         self._presence = AdminPresence(self._coordinators, self._http.listen, archive, self._notices)
-        self._supervisor.spawn("presence", self._presence.run())
+        self._supervisor.spawn("presence", self._presence.run(self._list.roster_version))
         self._supervisor.spawn("backup times", self._backup_times.run(self.context.known_map), critical=False)
         if self._archiver is not None:
             self._supervisor.spawn("archive", self._archiver.run())

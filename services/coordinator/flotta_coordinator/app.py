@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from flotta_cluster.features import Feature
 from flotta_cluster.health.findings import LOG_SYNC_HANGS, finding_of_notice
 from flotta_cluster.health.process_findings import outdated_admins
 from flotta_consensus.group_host import GroupHost
@@ -42,6 +43,7 @@ from flotta_coordinator.api import (
     operator_service,
     raft_service,
     recovery_service,
+    roster_service,
     service,
     sizes_service,
     split_switch,
@@ -65,8 +67,10 @@ from flotta_coordinator.peer_reports import poll_peers
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.planner_loop import PlannerLoop
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
-from flotta_coordinator.recovery.founding import COORDINATOR, check_members
+from flotta_coordinator.recovery.founding import coordinator_kind
 from flotta_coordinator.recovery.member_changes import wanted
+from flotta_coordinator.roster.known_roster import KnownRoster
+from flotta_coordinator.roster.roster_changes import RosterChanges
 from flotta_coordinator.self_check.checker import SelfChecker
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.size_totals import SizeMetrics
@@ -90,7 +94,7 @@ class CoordinatorApp:
             self._log.warning(
                 "transport is for gateways only; this service is always native", transport=settings.transport
             )
-        self._coordinators = settings.coordinators()
+        self._coordinators = KnownRoster(settings.coordinators(), settings.data_dir)
         self._tls = settings.tls()
         self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(self._tls, self.metrics)
@@ -104,7 +108,8 @@ class CoordinatorApp:
             heartbeat_ms=settings.raft_heartbeat_ms,
             stop_timeout_ms=settings.stop_timeout_ms,
         )
-        self.node = GroupNode(self._coordinators, COORDINATOR, options, clock, self._coordinators)
+        kind = coordinator_kind(self._coordinators)
+        self.node = GroupNode(settings.coordinators(), kind, options, clock, self._coordinators)
         self._role = self.node.role
         self.store = MetadataStore()
         messages = wire.StateMessages()
@@ -122,7 +127,7 @@ class CoordinatorApp:
             timeouts=settings.timeouts(),
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.node.directory.identity.cluster_id,
-            level=self.node.level,
+            level=self._level,
         )
         self._planner_loop = PlannerLoop(
             self.store,
@@ -134,7 +139,7 @@ class CoordinatorApp:
         )
         self._forwarder = Forwarder(self.node.dial, "coordinator", lambda: self._role.leader_address)
         self._address_probe = AddressProbe(self.store, self._pipeline, self._leadership, self.node.dial, clock)
-        self._starts = NodeStarts(self.store, self._pipeline, self._leadership, self._identify, self.node.level, clock)
+        self._starts = NodeStarts(self.store, self._pipeline, self._leadership, self._identify, self._level, clock)
         self.checker = SelfChecker(
             self.store, self._leadership, self.node.dial, self._pipeline.now_ms, settings.check_every
         )
@@ -153,11 +158,12 @@ class CoordinatorApp:
             messages,
             clock,
             wait_limits or WaitLimits(),
-            self.node.level,
+            self._level,
             checker=self.checker,
         )
         self._recorder = StatsRecorder(clock)
         self._recovery = QuorumRecovery(self.member, self.node.dial, lambda: self.node.directory.identity)
+        self._roster_changes = RosterChanges(self.member, self._recovery)
 
     # --- life -------------------------------------------------------------------------------------------------------
 
@@ -165,7 +171,7 @@ class CoordinatorApp:
         """Bind the ports and begin. Returns while a first start may still wait for the other coordinators."""
         self.node.open()
         try:
-            check_members(self.node.directory, self._coordinators)
+            self._coordinators.load()
             services = self._services()
             waiting = tuple(name for _, one, name in services if not isinstance(one, recovery_service.RecoveryService))
             server = await self.node.listen(services, self.settings.listen, waiting=waiting, metrics=self.metrics)
@@ -252,9 +258,15 @@ class CoordinatorApp:
             indexes_service.IndexesService(member),
             raft_service.KvdbRaftService(member),
             recovery_service.RecoveryService(member, self._recovery),
+            roster_service.RosterService(member, self._roster_changes),
             self._recorder,
         )
         return [service_of(one) for one in servicers]
+
+    def _level(self) -> int:
+        """A learner that has not connected yet must not turn features off: a member can at least read the roster."""
+        level = self.node.level()
+        return max(level, Feature.ROSTER_CHANGES.level) if self._coordinators.roster.version else level
 
     def _identify(self) -> Identify:
         return self.node.transport.identify
@@ -290,6 +302,7 @@ class CoordinatorApp:
         self._recorder.watch(stats.measure)
         self._recorder.watch(LogDiskStats(host.sync_times, disk, lambda: stats.log_bytes).measure)
         self._recovery.attach(host)
+        self._roster_changes.attach(host)
         host.on_role(self._leadership.on_role)
         await self.node.run(host)
         tasks.spawn("log size", stats.follow_log(host), critical=False)
@@ -305,6 +318,7 @@ class CoordinatorApp:
         tasks.spawn("starts", self._starts.run())
         changes = MemberChanges(host, GROUP, partial(wanted, self.member), self._coordinators, "coordinator")
         tasks.spawn("member changes", changes.run())
+        tasks.spawn("roster changes", self._roster_changes.run())
         tasks.spawn("objections", self._watch_objections())
         self.node.formed.set()
         identity = directory.identity
@@ -356,10 +370,10 @@ class CoordinatorApp:
             ("flotta_coordinator_term", "Raft term.", lambda: self._role.term),
             ("flotta_coordinator_map_version", "Version of the shard map.", lambda: self.store.state().map_version),
             ("flotta_coordinator_watchers", "Open WatchShardMap streams.", lambda: len(self._watchers)),
+            ("flotta_coordinator_peers", "Coordinators in the roster.", lambda: len(self._coordinators.roster.members)),
         )
         for name, text, read in gauges:
             self.metrics.gauge(name, text).set_function(read)
-        self.metrics.gauge("flotta_coordinator_peers", "Coordinators in `peers`.").set(len(self.settings.peers))
         counters = (
             (
                 "flotta_coordinator_planner_looks_total",

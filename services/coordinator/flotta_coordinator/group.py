@@ -9,7 +9,6 @@ from flotta_replica.node.group import Founders
 from flotta_coordinator.core.recovery.coordinator_transitions import place_of
 
 GROUP: Final = 1
-MEMBER_COUNTS: Final = (1, 3, 5)
 
 
 class Coordinators(Founders):

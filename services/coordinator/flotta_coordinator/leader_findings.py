@@ -1,10 +1,11 @@
-"""The findings of the leading coordinator that come from reports of processes, and from failed backups."""
+"""The findings of the leading coordinator that come from reports of processes, failed backups and roster changes."""
 
 from __future__ import annotations
 
 from flotta_cluster.health.findings import ClusterFinding
 
 from flotta_coordinator.core.operations.failed_backups import failed_backups
+from flotta_coordinator.core.roster.change_steps import stuck_change
 from flotta_coordinator.core.state import ClusterState, NodeStatus
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.member import CoordinatorMember
@@ -25,5 +26,6 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
         *session.links.findings(now_ms, member.runs.origins()),
         *member.runs.findings(running - down.keys(), down, now_ms),
         *session.findings(state, now_ms),
+        *stuck_change(state.recoveries.roster, session.roster_wait, member.pipeline.now_ms()),
         *failed_backups(state.operations.values(), member.pipeline.now_ms()),
     ]

@@ -70,6 +70,8 @@ class LeaderSession:
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.tls_modes: dict[str, str] = {}  # the `tls_mode` of each storage node, from its heartbeats
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
+        self.roster_versions: dict[str, int | None] = {}  # likewise; None: its release does not learn the roster
+        self.roster_wait = ""  # why the roster change in progress waits
         self.advice: dict[str, tuple[ReportedNotice, ...]] = {}  # of each storage node, from its heartbeats
         self.disks: dict[str, DiskReport] = {}  # of the nodes that have reserved space, or lack it
         self.all_disks: dict[str, DiskReport] = {}  # the last report of each node

@@ -40,10 +40,10 @@ from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.process_runs import ProcessRuns
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode, Reply, Result
 from flotta_coordinator.core.state import ClusterState
-from flotta_coordinator.group import Coordinators
 from flotta_coordinator.leadership import LeaderSession, Leadership
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.planner_loop import PlannerLoop
+from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.self_check.checker import SelfChecker
 from flotta_coordinator.store import MetadataStore
 
@@ -91,7 +91,7 @@ class WaitLimits:
 
 @dataclass(slots=True)
 class CoordinatorMember:
-    coordinators: Coordinators
+    coordinators: KnownRoster
     role: Role
     group: ReplicatedGroup
     store: MetadataStore

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
 from flotta_cluster.errors import NotLeader, RateLimited, ServiceError, Timeout, Unavailable
@@ -62,6 +63,7 @@ class Pipeline:
         self._commit_timeout_ms = commit_timeout_ms
         self._calls: deque[_Call] = deque()
         self._wanted = asyncio.Event()
+        self._working = asyncio.Lock()
         self._fenced_term = 0
         self._uncertain_term = 0  # term of a proposal whose outcome is unknown; 0: none
         self.prepare: Prepare = lambda state, command: command
@@ -92,12 +94,27 @@ class Pipeline:
             )
         if not self._role.is_leader:
             raise NotLeader(self._role.leader_address)
-        if by := REQUESTED_BY.get():
-            command = replace(command, author=by)
-        call = _Call(command, asyncio.get_running_loop().create_future())
+        call = _new_call(command)
         self._calls.append(call)
         self._wanted.set()
         return await call.done
+
+    @asynccontextmanager
+    async def exclusive(self) -> AsyncIterator[Callable[[ClusterCommand], Awaitable[Result]]]:
+        """Hold back other commands. On entry, every earlier proposal is decided, also one that changes the group's
+        members. Yields a function that proposes one command at once."""
+        async with self._working:
+            self._uncertain_term = self._role.term
+            await self._fence()
+            try:
+                yield self._submit_now
+            finally:
+                self._uncertain_term = self._role.term  # a cancelled caller may leave a proposal behind
+
+    async def _submit_now(self, command: ClusterCommand) -> Result:
+        call = _new_call(command)
+        await self._work([call])
+        return call.done.result()
 
     async def run(self) -> None:
         """Runs until cancelled. Callers that still wait then get an error."""
@@ -110,7 +127,9 @@ class Pipeline:
                     self._wanted.clear()
                 calls = [call for call in calls if not call.done.done()]
                 try:
-                    await self._work(calls)
+                    async with self._working:
+                        await self._fence()
+                        await self._work(calls)
                 except ServiceError as error:
                     _fail(calls, error)
         finally:
@@ -118,7 +137,6 @@ class Pipeline:
             _fail(list(self._calls), Unavailable("the coordinator is stopping"))
 
     async def _work(self, calls: list[_Call]) -> None:
-        await self._fence()
         state = self._store.state()
         now_ms = self.now_ms()
         answers: list[tuple[_Call, Result]] = []
@@ -180,6 +198,12 @@ class Pipeline:
 
     def _not_leader(self) -> NotLeader:
         return NotLeader(None if self._role.is_leader else self._role.leader_address)
+
+
+def _new_call(command: ClusterCommand) -> _Call:
+    if by := REQUESTED_BY.get():
+        command = replace(command, author=by)
+    return _Call(command, asyncio.get_running_loop().create_future())
 
 
 def _fail(calls: list[_Call], error: ServiceError) -> None:

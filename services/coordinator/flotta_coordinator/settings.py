@@ -14,7 +14,8 @@ from pydantic import Field, model_validator
 
 from flotta_coordinator.core.failure_detector import Timeouts
 from flotta_coordinator.core.planner.plan_view import Policy
-from flotta_coordinator.group import MEMBER_COUNTS, Coordinators
+from flotta_coordinator.core.roster.change_requests import MEMBER_COUNTS
+from flotta_coordinator.group import Coordinators
 
 _ALONE = (("coordinator-1", "localhost:9001"),)
 
@@ -40,8 +41,8 @@ class CoordinatorSettings(GrpcSettings):
     peers: PeerList = Field(
         default=_ALONE,
         description="All coordinators as id=host:port, this one included, in the same order everywhere; 1, 3 or 5. "
-        "Ids and order are fixed at the first start. A new coordinator refuses to start if the others belong to "
-        "different clusters.",
+        "Ids and order are fixed at the first start, until `flotta coordinator change` (preview) replaces this list. "
+        "A new coordinator refuses to start if the others belong to different clusters.",
     )
     listen: ListenAddress = Field(
         default="0.0.0.0:0",

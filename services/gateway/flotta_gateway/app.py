@@ -117,6 +117,7 @@ class Gateway:
             router,
             dialer(None, self._source_tls),  # the internal token is for this cluster alone
             zone_of_host,
+            self._coordinators.addresses,
         )
         core.fast_path.router.send_by(self._native.hub)
         self._stats_recorder = StatsRecorder()
@@ -205,7 +206,7 @@ class Gateway:
             self._native.shut_down()
             raise
         if self._tls is not None:
-            self._supervisor.spawn("tls files", follow_files(self._tls, coordinators=self._settings.coordinators))
+            self._supervisor.spawn("tls files", follow_files(self._tls, coordinators=self._coordinators.addresses))
             self._supervisor.spawn("client usage", self._check_client_usage())
         if self._settings.internal_token_file is not None:
             self._supervisor.spawn("token file", self._token_file.run())
@@ -232,7 +233,12 @@ class Gateway:
         self._server.report(ADDRESS, own_record.address)
         self._server.report(COORDINATORS, ",".join(self._settings.coordinators))
         following = self.core.other_gateways.follow(
-            own_record, self._notices, self.core.mirrors, self._unreachable, ConnectFailures(self._tls).explain
+            own_record,
+            self._notices,
+            self.core.mirrors,
+            self._unreachable,
+            ConnectFailures(self._tls).explain,
+            self._coordinators.roster_version,
         )
         self._supervisor.spawn("other gateways", following, critical=False)  # no request depends on it
 

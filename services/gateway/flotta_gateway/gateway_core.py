@@ -4,7 +4,7 @@ network and random numbers are injected."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from flotta_cluster.shard_map import ShardMap
@@ -73,6 +73,7 @@ class GatewayCore:
         router: FastPathRouter | None = None,
         dial_source: Dial | None = None,
         infer_zone: InferZone = lambda nodes: "",
+        coordinators: Sequence[str] | None = None,
     ) -> None:
         self._settings = settings
         self._supervisor = supervisor
@@ -80,8 +81,9 @@ class GatewayCore:
         self._jitter = jitter
         self._zone = OwnZone(settings.zone, infer_zone)
         self.credentials = credentials or Credentials(clock)
-        self._follow = partial(follow_credentials, self.credentials, settings.coordinators, dial)
-        self._link = CoordinatorLink(settings.coordinators, dial)
+        addresses = settings.coordinators if coordinators is None else coordinators
+        self._follow = partial(follow_credentials, self.credentials, addresses, dial)
+        self._link = CoordinatorLink(addresses, dial)
         self.maps = self._new_map_watch()
         permissions = Permissions(self.credentials)
         self.fast_path = FastPathRequests(router or open_router(settings), permissions)
@@ -93,7 +95,7 @@ class GatewayCore:
         self.scanner = self._new_scanner(admission)
         spawn = partial(supervisor.spawn, "watch positions", critical=False)
         self.watches = Watches(self.scanner, settings.watches_max, spawn)
-        self.coordinators = CoordinatorChannels(settings.coordinators, dial, clock, jitter, permissions.client)
+        self.coordinators = CoordinatorChannels(addresses, dial, clock, jitter, permissions.client)
         self.other_gateways = OtherGateways(self.coordinators, clock)
         self.source_token: SourceToken | None = None
         self.mirrors = self._open_mirrors(dial_source or dialer(None, None)) if settings.mirror_source else None

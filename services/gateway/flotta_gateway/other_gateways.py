@@ -51,6 +51,7 @@ class OtherGateways:
         mirrors: Mirrors | None = None,
         unreachable: Callable[[], Iterable[str]] = tuple,
         explain: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: (),
+        roster_version: Callable[[], int] = lambda: 0,
     ) -> None:
         """Announce this gateway again and again, until cancelled. `notices` gives its present problems. No request
         waits for this, so a repeated failure is logged once, and the next announcement follows as usual."""
@@ -58,6 +59,7 @@ class OtherGateways:
         refused = ""
         while True:
             next_ms = self._clock.monotonic_ms() + PERIOD_MS
+            own.roster_version = roster_version()
             del own.notices[:]
             own.notices.extend(fit_notices(notices(), f"gateway {own.address}"))
             if mirrors is not None:

@@ -236,6 +236,7 @@ class StorageNode:
             unreachable=network.unreachable,
             explain_failures=ConnectFailures(network.tls).explain,
             reached_coordinators=lambda: network.coordinators.reached,
+            roster_version=lambda: network.roster_file.stored.version,
         )
 
     async def _unless_copy(self, work: Coroutine[Any, Any, T]) -> T:

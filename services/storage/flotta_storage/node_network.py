@@ -22,6 +22,7 @@ from flotta_runtime.security.method_access import Access
 from flotta_runtime.throttle import Throttle
 from flotta_runtime.tls.native_tls import linked_tls
 
+from flotta_storage.cluster.roster_file import RosterFile
 from flotta_storage.cluster.stamps import SteadyClock
 from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.requests.connection import UNSENT_BYTES_MAX
@@ -47,8 +48,11 @@ class NodeNetwork:
         self.access = Access(token, *tokens_also, belongs=lambda: (settings.node_id, self.cluster.cluster_id))
         self.tls = settings.tls()
         dial = dialer(token, self.tls, self.cluster)
-        self.coordinators = CoordinatorList(self.cluster, settings.coordinators, dial)
-        self.coordinator_link = CoordinatorLink(settings.coordinators, dial, self.cluster.objection)
+        self.roster_file = RosterFile(directory.path)
+        self.coordinators = CoordinatorList(self.cluster, settings.coordinators, dial, store=self.roster_file.store)
+        if self.cluster.cluster_id:  # otherwise the settings choose the cluster
+            self.coordinators.addresses.reset(self.roster_file.stored)
+        self.coordinator_link = CoordinatorLink(self.coordinators.addresses, dial, self.cluster.objection)
         self.membership = MembershipClient(dial)
         self.turns = Turns()
         self.links = open_links(

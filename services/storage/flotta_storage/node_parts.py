@@ -37,4 +37,5 @@ class NodeParts:
     disk_account: DiskAccount = field(default_factory=DiskAccount)
     unreachable: Callable[[], Iterable[str]] = tuple  # addresses that this node cannot connect to
     reached_coordinators: Callable[[], Iterable[str]] = tuple
+    roster_version: Callable[[], int] = lambda: 0  # of the roster on disk
     explain_failures: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: ()  # for `unreachable`

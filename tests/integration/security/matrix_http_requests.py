@@ -117,6 +117,7 @@ async def _change(cluster: MatrixCluster, method: str, path: str) -> tuple[dict[
         "shards/<shard_id>/move": {"from_node_id": "node-1", "to_node_id": "node-2"},
         "shards/<shard_id>/recover": {"dry_run": True},
         "tables/<table>/drop-lost": {"dry_run": True},
+        "coordinators/change": {"remove": ["c"]},
         "coordinators/recover": {"dry_run": True},
         "coordinators/replace": {"node_id": "c", "dry_run": True},
     }.get(path)

@@ -76,7 +76,17 @@ def quickly(verb: str) -> tuple[str, ...]:
     return ("--timeout", "300ms") if "--timeout" in flags(verb) else ()
 
 
-READS = ("archive", "check", "credential list", "credential log", "may-restart", "mirror list", "ops", "why")
+READS = (
+    "archive",
+    "check",
+    "coordinator list",
+    "credential list",
+    "credential log",
+    "may-restart",
+    "mirror list",
+    "ops",
+    "why",
+)
 ASK_FIRST = ("mirror copy", "mirror promote", "mirror rejoin")
 """They begin with a read, so a service that refuses everything is not asked for a change."""
 ADMIN_VERBS = [verb for verb in VERBS if "--admin-key-file" in flags(verb)]

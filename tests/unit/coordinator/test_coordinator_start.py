@@ -12,7 +12,7 @@ from flotta_consensus.peer_identity import PeerAnswer
 from flotta_coordinator.core.recovery.recovery_rules import SILENT
 from flotta_coordinator.group import Coordinators
 from flotta_coordinator.recovery import founding
-from flotta_coordinator.recovery.founding import COORDINATOR
+from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_replica.node import formation
 from flotta_replica.node.formation import AdmissionDelayed, NodeKind, agree, check_one_cluster, check_recalled
@@ -56,6 +56,8 @@ def test_invalid_settings_give_a_one_sentence_error(argv: tuple[str, ...], sente
 
 
 MEMBERS = (("c1", "h:1"), ("c2", "h:2"), ("c3", "h:3"))
+KNOWN = KnownRoster(Coordinators(MEMBERS, "c1"), Path("/nonexistent"))
+COORDINATOR = founding.coordinator_kind(KNOWN)
 
 
 def answer(name: str, *, store: str = "", cluster: str = "", knows: str = "") -> PeerAnswer:
@@ -176,5 +178,5 @@ async def test_a_new_directory_waits_for_a_coordinator_that_may_admit_it(monkeyp
 
     monkeypatch.setattr(founding, "ask", silent)
     target = cast("Channel", SimpleNamespace(address="127.0.0.1:7001"))
-    said = await founding.admission(target, Identity("coordinator-1", "store-1"))
+    said = await founding.admission(KNOWN, target, Identity("coordinator-1", "store-1"))
     assert isinstance(said, AdmissionDelayed) and "127.0.0.1:7001" in said.reason

@@ -1,8 +1,14 @@
 """What a coordinator advises when its files are gone."""
 
+from pathlib import Path
+
 import pytest
 from flotta_consensus import lost_files
-from flotta_coordinator.recovery.founding import COORDINATOR
+from flotta_coordinator.group import Coordinators
+from flotta_coordinator.recovery.founding import coordinator_kind
+from flotta_coordinator.roster.known_roster import KnownRoster
+
+COORDINATOR = coordinator_kind(KnownRoster(Coordinators((("c1", "h:1"),), "c1"), Path("/nonexistent")))
 
 
 async def test_deleted_files_point_to_the_guide_for_coordinators(monkeypatch):

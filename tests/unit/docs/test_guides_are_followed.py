@@ -11,6 +11,7 @@ SUBJECTS = ("deploy", "secure", "operate", "back-up", "recover", "troubleshoot")
 TESTS = (
     "tests/system/docs/installation.py",
     "tests/system/docs/test_operator_guides.py",
+    "tests/system/docs/test_coordinator_guide.py",
     "tests/e2e/docs/test_docs_mirrors.py",
 )
 TESTED_ELSEWHERE = ("kubernetes", "large-machines")  # tests/campaigns/kubernetes, tests/system/deploy

@@ -105,6 +105,7 @@ async def test_every_heartbeat_carries_the_current_notices() -> None:
     parts.directory, parts.disk_account = directory, DiskAccount()
     groups, duties = cast(Any, SimpleNamespace(led=lambda: ())), cast(Any, None)
     parts.unreachable = parts.reached_coordinators = parts.explain_failures = tuple
+    parts.roster_version = lambda: 0
     heartbeats = Heartbeats(parts, groups, duties, notices.now, lambda version: None, map_version=lambda: 1)
     beating = asyncio.create_task(heartbeats.run())
     first = await link.taken.get()

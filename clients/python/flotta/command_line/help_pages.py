@@ -79,7 +79,8 @@ def page(ctx: Any, *, brief: bool = False) -> str:
     path = ctx.command_path
     width = max(WIDTH_MIN, min(shutil.get_terminal_size().columns, WIDTH_MAX)) - 1
     about = description(command)
-    head = [*_wrap(about.summary, width), *_wrap(f"Usage: {usage(path, command)}", width, hanging="    ")]
+    summary = [] if brief else _wrap(about.summary, width)
+    head = [*summary, *_wrap(f"Usage: {usage(path, command)}", width, hanging="    ")]
     blocks = [head]
     if not brief:
         blocks += [_wrap(text, width) for text in about.paragraphs]

@@ -40,7 +40,9 @@ class HostGroup:
         return await self._host.read_barrier(self.number, timeout_ms)
 
     def applied_index(self) -> int:
-        return 0 if self._host is None else self._host.machine(self.number).applied_index()
+        if self._host is None or self.number not in self._host.groups():
+            return 0
+        return self._host.machine(self.number).applied_index()
 
 
 class Addresses(Protocol):

@@ -1,7 +1,7 @@
 """Which coordinator a process asks next. Pure.
 
 The coordinator that answered last is asked first. After it fails, the leader that it named is preferred, or else the
-next coordinator in the configured list. Coordinators of another cluster are skipped while there are others.
+next coordinator in the list. Coordinators of another cluster are skipped while there are others.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 
 class CoordinatorChoice:
     """`is_foreign` says whether an address belongs to another cluster. Its answer for an address may change at any
-    time."""
+    time, and so may `addresses`."""
 
     def __init__(self, addresses: Sequence[str], is_foreign: Callable[[str], object] = lambda _: False) -> None:
-        self._addresses = tuple(dict.fromkeys(addresses))
+        self._addresses = addresses
         self.is_foreign = is_foreign
         self.preferred = next(iter(self._addresses), "")
         self._tried_leader = ""
@@ -27,8 +27,9 @@ class CoordinatorChoice:
 
     def after(self, address: str) -> str:
         """The next coordinator of the list, round and round; the first one after an address that is not in the list."""
-        start = self._addresses.index(address) + 1 if address in self._addresses else 0
-        following = (*self._addresses[start:], *self._addresses[:start])
+        addresses = tuple(dict.fromkeys(self._addresses))
+        start = addresses.index(address) + 1 if address in addresses else 0
+        following = (*addresses[start:], *addresses[:start])
         return next((one for one in following if not self.is_foreign(one)), following[0])
 
     def turn_from(self, address: str, leader: str = "") -> None:

@@ -1,4 +1,4 @@
-"""Checks that all coordinators in the settings of a process belong to one cluster.
+"""Checks that all coordinators in the settings of a process belong to one cluster, and learns its roster.
 
 Invariants:
 - A process that is in no cluster yet does not start if the answers name two. Silent coordinators do not stop it.
@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -24,12 +24,17 @@ import grpc.aio
 from flotta_cluster.cluster_ids import ClusterChoice, mixed_clusters_reason
 from flotta_proto.flotta.cluster_pb2 import CoordinatorStatusRequest
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
-from flotta_proto.kvdb.coordinator_pb2 import GetCoordinatorLeaderRequest
+from flotta_proto.kvdb.coordinator_pb2 import (
+    CoordinatorRoster,
+    GetCoordinatorLeaderRequest,
+    GetCoordinatorLeaderResponse,
+)
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.own_cluster import OwnCluster
+from flotta_runtime.rpc.coordinator_addresses import CoordinatorAddresses
 from flotta_runtime.rpc.server import Channels, Dial
 
 ASK_S: Final = 1.0  # a machine that is off delays the start by this much
@@ -47,16 +52,27 @@ _SILENT: Final = (
 
 class CoordinatorList:
     """Call `check()` during the start, and run `run()` as a task from then on. With `follows`, the process changes to
-    another cluster as soon as the whole list names that one. Only the admin service does so."""
+    another cluster as soon as the whole list names that one. Only the admin service does so. Clients of the
+    coordinators share `addresses`. `store` gets the roster after each check."""
 
-    def __init__(self, own: OwnCluster, addresses: Sequence[str], dial: Dial, *, follows: bool = False) -> None:
+    def __init__(
+        self,
+        own: OwnCluster,
+        addresses: Sequence[str],
+        dial: Dial,
+        *,
+        follows: bool = False,
+        store: Callable[[CoordinatorRoster], Awaitable[None]] | None = None,
+    ) -> None:
         self._own = own
-        self._addresses = tuple(dict.fromkeys(addresses))
+        self.addresses = CoordinatorAddresses(addresses)
+        self._configured = self.addresses.configured
+        self._store = store
+        self._answers: dict[str, GetCoordinatorLeaderResponse] = {}  # of the last check, by address
         self._follows = follows
         self._channels = Channels(dial)
         self._reported: dict[str, str] = {}  # address → the newest cluster id that it has named
-        self._choice = ClusterChoice(self._addresses)
-        self._named: set[str] = set()  # addresses that the last answers name as coordinators
+        self._choice = ClusterChoice(self._configured)
         self._looking = asyncio.Lock()
         self._failures: dict[str, str] = {}  # address → why it gave no answer, until one has answered
         self._has_answered = False
@@ -86,20 +102,38 @@ class CoordinatorList:
         now_s = asyncio.get_running_loop().time
         async with self._looking:
             asked_s = now_s()
-            self._named.clear()
-            answers = await asyncio.gather(*(self._ask(address) for address in self._addresses))
+            self._answers.clear()
+            asked = self.addresses.candidates()
+            answers = await asyncio.gather(*(self._ask(address) for address in asked))
             self._warn_if_all_fail(now_s())
-            reported = {address: one for address, one in zip(self._addresses, answers, strict=True) if one}
+            reported = {address: one for address, one in zip(asked, answers, strict=True) if one}
             if not self._own.cluster_id and (reason := mixed_clusters_reason(reported)):
                 raise StartupError(reason)
             self._reported.update(reported)
             if not self._own.cluster_id:
-                if chosen := self._choice.choose(reported, self._named, asked_s, now_s()):
+                named = {peer for answer in self._answers.values() for peer in answer.peers}
+                if chosen := self._choice.choose(reported, named, asked_s, now_s()):
                     self._own.join(chosen)
                 elif not reported and None in answers:
                     self._own.join("")
             if self._own.cluster_id:
                 self._compare(reported)
+                await self._learn_roster()
+
+    def roster_version(self) -> int:
+        return self.addresses.roster.version
+
+    async def _learn_roster(self) -> None:
+        ours = {
+            address: answer for address, answer in self._answers.items() if answer.cluster_id == self._own.cluster_id
+        }
+        for address, answer in ours.items():
+            self.addresses.hear(address, answer)
+        self.addresses.choose(ours)
+        self.reached.intersection_update(self.addresses)
+        self.unreachable.intersection_update(self.addresses)
+        if self._store is not None:
+            await self._store(self.addresses.roster)
 
     def _warn_if_all_fail(self, now_s: float) -> None:
         if self._has_answered:
@@ -108,19 +142,21 @@ class CoordinatorList:
             self._warn_s = now_s + WARN_AFTER_S
         elif now_s >= self._warn_s:
             self._warn_s = now_s + WARN_EVERY_S
-            reasons = "; ".join(f"{address}: {self._failures[address]}" for address in self._addresses)
+            reasons = "; ".join(f"{address}: {self._failures[address]}" for address in self._configured)
             self._log.warning("no coordinator has answered yet: check `coordinators`", reason=reasons)
 
     def _compare(self, reported: Mapping[str, str]) -> None:
         own = self._own
-        counts = Counter(self._reported.values())
+        counts = Counter(cluster for address, cluster in self._reported.items() if address in self._configured)
         ours = counts.pop(own.cluster_id, 0)
         other, others = counts.most_common(1)[0] if counts else ("", 0)
-        own.is_certain = own.is_certain or 2 * ours > len(self._addresses)
-        if self._follows and others == len(self._addresses) == len(reported):
+        own.is_certain = own.is_certain or 2 * ours > len(self._configured)
+        is_replaced = reported.keys() >= set(self._configured) and own.cluster_id not in reported.values()
+        if self._follows and is_replaced and others == len(self._configured):
             self._log.warning("the coordinators belong to another cluster now", cluster=other, before=own.cluster_id)
             own.join(other)
-        elif not own.is_certain and 2 * others > len(self._addresses):
+            self.addresses.reset(CoordinatorRoster())
+        elif not own.is_certain and 2 * others > len(self._configured):
             moved = f"the coordinators belong to cluster {other} now, not to {own.cluster_id}: restart this process"
             raise StartupError(mixed_clusters_reason(self._reported) or moved)
         before = own.foreign
@@ -139,7 +175,7 @@ class CoordinatorList:
             self._has_answered = True
             self.reached.add(address)
             self.unreachable.discard(address)
-            self._named.update(leader.peers)
+            self._answers[address] = leader
             if leader.cluster_id:
                 return str(leader.cluster_id)
             status = await ClusterStub(channel.grpc).CoordinatorStatus(  # the coordinator runs an earlier release

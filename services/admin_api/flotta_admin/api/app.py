@@ -29,6 +29,7 @@ from flotta_admin.api.routes import (
     nodes,
     operations,
     queues,
+    roster,
     shards,
     sizes,
     tables,
@@ -67,7 +68,8 @@ def make_app(context: Context, codes: SignInCodes) -> FastAPI:
     responses.install(app)
     # `guard.Guard` checks the key. It is declared here only for the description and its "Authorize" button.
     key = Depends(APIKeyHeader(name="X-Admin-Api-Key", auto_error=False, description="The admin API key."))
-    for subject in (cluster, nodes, shards, tables, sizes, queues, mirrors, credentials, operations, backups, archive):
+    subjects = cluster, roster, nodes, shards, tables, sizes, queues, mirrors, credentials, operations, backups, archive
+    for subject in subjects:
         app.include_router(subject.router(context), dependencies=[key], responses=GUARDED)
     app.include_router(console_codes.router(codes), dependencies=[key], responses=GUARDED)
     app.include_router(actuator.router(context))

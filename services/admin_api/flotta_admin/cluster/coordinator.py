@@ -44,6 +44,8 @@ from flotta_proto.flotta import (
     mirror_pb2_grpc,
     operator_pb2,
     operator_pb2_grpc,
+    roster_pb2,
+    roster_pb2_grpc,
     sizes_pb2,
     sizes_pb2_grpc,
     tables_pb2,
@@ -83,7 +85,7 @@ class CoordinatorClient:
 
     def __init__(
         self,
-        addresses: tuple[str, ...],
+        addresses: Sequence[str],
         dial: Dial,
         admits: Callable[[str], Awaitable[bool]],
         *,
@@ -196,6 +198,13 @@ class CoordinatorClient:
         """Stop expecting the archives that no admin service writes. Returns their places."""
         request = gateways_pb2.EndArchivesRequest()
         return list((await self._write(gateways_pb2_grpc.GatewaysStub, "EndArchives", request)).places)
+
+    async def roster(self) -> roster_pb2.RosterStatus:
+        return await self._send(roster_pb2_grpc.RosterChangesStub, lambda stub: stub.Get, roster_pb2.GetRosterRequest())
+
+    async def change_roster(self, method: str, request: Any) -> Any:
+        """`method` is the name of a method of the service `RosterChanges`."""
+        return await self._write(roster_pb2_grpc.RosterChangesStub, method, request)
 
     async def add_console_code(self, code_id: str) -> None:
         """Have the leading coordinator keep the id of a new code. If this raises, do not use the id: it is not retried,

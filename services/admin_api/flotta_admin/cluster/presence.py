@@ -37,11 +37,12 @@ class AdminPresence:
         self._notices = notices
         self._log = get_logger("admin.presence")
 
-    async def run(self) -> None:
+    async def run(self, roster_version: Callable[[], int] = lambda: 0) -> None:
         """Run until cancelled. No request depends on it, so a refused announcement is only logged and repeated."""
         who = f"admin service {self._mine.address}"
         refused = ""
         while True:
+            self._mine.roster_version = roster_version()
             del self._mine.notices[:]
             notices = (NodeNotice(kind=kind, text=f"{who}: {text}") for kind, text in self._notices().items())
             self._mine.notices.extend(fit_notices(notices, who))

@@ -103,7 +103,7 @@ class StatusReader:
         clock: Clock,
     ) -> None:
         """`dial`: without the internal token, since anybody may have reported a gateway."""
-        self._addresses = tuple(dict.fromkeys(coordinators.addresses))
+        self._addresses = coordinators.addresses
         self._channels = Channels(dial, CHANNELS_MAX)
         self._own = own
         self._tls = tls
@@ -138,7 +138,7 @@ class StatusReader:
 
     async def _ask(self) -> ProcessAnswers:
         cluster_id = self._own.cluster_id
-        answers = await ask_members(self._coordinator, self._addresses, is_among, own_cluster=cluster_id)
+        answers = await ask_members(self._coordinator, tuple(self._addresses), is_among, own_cluster=cluster_id)
         coordinators = collect_answers(answers, cluster_id)
         has_leader = any(answer.map is not None for answer in coordinators.answers)
         if has_leader:

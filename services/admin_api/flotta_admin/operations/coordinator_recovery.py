@@ -10,7 +10,7 @@ changes outside of the map, such as those of credentials: one that was revoked m
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -47,7 +47,7 @@ UNREACHABLE_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEE
 class RecoveryCommands:
     """Sends recovery commands to coordinators. Each call has a connection of its own, since such calls are rare."""
 
-    def __init__(self, addresses: tuple[str, ...], dial: Dial, orders: NodeCommands, tls: Tls | None = None) -> None:
+    def __init__(self, addresses: Sequence[str], dial: Dial, orders: NodeCommands, tls: Tls | None = None) -> None:
         self._tls = tls
         self._addresses = addresses
         self._dial = dial
@@ -148,7 +148,7 @@ class RecoveryCommands:
 
     async def _survey_all(self) -> tuple[dict[str, pb.RosterSurvey], dict[str, str], dict[str, str]]:
         """By name: the surveys of those that answer; the address of each coordinator; whether it answers."""
-        asked = await self._survey(self._addresses)
+        asked = await self._survey(tuple(self._addresses))
         peers = {peer.node_id: peer.address for one in _surveys(asked).values() for peer in one.peers}
         asked |= await self._survey([address for address in peers.values() if address not in asked])
         surveys = _surveys(asked)

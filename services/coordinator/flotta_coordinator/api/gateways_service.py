@@ -110,7 +110,8 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         # Silent gateways matter only because they may accept credentials that were dropped since.
         matters = bool(self._member.store.state().credentials)
         return pb.GatewayList(
-            gateways=[wire.message_of(pb.Gateway, one, mirrors=()) for one in gateways],  # `Mirrors/List` returns these
+            # `Mirrors/List` returns the mirrors, and only the leader needs the roster's version.
+            gateways=[wire.message_of(pb.Gateway, one, mirrors=(), roster_version=None) for one in gateways],
             admins=admins,
             silent=[pb.SilentGateway(address=one, silent_ms=ms) for one, ms in silent if matters and one not in heard],
             silent_addresses=sorted(({one for one, _ in silent} | silent_admins) - heard),

@@ -14,7 +14,7 @@ from flotta_proto.flotta import roster_pb2_grpc
 from flotta_runtime.security.requested_by import REQUESTED_BY, author_of
 
 from flotta_coordinator.core.commands.coordinator_commands import AdmitCoordinator, ReplaceCoordinator
-from flotta_coordinator.core.recovery.coordinator_transitions import holder_of
+from flotta_coordinator.core.recovery.coordinator_transitions import CHANGE_IN_PROGRESS, holder_of
 from flotta_coordinator.core.recovery.recovery_rules import SILENT, Answer, CoordinatorsSeen, why_not_replaced
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, require_text
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
@@ -35,25 +35,29 @@ class RecoveryService(roster_pb2_grpc.RosterServicer):
     @at_leader()
     async def Replace(self, request: pb.ReplaceCoordinatorRequest, context: Context) -> pb.ReplaceCoordinatorResponse:
         name = request.node_id
-        place = self._place_of(request.node_id)
         await self._member.ready_session()
+        place = await self._place_of(request.node_id)
         message = await replace_coordinator(self._member, self._recovery, name, place, dry_run=request.dry_run)
         return pb.ReplaceCoordinatorResponse(message=message)
 
     @at_leader(check=lambda request: require_text("store_id", request.store_id))
     async def Admit(self, request: pb.AdmitCoordinatorRequest, context: Context) -> pb.AdmitCoordinatorResponse:
-        place = self._place_of(request.node_id)
         await self._member.ready_session()
+        place = await self._place_of(request.node_id)
         command = AdmitCoordinator(request.node_id, place, request.store_id)
         admitted = reply_of(await self._member.pipeline.submit(command))
         cluster_id = self._member.store.state().cluster_id
-        return pb.AdmitCoordinatorResponse(cluster_id=cluster_id, node_num=admitted.node_num)
+        roster = self._member.coordinators.message()
+        return pb.AdmitCoordinatorResponse(cluster_id=cluster_id, node_num=admitted.node_num, roster=roster)
 
-    def _place_of(self, node_id: str) -> int:
-        names = [name for name, _ in self._member.coordinators.members]
-        if node_id not in names:
+    async def _place_of(self, node_id: str) -> int:
+        known = self._member.coordinators
+        await known.learn(self._member.store.state().recoveries.roster)
+        place = known.place(node_id)
+        if place is None:
+            names = [name for name, _ in known.members]
             raise PreconditionFailed(f"node_id: the coordinators are {', '.join(names)}, not {node_id[:64]}")
-        return names.index(node_id) + 1
+        return place
 
 
 async def replace_coordinator(
@@ -61,6 +65,8 @@ async def replace_coordinator(
 ) -> str:
     """Give up a coordinator, or (`dry_run`) report what would happen. PreconditionFailed if that is not allowed.
     `place`: its place among the configured coordinators, from 1."""
+    if member.store.state().recoveries.roster.target:
+        raise PreconditionFailed(CHANGE_IN_PROGRESS)
     number = holder_of(member.store.state().recoveries, name, place)
     if not number:
         return f"{name} is already marked as lost: start it with an empty data directory"

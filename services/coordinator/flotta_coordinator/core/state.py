@@ -360,7 +360,7 @@ class Operation:
 @dataclass(frozen=True, slots=True)
 class Seat:
     """A coordinator with its data directory: the survivor of the last recovery, or one that was admitted after a
-    recovery or a replacement."""
+    recovery, as a replacement, or by a roster change."""
 
     node_id: str
     node_num: int
@@ -376,6 +376,28 @@ class Numbers:
 
 
 @dataclass(frozen=True, slots=True)
+class RosterMember:
+    node_id: str
+    address: str
+    place: int  # from 1; the numbers of its data directories encode it
+
+
+@dataclass(frozen=True, slots=True)
+class Roster:
+    """The names and addresses of the coordinators. The logged one is empty until the first change: `peers` has them."""
+
+    version: int = 0
+    members: tuple[RosterMember, ...] = ()
+    target: tuple[RosterMember, ...] = ()  # the members after the change in progress; empty: there is none
+    began_ms: int = 0  # of that change
+
+    @property
+    def everyone(self) -> tuple[RosterMember, ...]:
+        """The members, and then those that are being added."""
+        return tuple(dict.fromkeys((*self.members, *self.target)))
+
+
+@dataclass(frozen=True, slots=True)
 class Recoveries:
     """Which coordinators take part: those with seats. Before the first recovery, the configured ones that were never
     replaced take part, too, without seats."""
@@ -385,7 +407,8 @@ class Recoveries:
     admitted: int = 0  # how many data directories were admitted, each with a new number
     seats: tuple[Seat, ...] = ()  # the survivor's first
     unseen: tuple[Numbers, ...] = ()  # numbers that the lost coordinators may have given to nodes
-    replaced: tuple[int, ...] = ()  # numbers of coordinators that were replaced since the last recovery
+    replaced: tuple[int, ...] = ()  # numbers of coordinators that were replaced or removed since the last recovery
+    roster: Roster = later(Roster())  # noqa: RUF009 - `later` makes a field
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,7 @@ from flotta_coordinator.core.operations import (
 from flotta_coordinator.core.planner import planner_transitions
 from flotta_coordinator.core.recovery import coordinator_transitions, lost_tables, recovery_transitions
 from flotta_coordinator.core.results import Applied, CommandRefused, Result
+from flotta_coordinator.core.roster import roster_transitions
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.core.tables import growing_tables, namespaces, staged_tables, table_options, table_transitions
 
@@ -144,6 +145,8 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "recover_coordinators.1": (coordinator_commands.RecoverCoordinators, coordinator_transitions.recover_coordinators),
     "replace_coordinator.1": (coordinator_commands.ReplaceCoordinator, coordinator_transitions.replace_coordinator),
     "admit_coordinator.1": (coordinator_commands.AdmitCoordinator, coordinator_transitions.admit_coordinator),
+    "begin_roster_change.1": (coordinator_commands.BeginRosterChange, roster_transitions.begin_roster_change),
+    "end_roster_change.1": (coordinator_commands.EndRosterChange, roster_transitions.end_roster_change),
 }
 """The name of each command in the log, its class, and the function that applies it. What a command does never changes
 under its name: a changed command gets a new one."""

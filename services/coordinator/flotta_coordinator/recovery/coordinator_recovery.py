@@ -10,7 +10,7 @@ counters and the map's version jump ahead. A coordinator that learns that it was
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import grpc
 import grpc.aio
@@ -18,6 +18,7 @@ from flotta_cluster.errors import PreconditionFailed, Timeout, Unavailable
 from flotta_consensus.api import UnsafeRecovery, node_of, replica_id, sequence_of
 from flotta_consensus.groups import Groups
 from flotta_consensus.identity import Identity
+from flotta_consensus.levels import LEVEL
 from flotta_native import GroupStatus
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta import roster_pb2_grpc
@@ -36,9 +37,10 @@ from flotta_coordinator.core.recovery.recovery_rules import (
     is_given_up,
     why_not_alone,
 )
-from flotta_coordinator.core.state import Recoveries
+from flotta_coordinator.core.state import Recoveries, Roster
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.member import CoordinatorMember
+from flotta_coordinator.roster.known_roster import roster_in
 from flotta_coordinator.store import payload
 
 ASK_TIMEOUT_MS = 1_000
@@ -67,15 +69,16 @@ class QuorumRecovery:
     async def survey(self, asker: pb.CoordinatorIdentity) -> pb.RosterSurvey:
         """The state of this coordinator, with or without a quorum. `asker` may be empty."""
         member = self._member
+        status = await self.status()
+        state = member.store.state()
+        await member.coordinators.learn(state.recoveries.roster)
         identity = self._self()
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
-        answer = pb.RosterSurvey(identity=identity, peers=peers)
+        answer = pb.RosterSurvey(identity=identity, peers=peers, roster=member.coordinators.message(), level=LEVEL)
         for notice in member.notices():
             answer.notices.add(kind=notice.kind, text=notice.text)
-        status = await self.status()
         if self._host is None or status is None:
             return answer
-        state = member.store.state()
         answer.given_up = is_given_up(state.recoveries, identity.cluster_id, asker)
         answer.admits = self._admits(state.recoveries, asker)
         answer.replica = status.replica
@@ -86,8 +89,9 @@ class QuorumRecovery:
         answer.map_version = state.map_version
         answer.outdated = bool(member.leadership.outdated)
         answer.leader_id = "" if answer.outdated else member.role.leader_id
-        voters = self._host.machine(GROUP).members().voters
-        answer.voters.extend(member.coordinators.name(node_of(voter)) for voter in voters)
+        members = self._host.machine(GROUP).members()
+        answer.voters.extend(member.coordinators.name(node_of(voter)) for voter in members.voters)
+        answer.outgoing.extend(member.coordinators.name(node_of(voter)) for voter in members.outgoing)
         for node in state.nodes.values():
             if node.store_id:  # the others are only announced, and who asks them would show them the internal token
                 answer.nodes[node.node_id] = node.address
@@ -101,17 +105,19 @@ class QuorumRecovery:
         """StartupError if this data directory was given up, as this coordinator knows or another one answers."""
         mine = self._identity().node_id
         if self._is_given_up():
-            raise _ended(mine, mine)
+            roster = self._member.store.state().recoveries.roster
+            raise _ended(mine, mine, roster)
         for name, answer in (await self.ask_others()).items():
             if isinstance(answer, pb.RosterSurvey) and answer.given_up:
-                raise _ended(mine, name)
+                raise _ended(mine, name, roster_in(answer.roster))
 
     async def watch_objections(self) -> None:
-        """Ends only with StartupError. A follower need not ask: its leader does, and informs it through the log."""
+        """Ends only with StartupError. A follower need not ask: its leader does, and informs it through the log. But a
+        roster change removes followers without notice, and may bring a leader whose address they lack."""
         role = self._member.role
         while True:
             await asyncio.sleep(OBJECTIONS_MS / 1000)
-            if role.is_leader or not role.leader_num or self._is_given_up():
+            if role.is_leader or not role.leader_id or self._member.coordinators.roster.version or self._is_given_up():
                 await self.check_objections()
 
     async def recover(self, request: pb.SeizeRosterRequest) -> pb.SeizeRosterResponse:
@@ -149,6 +155,7 @@ class QuorumRecovery:
             tuple(sorted(request.gone)),
             tuple(sorted(request.given_up)),
             request.seen_map_version,
+            self._member.coordinators.after_recovery(),
             author=REQUESTED_BY.get(),
         )
         level = self._member.level()
@@ -188,22 +195,37 @@ class QuorumRecovery:
             store_id=identity.store_id,
             generation=recoveries.generation,
             recovered_ms=recoveries.recovered_ms,
+            roster_version=self._member.coordinators.roster.version,
         )
 
     def _admits(self, recoveries: Recoveries, asker: pb.CoordinatorIdentity) -> bool:
-        names = [name for name, _ in self._member.coordinators.members]
-        if asker.node_id not in names or asker.node_num:
+        place = self._member.coordinators.place(asker.node_id)
+        if place is None or asker.node_num:
             return False
         known = any((seat.node_id, seat.store_id) == (asker.node_id, asker.store_id) for seat in recoveries.seats)
-        return known or not holder_of(recoveries, asker.node_id, names.index(asker.node_id) + 1)
+        return known or not holder_of(recoveries, asker.node_id, place)
 
     async def ask_others(self) -> dict[str, Answer]:
-        """The answer of each other coordinator, by name; SILENT or UNREADABLE if there is none."""
+        """The answer of each other coordinator, by name. Keeps the newest roster among them."""
         coordinators = self._member.coordinators
+        await coordinators.learn(self._member.store.state().recoveries.roster)
         others = {name: address for name, address in coordinators.members if name != coordinators.node_id}
+        answers = await self.ask_each(others)
+        for answer in answers.values():
+            if isinstance(answer, pb.RosterSurvey) and self._shares_history(answer):
+                await coordinators.learn(roster_in(answer.roster))
+        return answers
+
+    def _shares_history(self, peer: pb.RosterSurvey) -> bool:
+        mine = self._self()
+        is_current = peer.identity.generation >= mine.generation
+        return peer.identity.cluster_id == mine.cluster_id and is_current and not peer.given_up
+
+    async def ask_each(self, addresses: Mapping[str, str]) -> dict[str, Answer]:
+        """The answer at each address, by name; SILENT or UNREADABLE if there is none."""
         said = self._self()
-        asked = await asyncio.gather(*(ask(self._channels[address], said) for address in others.values()))
-        return dict(zip(others, asked, strict=True))
+        asked = await asyncio.gather(*(ask(self._channels[address], said) for address in addresses.values()))
+        return dict(zip(addresses, asked, strict=True))
 
 
 async def ask(target: Channel, said: pb.CoordinatorIdentity) -> Answer:
@@ -217,7 +239,12 @@ async def ask(target: Channel, said: pb.CoordinatorIdentity) -> Answer:
     return answer
 
 
-def _ended(mine: str, source: str) -> StartupError:
+def _ended(mine: str, source: str, roster: Roster) -> StartupError:
+    if roster.version and not any(member.node_id == mine for member in roster.everyone):
+        return StartupError(
+            f"{mine} was removed from the coordinators, as {source} reports: disable this service, and delete its "
+            "data directory"
+        )
     return StartupError(
         f"the coordinators continued without the data directory of {mine}, as {source} reports: "
         f"move it away and start {mine} with an empty one, which will be accepted"

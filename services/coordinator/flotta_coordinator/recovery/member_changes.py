@@ -10,9 +10,12 @@ from flotta_coordinator.member import CoordinatorMember
 
 
 def wanted(member: CoordinatorMember, members: Members) -> MemberTargets | None:
-    """None unless this coordinator leads, and there was a recovery or a replacement."""
+    """None unless this coordinator leads, and there was a recovery, a replacement or a removal. During a roster change,
+    only `roster/roster_changes.py` changes the members."""
     recoveries = member.store.state().recoveries
     if not (recoveries.generation or recoveries.replaced) or member.leadership.session is None:
+        return None
+    if recoveries.roster.target:
         return None
     return MemberTargets(leaving(recoveries, members), missing(recoveries, members))
 

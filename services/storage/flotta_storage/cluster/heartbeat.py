@@ -226,6 +226,7 @@ class Heartbeats:
             advice=self._advice(),
             unreachable=self._parts.unreachable(),
             reached_coordinators=self._parts.reached_coordinators(),
+            roster_version=self._parts.roster_version(),
             disk=disk_report(account),
             tls_mode=self._parts.settings.tls_mode,
             planned_restart=self._parts.directory.start.follows_clean_stop and not self.accepted,

@@ -9,7 +9,7 @@ import asyncio
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from flotta_consensus.api import Members
+from flotta_consensus.api import Members, replica_id
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator import rows
 from flotta_coordinator.address_probe import AddressProbe
@@ -36,6 +36,7 @@ from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.planner_loop import PlannerLoop
+from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.store import MetadataStore
 from flotta_proto.flotta import (
@@ -54,6 +55,7 @@ from flotta_replica.generations import current
 from flotta_replica.machine import Machine
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group import HostGroup, Role
+from flotta_runtime.process.tasks import Supervisor
 from flotta_sim.cluster_node import ClusterNode, supervised
 from flotta_sim.directory import SimDirectory
 from flotta_sim.groups import SimGroups
@@ -105,6 +107,17 @@ class CoordinatorNode(ClusterNode):
         super().dropped()
         self.parts = None
 
+    def first_voters(self) -> tuple[int, ...]:
+        return self.members.replicas
+
+    async def join(self, member: CoordinatorMember, directory: SimDirectory) -> None:
+        """Become a member of the cluster. Here, the identity is given."""
+
+    async def serve(self, member: CoordinatorMember, groups: SimGroups, supervisor: Supervisor) -> None:
+        """The rest of the process, once its tasks run."""
+        await supervisor.wait()
+        await asyncio.Event().wait()
+
     def _observed(self, machine: Machine) -> ObservedMachine:
         def digest() -> bytes:
             return machine.view().get(rows.HEAD) or b""
@@ -115,14 +128,17 @@ class CoordinatorNode(ClusterNode):
         engine = self.durable.engine
         if current(engine, SPACE) is not None:
             return Machine.open(engine, SPACE, store.registry, failpoints=self.failpoints)
-        members = Members(voters=tuple(sorted(self.members.replicas)))
+        if not self.first_voters():
+            return Machine.create_empty(engine, SPACE, store.registry, failpoints=self.failpoints)
+        members = Members(voters=self.first_voters())
         return Machine.create(engine, SPACE, store.registry, members=members, failpoints=self.failpoints)
 
     async def main(self, loop: SimLoop) -> None:
+        self.known = KnownRoster(self.members, self.settings.data_dir, self.small_files)
         settings, clock, role, group, store = (
             self.settings,
             self.clock,
-            Role(self.members),
+            Role(self.known),
             HostGroup(GROUP),
             MetadataStore(),
         )
@@ -145,7 +161,7 @@ class CoordinatorNode(ClusterNode):
             store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms
         )
         member = CoordinatorMember(
-            self.members, role, group, store, pipeline, leadership, planner_loop, watchers,
+            self.known, role, group, store, pipeline, leadership, planner_loop, watchers,
             Forwarder(self.dial(), "coordinator", lambda: role.leader_address),
             messages, clock, WaitLimits(), lambda: LEVEL,
         )  # fmt: skip
@@ -153,7 +169,7 @@ class CoordinatorNode(ClusterNode):
         add(service.CoordinatorService(member), self.server)
         address_probe = AddressProbe(store, pipeline, leadership, self.dial(), clock)
         directory = SimDirectory(self)
-        transport = self.transport = PeerTransport(self, directory, self.members.address)
+        transport = self.transport = PeerTransport(self, directory, self.known.address)
         raft_pb2_grpc.add_RaftTransportServicer_to_server(transport.service, self.server)
         starts = NodeStarts(store, pipeline, leadership, lambda: transport.identify, lambda: LEVEL, clock)
         cluster = cluster_service.ClusterService(member, address_probe, starts)
@@ -175,11 +191,12 @@ class CoordinatorNode(ClusterNode):
         sizes_pb2_grpc.add_SizesServicer_to_server(sizes_service.SizesService(member), self.server)
         indexes_pb2_grpc.add_IndexesServicer_to_server(indexes_service.IndexesService(member), self.server)
         directory.start.listen_at(self.address)
+        await self.join(member, directory)
         await transport.starts.check(directory.peers.numbers())
         await transport.starts.announce(directory.peers.numbers())
         machine = self._open_machine(store)
         self.host_waits = True
-        driver = self.open_host(self.members.node_num, {GROUP: machine.applied_index()})
+        driver = self.open_host(directory.identity.node_num, {GROUP: machine.applied_index()})
         groups = SimGroups(self, lambda number, made: self._observed(machine))
         known = set(self.host.groups())
         if GROUP in known:
@@ -194,12 +211,11 @@ class CoordinatorNode(ClusterNode):
         supervisor = await supervised("coordinator", self)
         supervisor.spawn("raft", groups.run())
         if GROUP not in known:
-            await groups.create_group(GROUP, self.members.replica, self.members.replicas, machine)
+            await groups.create_group(GROUP, replica_id(directory.identity.node_num, 1), self.first_voters(), machine)
         supervisor.spawn("start", transport.starts.keep(directory.peers.numbers))
         supervisor.spawn("pipeline", pipeline.run())
         supervisor.spawn("leadership", leadership.run())
         supervisor.spawn("planner", planner_loop.run())
         supervisor.spawn("address_probe", address_probe.run())
         supervisor.spawn("starts", starts.run())
-        await supervisor.wait()
-        await asyncio.Event().wait()
+        await self.serve(member, groups, supervisor)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.state import Roster, RosterMember
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,8 @@ class RecoverCoordinators(ClusterCommand):
     gone: tuple[str, ...]  # coordinators that are permanently lost, according to the operator
     given_up: tuple[str, ...]  # coordinators that still answer; none of them has a more complete log
     seen_map_version: int  # the newest that the coordinators and storage nodes that answered had seen
+    # The roster to continue with; empty if the survivor knows of no change.
+    roster: Roster = later(Roster())  # noqa: RUF009 - `later` makes a field
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,3 +48,30 @@ class AdmitCoordinator(ClusterCommand):
     node_id: str
     place: int  # position among the configured coordinators, from 1
     store_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class Newcomer:
+    """The empty data directory of a coordinator that is being added."""
+
+    node_id: str
+    place: int
+    store_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class BeginRosterChange(ClusterCommand):
+    """Begin to add and remove coordinators."""
+
+    version: int  # of the roster that the leader has checked
+    members: tuple[RosterMember, ...]  # the present ones; those that stay are the same in `target`
+    target: tuple[RosterMember, ...]
+    newcomers: tuple[Newcomer, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class EndRosterChange(ClusterCommand):
+    """Keep the target, or the old members if `cancelled`, and give up the other data directories."""
+
+    version: int  # of the roster that the leader has checked
+    cancelled: bool

@@ -101,6 +101,9 @@ SENTENCES: Final = {
         "replicas, so shards get {nodes} until there are more]"
     ),
     "restore-begun": "an operator began operation {operation}, the restore from {subject}",
+    "roster-change-begun": "by operator request: the coordinators are changing to {target}",
+    "roster-change-cancelled": "by operator request: the change is cancelled, and the coordinators remain {members}",
+    "roster-changed": "the roster of coordinators is now {members}",
     "shard-count": (
         "an operator wants {shards} shards of {name} instead of {before}: [each splits into "
         "{split_factor}][{merge_factor} each merge into one][, and then {interim_merge_factor} each of the "

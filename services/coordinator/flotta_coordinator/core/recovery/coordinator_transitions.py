@@ -21,7 +21,7 @@ from flotta_coordinator.core.commands.coordinator_commands import (
 )
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.state import Numbers, Recoveries, Seat
+from flotta_coordinator.core.state import Numbers, Recoveries, Roster, Seat
 
 PLACES = 16
 """The first numbers are the configured places. Each later round of as many numbers stands for the same places. Example:
@@ -33,6 +33,8 @@ GROUP_LEAP = 1 << 20
 SEQUENCE_LEAP = 1 << 20  # of 2^32 possible numbers
 NODE_LEAP = 1 << 16  # of 2^32 possible numbers
 OPERATION_LEAP = 1 << 10
+
+CHANGE_IN_PROGRESS = "the coordinators are being changed: wait for that, or run `flotta coordinator cancel`"
 
 
 def place_of(node_num: int) -> int:
@@ -54,6 +56,18 @@ def holder_of(recoveries: Recoveries, node_id: str, place: int) -> int:
     return 0 if given_up else place
 
 
+def roster_version_floor(recoveries: Recoveries) -> int:
+    """The roster's version, raised above those that coordinators may have issued before they were lost."""
+    return max(recoveries.roster.version, recoveries.generation * VERSION_LEAP)
+
+
+def with_new_seat(recoveries: Recoveries, node_id: str, place: int, store_id: str) -> Recoveries:
+    """Give a data directory a new number, and the last seat."""
+    admitted = recoveries.admitted + 1
+    seat = Seat(node_id, place + PLACES * admitted, store_id)
+    return replace(recoveries, admitted=admitted, seats=(*recoveries.seats, seat))
+
+
 def recover_coordinators(draft: Draft, command: RecoverCoordinators) -> Applied:
     """Record that one coordinator continues alone. Never refused: it continues from this entry."""
     base = draft.base
@@ -70,6 +84,9 @@ def recover_coordinators(draft: Draft, command: RecoverCoordinators) -> Applied:
     draft.recoveries = Recoveries(
         base.recoveries.generation + 1, draft.now_ms, base.recoveries.admitted, (seat,), unseen
     )
+    if command.roster.version:
+        version = max(command.roster.version, roster_version_floor(base.recoveries)) + VERSION_LEAP
+        draft.recoveries = replace(draft.recoveries, roster=Roster(version, command.roster.members))
     draft.leap_to = max(base.map_version, command.seen_map_version) + VERSION_LEAP
     missed = max(0, command.seen_map_version - base.map_version)
     draft.decide(
@@ -89,6 +106,9 @@ def replace_coordinator(draft: Draft, command: ReplaceCoordinator) -> Applied:
     checks.check_range("place", command.place, 1, PLACES)
     name = command.node_id
     recoveries = draft.recoveries
+    _check_listed(recoveries.roster, name, command.place)
+    if recoveries.roster.target:
+        raise checks.unmet("node_id", CHANGE_IN_PROGRESS)
     holder = holder_of(recoveries, name, command.place)
     if not holder or command.node_num in recoveries.replaced:
         return draft.finish(f"{name} is already marked as lost: start it with an empty data directory")
@@ -106,6 +126,7 @@ def admit_coordinator(draft: Draft, command: AdmitCoordinator) -> Applied:
     checks.check_id("store_id", command.store_id, checks.STORE_ID_CHARS_MAX)
     checks.check_range("place", command.place, 1, PLACES)
     recoveries = draft.recoveries
+    _check_listed(recoveries.roster, command.node_id, command.place)
     known = next((seat for seat in recoveries.seats if seat.node_id == command.node_id), None)
     if known is not None and known.store_id == command.store_id:
         return draft.finish("welcome", node_num=known.node_num)
@@ -117,11 +138,15 @@ def admit_coordinator(draft: Draft, command: AdmitCoordinator) -> Applied:
             "a coordinator that lost its directory cannot come back under its old name, "
             f"{unless_replaced(command.node_id)}",
         )
-    admitted = recoveries.admitted + 1
-    seat = Seat(command.node_id, command.place + PLACES * admitted, command.store_id)
-    draft.recoveries = replace(recoveries, admitted=admitted, seats=(*recoveries.seats, seat))
+    draft.recoveries = with_new_seat(recoveries, command.node_id, command.place, command.store_id)
+    seat = draft.recoveries.seats[-1]
     draft.decide("coordinator-admitted", seat.node_id, number=seat.node_num)
     return draft.finish("welcome", node_num=seat.node_num)
+
+
+def _check_listed(roster: Roster, node_id: str, place: int) -> None:
+    if roster.version and not any((member.node_id, member.place) == (node_id, place) for member in roster.everyone):
+        raise checks.unmet("node_id", f"{node_id} has just been removed from the coordinators")
 
 
 def unless_replaced(node_id: str) -> str:

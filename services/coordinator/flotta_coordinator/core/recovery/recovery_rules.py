@@ -23,6 +23,7 @@ from flotta_coordinator.core.commands.shard_commands import RecoverShard
 from flotta_coordinator.core.commands.table_commands import DropLostTable
 from flotta_coordinator.core.messages import count, seconds
 from flotta_coordinator.core.planner.quorum import has_quorum, quorum
+from flotta_coordinator.core.recovery.coordinator_transitions import roster_version_floor
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Recoveries, Shard
 
 
@@ -67,6 +68,8 @@ def is_given_up(recoveries: Recoveries, cluster_id: str, directory: CoordinatorI
         return False
     if any((seat.node_num, seat.store_id) == (directory.node_num, directory.store_id) for seat in recoveries.seats):
         return False
+    if directory.generation < recoveries.generation and directory.roster_version > roster_version_floor(recoveries):
+        return False  # it has no state yet, and was added by an entry that is not applied here
     mine = (recoveries.generation, recoveries.recovered_ms)
     theirs = (directory.generation, directory.recovered_ms)
     return mine > theirs or (mine == theirs and directory.node_num in recoveries.replaced)
@@ -93,8 +96,12 @@ def why_not_alone(
             return f"the coordinators have a quorum: {other} is in contact with the leader, {said.leader_id}"
         if _log_end(said) > _log_end(mine):
             return f"{other} now has a more recent log than {name}: retry the request"
+    electorates = [mine.voters, mine.outgoing or mine.voters]
+    can_elect = all(
+        has_quorum(sum(voter in {name, *answers} for voter in voters), len(voters)) for voters in electorates
+    )
     # A quorum of outdated copies serves nothing, and may be recovered.
-    if not mine.outdated and has_quorum(sum(voter in {name, *answers} for voter in mine.voters), len(mine.voters)):
+    if not mine.outdated and can_elect:
         return "the responding coordinators form a quorum: they will elect a leader on their own"
     if silent := sorted(heard.keys() - answers.keys() - {*gone}):
         verb = "does" if len(silent) == 1 else "do"

@@ -1,0 +1,1 @@
+"""Adding and removing coordinators while the cluster serves (ADR 80)."""

@@ -1,0 +1,130 @@
+"""Begins, carries out and cancels a roster change at the leader. `core/roster` makes the decisions.
+
+Invariant: a switch and a cancellation exclude each other. Each is checked and proposed within `Pipeline.exclusive`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from flotta_cluster.errors import PreconditionFailed, ServiceError
+from flotta_cluster.features import Feature
+from flotta_consensus.api import Members, node_of
+from flotta_consensus.groups import Groups, HostClosed
+from flotta_replica.node.member_changes import CHANGE_TIMEOUT_MS, LOOK_MS
+from flotta_runtime.logging import get_logger
+
+from flotta_coordinator.core.commands.coordinator_commands import EndRosterChange
+from flotta_coordinator.core.recovery.coordinator_transitions import CHANGE_IN_PROGRESS
+from flotta_coordinator.core.roster import change_steps as steps
+from flotta_coordinator.core.roster.change_requests import begin_command, target_of
+from flotta_coordinator.core.state import ClusterState, Roster
+from flotta_coordinator.group import GROUP
+from flotta_coordinator.leadership import LeaderSession
+from flotta_coordinator.member import CoordinatorMember, reply_of
+from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
+from flotta_coordinator.roster.service_reports import why_services_are_not_ready, why_services_are_too_old
+
+
+class RosterChanges:
+    """Call `attach` once the host is open. `run()` is its only task."""
+
+    def __init__(self, member: CoordinatorMember, recovery: QuorumRecovery) -> None:
+        self._member = member
+        self._recovery = recovery
+        self._log = get_logger("coordinator", node=member.coordinators.node_id)
+        self._host: Groups
+
+    def attach(self, host: Groups) -> None:
+        self._host = host
+
+    def roster_of(self, state: ClusterState) -> Roster:
+        """The logged roster, or the configured one before the first change."""
+        logged = state.recoveries.roster
+        return logged if logged.version else self._member.coordinators.roster
+
+    def members(self) -> Members:
+        return self._host.machine(GROUP).members()
+
+    async def begin(self, add: Mapping[str, str], remove: Collection[str]) -> None:
+        """A request for the present roster, or for the change in progress, changes nothing."""
+        member = self._member
+        state = member.store.state()
+        roster = self.roster_of(state)
+        target = target_of(roster.members, add, remove)
+        if target == (roster.target or roster.members):
+            return
+        if roster.target:
+            raise PreconditionFailed(CHANGE_IN_PROGRESS)
+        answers = await self._recovery.ask_each({peer.node_id: peer.address for peer in target})
+        async with member.pipeline.exclusive() as submit:
+            if member.store.state().recoveries != state.recoveries:
+                raise PreconditionFailed("the coordinators have just changed: retry the request")
+            level = member.level()
+            if level < Feature.ROSTER_CHANGES.level:
+                raise PreconditionFailed(
+                    f"a coordinator runs a release without {Feature.ROSTER_CHANGES.label}, or has never been in "
+                    "contact: upgrade and start it first"
+                )
+            if reason := why_services_are_too_old(state, member.leadership.require(), member.clock.monotonic_ms()):
+                raise PreconditionFailed(reason)
+            voters = set(map(node_of, self.members().voters))
+            reply_of(await submit(begin_command(state, roster.members, target, answers, voters, level)))
+        await self._keep_roster()
+
+    async def cancel(self) -> None:
+        async with self._member.pipeline.exclusive() as submit:
+            recoveries = self._member.store.state().recoveries
+            if not recoveries.roster.target:
+                raise PreconditionFailed("no change of the coordinators is in progress")
+            if steps.has_switched(recoveries, self.members()):
+                raise PreconditionFailed("the new coordinators already vote: the change is about to finish")
+            reply_of(await submit(EndRosterChange(recoveries.roster.version, cancelled=True)))
+        await self._keep_roster()
+
+    async def run(self) -> None:
+        """Runs on every coordinator, until it is cancelled or the host is closed."""
+        with suppress(HostClosed):
+            while True:
+                await self._keep_roster()
+                session = self._member.leadership.session
+                if session is not None:
+                    try:
+                        session.roster_wait = await self._advance(session)
+                    except ServiceError as error:
+                        session.roster_wait = error.message
+                await asyncio.sleep(LOOK_MS / 1000)
+
+    async def _keep_roster(self) -> None:
+        await self._member.coordinators.learn(self._member.store.state().recoveries.roster)
+
+    async def _advance(self, session: LeaderSession) -> str:
+        """Take one step. Returns what the change waits for, if anything."""
+        member = self._member
+        state = member.store.state()
+        roster = state.recoveries.roster
+        if not roster.target:
+            return ""
+        members = self.members()
+        applied_index = member.group.applied_index()
+        answers = await self._recovery.ask_each({peer.node_id: peer.address for peer in roster.target})
+        services_wait = why_services_are_not_ready(state, session, member.clock.monotonic_ms())
+        seen = steps.Observation(member.coordinators.node_id, members, applied_index, answers, services_wait)
+        step = steps.next_step(state.recoveries, seen)
+        if isinstance(step, steps.Wait):
+            return step.reason
+        async with member.pipeline.exclusive() as submit:
+            if session.ended or member.store.state().recoveries != state.recoveries or self.members() != members:
+                return ""
+            self._log.info("roster change", step=repr(step))
+            if isinstance(step, steps.TransferLeadership):
+                self._host.transfer_leader(GROUP, step.replica)
+            elif isinstance(step, steps.ChangeMembers):
+                # The next step sees the outcome in the members.
+                await self._host.change_membership(GROUP, step.changes, CHANGE_TIMEOUT_MS)
+            else:
+                reply_of(await submit(EndRosterChange(roster.version, cancelled=False)))
+        await self._keep_roster()
+        return ""

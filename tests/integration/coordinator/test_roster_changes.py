@@ -1,0 +1,144 @@
+"""Real coordinators are added and removed. The world `roster` does the same under faults."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from unittest import mock
+
+import grpc.aio
+import pytest
+from flotta_coordinator.app import launch
+from flotta_proto.flotta import cluster_pb2, gateways_pb2
+from flotta_proto.flotta import roster_pb2 as pb
+from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
+from flotta_proto.flotta.roster_pb2_grpc import RosterChangesStub
+from flotta_runtime.errors import StartupError
+
+from tests.harness.waiting import until
+from tests.integration.coordinator.coordinator_harness import CALL_S, Coordinators
+from tests.integration.coordinator.coordinator_recovery import RecoveryClient
+
+
+class GrowingCluster(Coordinators):
+    """c1 is configured to be alone. Calls go to `contact`."""
+
+    contact = "c1"
+
+    def settings(self, name):
+        return super().settings(name, peers=self.peers[:1] if name == "c1" else self.peers)
+
+    async def call(self, method, request, stub=RosterChangesStub):
+        client = self.client(self.contact)
+        call = getattr(stub(client.grpc), method)
+        return await call(request, metadata=client.metadata, timeout=CALL_S, wait_for_ready=True)
+
+    async def grow(self):
+        return await self.call("Begin", pb.BeginRosterChangeRequest(add=dict(self.peers[1:])))
+
+    async def announce_gateway(self, **fields):
+        gateway = gateways_pb2.Gateway(gateway_id="g", address="g:1", **fields)
+        await self.call("Announce", gateways_pb2.AnnounceRequest(gateway=gateway), GatewaysStub)
+
+    async def until_voters(self, *names):
+        async def is_reached():
+            status = await self.call("Get", pb.GetRosterRequest())
+            return not status.roster.target and tuple(status.voters) == names
+
+        await until(is_reached, f"only {names} vote", retry_on=(grpc.aio.AioRpcError,))
+
+    async def until_removed(self, *names):
+        for name in names:
+            with pytest.raises(StartupError, match=f"{name} was removed from the coordinators"):
+                await asyncio.wait_for(self.apps[name].wait(), CALL_S)
+            await self.stop(name)
+
+    async def lose(self, name):
+        await self.stop(name)
+        shutil.rmtree(self.root / name)
+
+
+@pytest.fixture
+async def growing(tmp_path, monkeypatch):
+    monkeypatch.setattr("flotta_coordinator.recovery.coordinator_recovery.OBJECTIONS_MS", 200)
+    monkeypatch.setattr("flotta_coordinator.roster.roster_changes.LOOK_MS", 50)
+    monkeypatch.setattr("flotta_replica.node.member_changes.LOOK_MS", 50)
+    monkeypatch.setattr("flotta_coordinator.roster.service_reports.HEARD_MS", 0)
+    cluster = GrowingCluster(tmp_path, 3)
+    try:
+        await cluster.start("c1")
+        for name in ("c2", "c3"):
+            cluster.apps[name] = await launch(cluster.settings(name))
+        await until(lambda: "waiting to be added" in cluster.apps["c3"].readiness()[1], "c3 waits")
+        await cluster.leader()
+        yield cluster
+    finally:
+        await cluster.close()
+
+
+async def test_grow_replace_and_remove_the_founder(growing):
+    await growing.grow()
+    await growing.until_voters("c1", "c2", "c3")
+    assert (await growing.grow()).roster.version == 2
+    await growing.lose("c3")
+    assert "c3 is marked as lost" in await RecoveryClient(growing.client("c1")).given_up("c3")
+    await growing.start("c3")
+    await growing.until_voters("c1", "c2", "c3")
+    growing.contact = "c3"
+    await growing.call("Begin", pb.BeginRosterChangeRequest(remove=["c1", "c2"]))
+    await growing.until_voters("c3")
+    await growing.until_removed("c1", "c2")
+    await growing.stop("c3")
+    await growing.start("c3")
+    await growing.until_voters("c3")
+
+
+async def test_recovery_keeps_the_roster(growing):
+    await growing.grow()
+    await growing.until_voters("c1", "c2", "c3")
+    await growing.lose("c2")
+    await growing.lose("c3")
+    await growing.stop("c1")
+    await growing.start("c1")
+    client = RecoveryClient(growing.client("c1"))
+    await client.recover(await client.survey(), "c2", "c3")
+    await growing.start("c2", "c3")
+    await growing.until_voters("c1", "c2", "c3")
+
+
+async def test_refused_change_leaves_the_directory_readable_by_older_releases(growing):
+    with (
+        mock.patch.object(growing.apps["c1"].node, "level", return_value=28),
+        pytest.raises(grpc.aio.AioRpcError, match="a coordinator runs a release without changes"),
+    ):
+        await growing.grow()
+    await growing.announce_gateway()
+    with pytest.raises(grpc.aio.AioRpcError, match="upgrade gateway g:1 first"):
+        await growing.grow()
+    assert json.loads((growing.root / "c1/coordinators.json").read_text()) == {"format": 1, "coordinators": ["c1"]}
+    assert growing.apps["c1"].store.state().recoveries.roster.version == 0
+
+
+@mock.patch("flotta_coordinator.core.roster.change_steps.STUCK_AFTER_MS", 0)
+async def test_stuck_change_is_reported_and_can_be_cancelled(growing):
+    client = growing.client("c1")
+
+    async def problems():
+        listed = await client.cluster.ListNotes(cluster_pb2.ListNotesRequest(), timeout=CALL_S)
+        return "".join(note.text for note in listed.notes if note.kind == "roster-change-stuck")
+
+    async def waits_for_node():
+        return "not yet known to node-1" in await problems()
+
+    await client.hello("node-1", "store-1")
+    await growing.grow()
+    await until(waits_for_node, "the change waits for the node")
+    assert (await growing.grow()).voters == ["c1"]
+    assert "are being changed" in await RecoveryClient(client).replace("c2")
+    await growing.call("Cancel", pb.CancelRosterChangeRequest())
+    await growing.until_removed("c2", "c3")
+    await growing.until_voters("c1")
+    assert await problems() == ""
+    with pytest.raises(grpc.aio.AioRpcError, match="no change of the coordinators is in progress"):
+        await growing.call("Cancel", pb.CancelRosterChangeRequest())

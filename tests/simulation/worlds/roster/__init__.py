@@ -1,0 +1,1 @@
+"""Coordinators that are added and removed under faults."""

@@ -1,0 +1,89 @@
+"""Which roster changes are refused, and what the log commands do."""
+
+import pytest
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_coordinator.core.commands.coordinator_commands import AdmitCoordinator, EndRosterChange
+from flotta_coordinator.core.recovery.recovery_rules import SILENT, UNREADABLE, why_not_alone
+from flotta_coordinator.core.roster.change_requests import begin_command, check_arguments, target_of
+from flotta_coordinator.core.state import ClusterState, Roster, RosterMember, Seat
+from flotta_coordinator.core.transitions import apply
+from flotta_proto.flotta.roster_pb2 import CoordinatorIdentity, RosterSurvey
+
+STATE = ClusterState(cluster_id="ours")
+THREE = tuple(RosterMember(f"c{place}", f"h:{place}", place) for place in (1, 2, 3))
+C4 = {"c4": "h:4"}
+
+
+def survey(name, cluster_id="", node_num=0, level=29):
+    identity = CoordinatorIdentity(node_id=name, cluster_id=cluster_id, node_num=node_num, store_id=f"s-{name}")
+    return RosterSurvey(identity=identity, level=level)
+
+
+def request(add, remove, **answers):
+    check_arguments(add, remove)
+    healthy = {member.node_id: survey(member.node_id, "ours", member.place) for member in THREE} | {"c4": survey("c4")}
+    return begin_command(STATE, THREE, target_of(THREE, add, remove), healthy | answers, {1, 2, 3}, 29)
+
+
+@pytest.mark.parametrize(
+    ("add", "remove", "message"),
+    [
+        ({}, [], "add or remove must name"),
+        ({"c 4": "h:4"}, [], "add: a name may contain"),
+        ({"c4": "h"}, [], "the address of c4 must be host:port"),
+        ({}, list("abcdef"), "remove must name at most 5"),
+        ({"c1": "h:4"}, ["c1"], "both name c1"),
+    ],
+)
+def test_invalid_arguments(add, remove, message):
+    with pytest.raises(InvalidArgument, match=message):
+        request(add, remove)
+
+
+@pytest.mark.parametrize(
+    ("remove", "answers", "message"),
+    [
+        ([], {}, "would have 4 coordinators"),
+        (["c9"], {}, "are c1, c2, c3, not c9"),
+        (["c1", "c2", "c3"], {}, "at least one voting coordinator must stay"),
+        (["c1"], {"c2": SILENT}, "c2 does not respond at h:2"),
+        (["c1"], {"c2": survey("c2")}, "c2 responds with another data directory"),
+        (["c1"], {"c4": UNREADABLE}, "h:4 is not a coordinator"),
+        (["c1"], {"c4": survey("c5")}, "h:4 is the address of c5"),
+        (["c1"], {"c4": survey("c4", "theirs", 1)}, "c4 has been in a cluster"),
+        (["c1"], {"c4": survey("c4", level=0)}, "c4 runs an older release"),
+    ],
+)
+def test_unsafe_change_is_refused(remove, answers, message):
+    with pytest.raises(PreconditionFailed, match=message):
+        request(C4, remove, **answers)
+
+
+def test_lost_coordinator_is_swapped_for_a_new_one():
+    command = request(C4, ["c1"], c1=SILENT)
+    begun = apply(STATE, command, 5).state
+    assert "has just changed" in apply(begun, command, 6).message
+    ended = apply(begun, EndRosterChange(1, cancelled=False), 7).state
+    assert ended.recoveries.roster == Roster(2, (*THREE[1:], RosterMember("c4", "h:4", 4)))
+    assert ended.recoveries.seats == (Seat("c4", 20, "s-c4"),)
+    assert ended.recoveries.replaced == (1,)
+    assert "removed" in apply(ended, AdmitCoordinator("c1", 1, "empty"), 8).message
+
+
+def test_cancellation_gives_up_only_the_newcomers():
+    begun = apply(STATE, request(C4, ["c1"]), 5).state
+    recoveries = apply(begun, EndRosterChange(1, cancelled=True), 6).state.recoveries
+    assert (recoveries.roster, recoveries.seats, recoveries.replaced) == (Roster(2, THREE), (), (20,))
+
+
+def test_adding_a_member_sets_its_address_at_once():
+    roster = apply(STATE, request({"c3": "new:3"}, []), 5).state.recoveries.roster
+    assert [member.address for member in roster.everyone] == ["h:1", "h:2", "new:3"]
+
+
+def test_recovery_is_allowed_if_a_switch_has_lost_the_old_quorum():
+    mine = RosterSurvey(voters=["c1", "c2", "c3"])
+    heard = {"c1": SILENT, "c3": survey("c3")}
+    assert "form a quorum" in why_not_alone("c2", mine, heard, ["c1"], ["c3"])
+    mine.outgoing.append("c1")
+    assert why_not_alone("c2", mine, heard, ["c1"], ["c3"]) == ""
