@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from flotta_cluster.features import Feature
-from flotta_cluster.health.findings import LOG_SYNC_HANGS, finding_of_notice
+from flotta_cluster.health.findings import LOG_SYNC_HANGS, PEERS_OUTDATED, finding_of_notice
 from flotta_cluster.health.process_findings import outdated_admins
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.peer_identity import Identify
@@ -328,6 +328,7 @@ class CoordinatorApp:
         texts = {"disk-filling": disk.filling(), LOG_SYNCS_SLOW: disk.slow(), LOG_SYNC_HANGS: disk.hang()}
         texts |= self._certificates.notices() | self._token_file.notices()
         texts |= exposure.plaintext_notices(self._tls)
+        texts[PEERS_OUTDATED] = self._coordinators.peers_warning()
         return [ReportedNotice(kind, f"{self.settings.node_id}: {text}") for kind, text in texts.items() if text]
 
     def _facts(self) -> Facts:

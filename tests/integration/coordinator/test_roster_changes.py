@@ -13,7 +13,7 @@ from flotta_coordinator.app import launch
 from flotta_proto.flotta import cluster_pb2, gateways_pb2
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
-from flotta_proto.flotta.roster_pb2_grpc import RosterChangesStub
+from flotta_proto.flotta.roster_pb2_grpc import RosterChangesStub, RosterStub
 from flotta_runtime.errors import StartupError
 
 from tests.harness.waiting import until
@@ -70,7 +70,7 @@ async def growing(tmp_path, monkeypatch):
         await cluster.start("c1")
         for name in ("c2", "c3"):
             cluster.apps[name] = await launch(cluster.settings(name))
-        await until(lambda: "waiting to be added" in cluster.apps["c3"].readiness()[1], "c3 waits")
+            await until(lambda app=cluster.apps[name]: "waiting to be added" in app.readiness()[1], f"{name} waits")
         await cluster.leader()
         yield cluster
     finally:
@@ -81,6 +81,10 @@ async def test_grow_replace_and_remove_the_founder(growing):
     await growing.grow()
     await growing.until_voters("c1", "c2", "c3")
     assert (await growing.grow()).roster.version == 2
+    for name, is_outdated in (("c1", True), ("c2", False)):
+        survey = await RecoveryClient(growing.client(name)).survey()
+        notices = {notice.kind: notice.text for notice in survey.notices}
+        assert ("found a second cluster" in notices.get("peers-outdated", "")) == is_outdated
     await growing.lose("c3")
     assert "c3 is marked as lost" in await RecoveryClient(growing.client("c1")).given_up("c3")
     await growing.start("c3")
@@ -142,3 +146,27 @@ async def test_stuck_change_is_reported_and_can_be_cancelled(growing):
     assert await problems() == ""
     with pytest.raises(grpc.aio.AioRpcError, match="no change of the coordinators is in progress"):
         await growing.call("Cancel", pb.CancelRosterChangeRequest())
+
+
+async def test_address_is_contacted_only_after_a_coordinator_reports_it(growing):
+    contacted = asyncio.Event()
+
+    def accept(reader, writer):
+        contacted.set()
+        writer.close()
+
+    await growing.grow()
+    await growing.until_voters("c1", "c2", "c3")
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        swap = pb.BeginRosterChangeRequest(add={"c4": address}, remove=["c1"])
+        for request in (swap, pb.BeginRosterChangeRequest(add={"c2": address})):
+            with pytest.raises(grpc.aio.AioRpcError, match="no coordinator has reported the address"):
+                await growing.call("Begin", request)
+        assert not contacted.is_set()
+        growing.contact = next(name for name, app in growing.apps.items() if not app.is_leader)
+        newcomer = pb.CoordinatorIdentity(node_id="c4", address=address)
+        await growing.call("Survey", pb.RosterSurveyRequest(**{"from": newcomer}), RosterStub)
+        with pytest.raises(grpc.aio.AioRpcError, match="c4 does not respond"):
+            await growing.call("Begin", swap)
+        assert contacted.is_set()

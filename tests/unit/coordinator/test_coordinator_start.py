@@ -5,11 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import AsyncMock
 
 import pytest
 from flotta_consensus.identity import DataDirectory, Identity
 from flotta_consensus.peer_identity import PeerAnswer
-from flotta_coordinator.core.recovery.recovery_rules import SILENT
+from flotta_coordinator.core.recovery.recovery_rules import SILENT, UNREADABLE, Answer
 from flotta_coordinator.group import Coordinators
 from flotta_coordinator.recovery import founding
 from flotta_coordinator.roster.known_roster import KnownRoster
@@ -172,11 +173,20 @@ async def test_first_start_reports_what_it_waits_for(tmp_path: Path, monkeypatch
     ]
 
 
-async def test_a_new_directory_waits_for_a_coordinator_that_may_admit_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def silent(*_: object) -> object:
-        return SILENT
+async def test_mixed_clusters_are_refused_during_admission(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    answers = [answer("c1", cluster="x"), answer("c3", cluster="y")]
+    monkeypatch.setattr(formation, "_ask", AsyncMock(side_effect=answers))
+    kind = NodeKind("coordinator", AsyncMock(return_value=AdmissionDelayed()), str)
+    dial = cast("Dial", lambda address: AsyncMock())
+    directory = DataDirectory.open(tmp_path, "c2")
+    with pytest.raises(StartupError, match="h:3 belongs to cluster y"):
+        await formation.join(directory, Coordinators(MEMBERS, "c2"), kind, dial, lambda: "fresh")
+    directory.close()
 
-    monkeypatch.setattr(founding, "ask", silent)
+
+@pytest.mark.parametrize("failure", [SILENT, UNREADABLE])
+async def test_new_directory_waits_if_a_survey_fails(monkeypatch: pytest.MonkeyPatch, failure: Answer) -> None:
+    monkeypatch.setattr(founding, "ask", AsyncMock(return_value=failure))
     target = cast("Channel", SimpleNamespace(address="127.0.0.1:7001"))
     said = await founding.admission(KNOWN, target, Identity("coordinator-1", "store-1"))
     assert isinstance(said, AdmissionDelayed) and "127.0.0.1:7001" in said.reason

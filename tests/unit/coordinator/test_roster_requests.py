@@ -2,9 +2,11 @@
 
 import pytest
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
-from flotta_coordinator.core.commands.coordinator_commands import AdmitCoordinator, EndRosterChange
+from flotta_coordinator.core.commands.coordinator_commands import AdmitCoordinator, EndRosterChange, RecoverCoordinators
+from flotta_coordinator.core.recovery.coordinator_transitions import VERSION_LEAP
 from flotta_coordinator.core.recovery.recovery_rules import SILENT, UNREADABLE, why_not_alone
 from flotta_coordinator.core.roster.change_requests import begin_command, check_arguments, target_of
+from flotta_coordinator.core.roster.reported_addresses import NAMES_MAX, ReportedAddresses
 from flotta_coordinator.core.state import ClusterState, Roster, RosterMember, Seat
 from flotta_coordinator.core.transitions import apply
 from flotta_proto.flotta.roster_pb2 import CoordinatorIdentity, RosterSurvey
@@ -87,3 +89,28 @@ def test_recovery_is_allowed_if_a_switch_has_lost_the_old_quorum():
     assert "form a quorum" in why_not_alone("c2", mine, heard, ["c1"], ["c3"])
     mine.outgoing.append("c1")
     assert why_not_alone("c2", mine, heard, ["c1"], ["c3"]) == ""
+
+
+def test_recovery_keeps_a_roster_that_the_survivor_had_not_applied():
+    recover = RecoverCoordinators("c2", 2, "s-c2", 100, ("c1", "c3"), (), 0)
+    begun = apply(STATE, request(C4, ["c1"]), 5).state
+    assert apply(begun, recover, 6).state.recoveries.roster == Roster(1 + VERSION_LEAP, THREE)
+    assert apply(STATE, recover, 6).state.recoveries.roster == Roster()
+
+
+@pytest.mark.parametrize("address", ["localhost:1", "127.0.0.1:1", "[::1]:1"])
+def test_loopback_does_not_mix_with_other_hosts(address):
+    alone = [RosterMember("c1", address, 1)]
+    with pytest.raises(PreconditionFailed, match="c1 has the loopback address"):
+        target_of(alone, {"c2": "h:2", "c3": "h:3"}, [])
+    assert target_of(alone, {"c1": "h:1", "c2": "h:2", "c3": "h:3"}, []) == THREE
+
+
+def test_only_recently_reported_addresses_are_kept():
+    reported = ReportedAddresses()
+    for number in range(NAMES_MAX):
+        reported.record(f"c{number}", f"h:{number}")
+    reported.record("c0", "moved:1")
+    reported.record("new", "new:1")
+    reported.record("older-release", "")
+    assert reported.addresses() == [*(f"h:{number}" for number in range(2, NAMES_MAX)), "moved:1", "new:1"]

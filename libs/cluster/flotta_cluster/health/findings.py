@@ -69,6 +69,8 @@ MIRROR_LEFT_OUT: Final = "mirror-left-out"
 """A table of the source is not mirrored, for example because a table here has its name."""
 PLAINTEXT_ACCEPTED: Final = "plaintext-accepted"
 """A process with TLS also accepts connections without it, as its `tls_mode` says."""
+PEERS_OUTDATED: Final = "peers-outdated"
+"""A coordinator was started with `peers` that differ from the roster."""
 GROWTH_BLOCKED: Final = "growth-blocked"
 """A table with the option `grow` needs to split, and cannot until an operator acts."""
 GROWTH_WAITS: Final = "growth-waits"
@@ -83,7 +85,7 @@ ADVICE_KINDS: Final = frozenset({GROWTH_WAITS, TABLE_LARGE, INDEX_INVALID_ROWS, 
 """Kinds of notes and notices that the coordinators list as advice."""
 HARMLESS_KINDS: Final = ADVICE_KINDS.union(
     {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED},
-    {BACKUP_INCOMPLETE},
+    {PEERS_OUTDATED, BACKUP_INCOMPLETE},
 )
 """Kinds of notes and notices that require no action."""
 

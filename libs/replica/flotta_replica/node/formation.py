@@ -193,13 +193,16 @@ async def _ask_all(
                     return admitted
                 if admitted is not None:
                     later.append(admitted)
-            if len(answers) == len(channels) and not later:
-                return answers
+            if len(answers) == len(channels):
+                if not later:
+                    return answers
+                check_one_cluster(founders, kind, answers)  # a foreign cluster would delay the admission forever
             silent = [founders.name(number) for number in numbers if number not in answers]
             missing = f"{', '.join(silent)} to answer" if silent else f"the other {kind.one}s to admit {mine.node_id}"
-            report(next((one.reason for one in later if one.reason), f"waiting for {missing}"))
+            reason = next((one.reason for one in later if one.reason), f"waiting for {missing}")
+            report(reason)
             if rounds % _SAY_EVERY == 0:
-                log.info(f"first start: waiting for the other {kind.one}s", silent=silent)
+                log.info(f"first start: waiting for the other {kind.one}s", silent=silent, reason=reason)
             rounds += 1
             await asyncio.sleep(_ASK_AGAIN_MS / 1000)
     finally:

@@ -37,6 +37,7 @@ from flotta_coordinator.core.recovery.recovery_rules import (
     is_given_up,
     why_not_alone,
 )
+from flotta_coordinator.core.roster.reported_addresses import ReportedAddresses
 from flotta_coordinator.core.state import Recoveries, Roster
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.member import CoordinatorMember
@@ -57,6 +58,7 @@ class QuorumRecovery:
         self._identity = identity
         self._host: Groups | None = None
         self._channels = Channels(dial)
+        self._reported = ReportedAddresses()
         self._recovering = asyncio.Lock()
         self._log = get_logger("coordinator", node=member.coordinators.node_id)
 
@@ -75,6 +77,8 @@ class QuorumRecovery:
         identity = self._self()
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
         answer = pb.RosterSurvey(identity=identity, peers=peers, roster=member.coordinators.message(), level=LEVEL)
+        self._reported.record(asker.node_id, asker.address)
+        answer.reported_addresses.extend(self.reported_addresses())
         for notice in member.notices():
             answer.notices.add(kind=notice.kind, text=notice.text)
         if self._host is None or status is None:
@@ -96,6 +100,10 @@ class QuorumRecovery:
             if node.store_id:  # the others are only announced, and who asks them would show them the internal token
                 answer.nodes[node.node_id] = node.address
         return answer
+
+    def reported_addresses(self) -> list[str]:
+        """This coordinator's address, and those that others have reported to it as their own."""
+        return [self._member.coordinators.own_address, *self._reported.addresses()]
 
     async def status(self) -> GroupStatus | None:
         """The group's state here; None while the log is not open, or has no group yet."""
@@ -196,6 +204,7 @@ class QuorumRecovery:
             generation=recoveries.generation,
             recovered_ms=recoveries.recovered_ms,
             roster_version=self._member.coordinators.roster.version,
+            address=self._member.coordinators.own_address,
         )
 
     def _admits(self, recoveries: Recoveries, asker: pb.CoordinatorIdentity) -> bool:

@@ -19,7 +19,6 @@ from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.server import Channel
 
 from flotta_coordinator.core.recovery.coordinator_transitions import unless_replaced
-from flotta_coordinator.core.recovery.recovery_rules import SILENT
 from flotta_coordinator.recovery.coordinator_recovery import ask
 from flotta_coordinator.roster.known_roster import KnownRoster, roster_in
 
@@ -29,15 +28,18 @@ _ADMIT_TIMEOUT_MS = 5_000
 
 async def admission(known: KnownRoster, target: Channel, mine: Identity) -> Admitted | AdmissionDelayed | None:
     """The number that the coordinators give to this directory. None if the asked coordinator does not know that they
-    gave up this name, `AdmissionDelayed` if it is silent or no coordinator can decide yet. StartupError if they refuse
-    the directory."""
-    said = await ask(target, roster_pb2.CoordinatorIdentity(node_id=mine.node_id, store_id=mine.store_id))
-    if said is SILENT:  # it may know that they gave up the name
+    gave up this name, `AdmissionDelayed` if its survey fails or no coordinator can decide yet. StartupError if they
+    refuse the directory."""
+    asker = roster_pb2.CoordinatorIdentity(node_id=mine.node_id, store_id=mine.store_id, address=known.own_address)
+    said = await ask(target, asker)
+    if not isinstance(said, roster_pb2.RosterSurvey):  # only an answer shows that this is a founder
         return AdmissionDelayed(f"waiting for {target.address} to list the coordinators")
-    if not isinstance(said, roster_pb2.RosterSurvey):
-        return None
     if not any(peer.node_id == mine.node_id for peer in said.peers):
-        return AdmissionDelayed(f"waiting to be added: run `flotta coordinator change --add {mine.node_id}=…`")
+        names = ", ".join(peer.node_id for peer in said.peers)
+        return AdmissionDelayed(
+            f"waiting to be added: {target.address} lists only {names}; check `node_id` and `peers`, or run "
+            f"`flotta coordinator change --add {mine.node_id}={known.own_address}`"
+        )
     if not (said.admits or said.identity.generation or said.roster.version):
         return None
     request = roster_pb2.AdmitCoordinatorRequest(node_id=mine.node_id, store_id=mine.store_id)

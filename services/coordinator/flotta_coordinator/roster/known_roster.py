@@ -37,6 +37,7 @@ class KnownRoster:
         places = enumerate(configured.members, start=1)
         self.roster = Roster(members=tuple(RosterMember(name, address, place) for place, (name, address) in places))
         self._configured = dict(configured.members)
+        self.own_address = self._configured[self.node_id]
         self._path = data_dir / MEMBERS_FILE
         self._files = files
         self._writing = asyncio.Lock()
@@ -45,7 +46,7 @@ class KnownRoster:
     def members(self) -> tuple[tuple[str, str], ...]:
         """Names and addresses, including those that are being added. Its own address is where this process runs now."""
         addresses = {member.node_id: member.address for member in self.roster.everyone}
-        addresses[self.node_id] = self._configured[self.node_id]
+        addresses[self.node_id] = self.own_address
         return tuple(addresses.items())
 
     def place(self, node_id: str) -> int | None:
@@ -103,14 +104,21 @@ class KnownRoster:
                 await to_thread(self._files.replace, self._path, json.dumps(row).encode())
                 self._use(roster)
 
+    def peers_warning(self) -> str:
+        """Empty if `peers` matches the roster, or a change is in progress."""
+        addresses = {member.node_id: member.address for member in self.roster.members}
+        if self.roster.target or addresses == self._configured:
+            return ""
+        risk = "found a second cluster" if len(self._configured) == 1 else "fail to rejoin"
+        return (
+            f"`peers` differs from the roster, so with an empty data directory it could {risk}: "
+            "set `peers` to what `flotta coordinator list` shows, and restart it"
+        )
+
     def _use(self, roster: Roster) -> None:
         self.roster = roster
-        addresses = {member.node_id: member.address for member in roster.members}
-        if not roster.target and addresses != self._configured:
-            get_logger("coordinator", node=self.node_id).warning(
-                "`peers` differs from the roster: update it, because an empty data directory starts from it",
-                roster=",".join(f"{name}={address}" for name, address in addresses.items()),
-            )
+        if warning := self.peers_warning():
+            get_logger("coordinator", node=self.node_id).warning(warning)
 
 
 def roster_message(roster: Roster) -> CoordinatorRoster:

@@ -13,14 +13,16 @@ from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.features import Feature
 from flotta_consensus.api import Members, node_of
 from flotta_consensus.groups import Groups, HostClosed
+from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_replica.node.member_changes import CHANGE_TIMEOUT_MS, LOOK_MS
 from flotta_runtime.logging import get_logger
 
 from flotta_coordinator.core.commands.coordinator_commands import EndRosterChange
 from flotta_coordinator.core.recovery.coordinator_transitions import CHANGE_IN_PROGRESS
+from flotta_coordinator.core.recovery.recovery_rules import Answer
 from flotta_coordinator.core.roster import change_steps as steps
 from flotta_coordinator.core.roster.change_requests import begin_command, target_of
-from flotta_coordinator.core.state import ClusterState, Roster
+from flotta_coordinator.core.state import ClusterState, Roster, RosterMember
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.member import CoordinatorMember, reply_of
@@ -58,7 +60,7 @@ class RosterChanges:
             return
         if roster.target:
             raise PreconditionFailed(CHANGE_IN_PROGRESS)
-        answers = await self._recovery.ask_each({peer.node_id: peer.address for peer in target})
+        answers = await self._survey_target(roster, target)
         async with member.pipeline.exclusive() as submit:
             if member.store.state().recoveries != state.recoveries:
                 raise PreconditionFailed("the coordinators have just changed: retry the request")
@@ -73,6 +75,17 @@ class RosterChanges:
             voters = set(map(node_of, self.members().voters))
             reply_of(await submit(begin_command(state, roster.members, target, answers, voters, level)))
         await self._keep_roster()
+
+    async def _survey_target(self, roster: Roster, target: tuple[RosterMember, ...]) -> dict[str, Answer]:
+        """A survey carries the internal token, so it omits addresses that no coordinator has reported as its own."""
+        trusted = {peer.address for peer in roster.members}
+        trusted.update(self._recovery.reported_addresses())
+        if any(peer.address not in trusted for peer in target):
+            # The `peers` of a newcomer need not list a leader that leaves.
+            for answer in (await self._recovery.ask_others()).values():
+                if isinstance(answer, RosterSurvey):
+                    trusted.update(answer.reported_addresses)
+        return await self._recovery.ask_each({peer.node_id: peer.address for peer in target if peer.address in trusted})
 
     async def cancel(self) -> None:
         async with self._member.pipeline.exclusive() as submit:

@@ -84,9 +84,12 @@ def recover_coordinators(draft: Draft, command: RecoverCoordinators) -> Applied:
     draft.recoveries = Recoveries(
         base.recoveries.generation + 1, draft.now_ms, base.recoveries.admitted, (seat,), unseen
     )
-    if command.roster.version:
-        version = max(command.roster.version, roster_version_floor(base.recoveries)) + VERSION_LEAP
-        draft.recoveries = replace(draft.recoveries, roster=Roster(version, command.roster.members))
+    roster = command.roster
+    if not roster.version and any(member.node_id == command.node_id for member in base.recoveries.roster.members):
+        roster = base.recoveries.roster  # the survivor had not applied the first change when it wrote the command
+    if roster.version:
+        version = max(roster.version, roster_version_floor(base.recoveries)) + VERSION_LEAP
+        draft.recoveries = replace(draft.recoveries, roster=Roster(version, roster.members))
     draft.leap_to = max(base.map_version, command.seen_map_version) + VERSION_LEAP
     missed = max(0, command.seen_map_version - base.map_version)
     draft.decide(

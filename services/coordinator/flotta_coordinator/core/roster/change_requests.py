@@ -8,6 +8,7 @@ from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
+from flotta_runtime.security.loopback import host_of, is_loopback
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.coordinator_commands import BeginRosterChange, Newcomer
@@ -51,6 +52,12 @@ def target_of(
     target += [RosterMember(name, add[name], next(free)) for name in sorted(add.keys() - names)]
     if len(target) not in MEMBER_COUNTS:
         raise PreconditionFailed(f"the cluster would have {len(target)} coordinators; there must be 1, 3 or 5")
+    local = [member for member in target if is_loopback(host_of(member.address))]
+    if 0 < len(local) < len(target):
+        raise PreconditionFailed(
+            f"{local[0].node_id} has the loopback address {local[0].address}, which other hosts cannot reach: restart "
+            "it with a reachable address in `peers`, and add it with that address"
+        )
     return tuple(target)
 
 
@@ -62,13 +69,19 @@ def begin_command(
     voters: Collection[int],
     level: int,
 ) -> BeginRosterChange:
-    """`answers`: from the target's addresses, by name. `voters`: their numbers. `level`: what all of them know."""
+    """`answers`: by name, from those of the target's addresses that coordinators have reported. `voters`: their
+    numbers. `level`: what all of them know."""
     holders = {member.node_id: holder_of(state.recoveries, member.node_id, member.place) for member in members}
     if not any(holders.get(member.node_id) in voters for member in target):
         raise PreconditionFailed("remove: at least one voting coordinator must stay; make two changes instead")
     newcomers = []
     for member in target:
         name = member.node_id
+        if name not in answers:
+            raise PreconditionFailed(
+                f"add: no coordinator has reported the address {member.address}: start {name} with this release, and "
+                "with `peers` that list exactly this address and a current coordinator"
+            )
         survey = _survey_of(member, answers[name], level)
         identity = survey.identity
         if name not in holders:
