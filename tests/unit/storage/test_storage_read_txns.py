@@ -156,3 +156,13 @@ def test_overdue_row_matters_only_if_it_is_read() -> None:
                 read_txn(view, state, asked, 1, group_ms, group_ms + 1_000)
         else:
             assert read_txn(view, state, asked, 1, group_ms, group_ms + 1_000).encoded
+
+
+@pytest.mark.parametrize("request_id", ["", "an id"])
+@pytest.mark.parametrize(("epoch", "code"), [(1, Status.INVALID_ARGUMENT), (0, Status.SHARD_MOVED)])
+def test_keys_of_several_shards_are_refused_only_with_a_current_map(request_id: str, epoch: int, code: int) -> None:
+    own_key = next(key for key in KEYS if shard_index(key, 2) == 0)
+    spread = Txn(success=[Step(put=PutStep(key=key)) for key in KEYS]).SerializeToString()
+    request = pb.Operation(kind=pb.TXN, key=own_key, value=spread, epoch=epoch, request_id=request_id)
+    (reply,) = Setup(shard_count=2).run(request)
+    assert reply.code == code

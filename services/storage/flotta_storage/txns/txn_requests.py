@@ -34,8 +34,8 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.locked_requests import LockedRequests
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.read_txns import Overdue, read_txn
-from flotta_storage.txns.txn_command import TxnKind, owns_all, txn_payload
-from flotta_storage.txns.txn_replies import SPREAD, txn_reply
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all, txn_payload
+from flotta_storage.txns.txn_replies import txn_reply
 
 ANSWER_BYTES: Final = 16 << 10
 """Bytes that a transaction takes of the budget for its reply, whose size is not known yet."""
@@ -163,7 +163,7 @@ class Transactions:
             return replies.moved(request, shards.hints)
         wall_ms = shards.stamps.of(replica, now_ms)
         found = read_txn(view, shard.state, Txn.FromString(request.value), shard.revision, shard.group_ms, wall_ms)
-        return txn_reply(request, found, shards.hints, now_ms, shard.group_ms)
+        return self._reply(request, found, now_ms, shard.group_ms)
 
     def _checked(self, request: Operation) -> Reply | _CheckedTxn:
         """The replica that may do the transaction, and whether it needs an entry in the log; otherwise the reply that
@@ -190,7 +190,7 @@ class Transactions:
         refusal = refusal or (gate.read_only if effects.writes else None)
         # The log decides about a transaction with a request id: it may have been done while the shard had all its keys.
         if refusal is None and not request.request_id and not owns_all(state, txn):
-            refusal = Refusal("txn", SPREAD)
+            return self._reply(request, TxnOutcome(TxnKind.SPREAD, 0), 0, 0)
         if refusal is not None:
             return replies.refused(request, refusal)
         if gate.no_space and effects.makes_rows and not (only_consumes(txn.success) and only_consumes(txn.failure)):
@@ -200,6 +200,13 @@ class Transactions:
         request.value = txn.SerializeToString()
         version = 2 if effects.has_extended_puts else 1
         return _CheckedTxn(replica, effects.writes or bool(request.request_id), version)
+
+    def _reply(self, request: Operation, outcome: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
+        """A gateway sends no epoch if its map is stale. It would add its old number of shards to a refusal of spread
+        keys, and the SDK would not see that it has to commit across shards."""
+        if outcome.kind is TxnKind.SPREAD and not request.epoch:
+            return replies.moved(request, self._shards.hints)
+        return txn_reply(request, outcome, self._shards.hints, now_ms, group_ms)
 
     def _done(
         self, proposed: Sequence[Admitted], answer: Answer, replica: Replica, now_ms: int, outcomes: list[Outcome]
@@ -216,7 +223,7 @@ class Transactions:
                 self._locked.park(replica, request, size, answer, wanted, outcome.result.vote)
                 continue
             else:
-                found.append(txn_reply(request, outcome.result, shards.hints, now_ms, group_ms))
+                found.append(self._reply(request, outcome.result, now_ms, group_ms))
             taken += size
         if found:
             answer(found, taken)
