@@ -45,6 +45,7 @@ from flotta_coordinator.roster.known_roster import roster_in
 from flotta_coordinator.store import payload
 
 ASK_TIMEOUT_MS = 1_000
+RECONNECT_TIMEOUT_MS = 2_500  # outlasts a channel's backoff, in which a restarted coordinator would seem silent
 SELF_ELECTION_MS = 10_000  # for the survivor to elect itself and be ready to serve, which takes some syncs
 OBJECTIONS_MS = 5_000  # how often a coordinator that leads, or knows no leader, asks if it was given up
 UNREACHABLE_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
@@ -230,19 +231,23 @@ class QuorumRecovery:
         is_current = peer.identity.generation >= mine.generation
         return peer.identity.cluster_id == mine.cluster_id and is_current and not peer.given_up
 
-    async def ask_each(self, addresses: Mapping[str, str]) -> dict[str, Answer]:
+    async def ask_each(self, addresses: Mapping[str, str], *, reconnects: bool = False) -> dict[str, Answer]:
         """The answer at each address, by name; SILENT or UNREADABLE if there is none."""
         said = self._self()
-        asked = await asyncio.gather(*(ask(self._channels[address], said) for address in addresses.values()))
+        channels = [self._channels[address] for address in addresses.values()]
+        asked = await asyncio.gather(*(ask(channel, said, reconnects=reconnects) for channel in channels))
         return dict(zip(addresses, asked, strict=True))
 
 
-async def ask(target: Channel, said: pb.CoordinatorIdentity) -> Answer:
+async def ask(target: Channel, said: pb.CoordinatorIdentity, *, reconnects: bool = False) -> Answer:
     """The answer of one coordinator; SILENT or UNREADABLE if there is none."""
     stub = roster_pb2_grpc.RosterStub(target.grpc)
     request = pb.RosterSurveyRequest(**{"from": said})
+    timeout_ms = RECONNECT_TIMEOUT_MS if reconnects else ASK_TIMEOUT_MS
     try:
-        answer: pb.RosterSurvey = await stub.Survey(request, timeout=ASK_TIMEOUT_MS / 1000, metadata=target.metadata)
+        answer: pb.RosterSurvey = await stub.Survey(
+            request, timeout=timeout_ms / 1000, metadata=target.metadata, wait_for_ready=reconnects
+        )
     except grpc.aio.AioRpcError as error:
         return SILENT if error.code() in UNREACHABLE_CODES else UNREADABLE
     return answer

@@ -85,7 +85,8 @@ class RosterChanges:
             for answer in (await self._recovery.ask_others()).values():
                 if isinstance(answer, RosterSurvey):
                     trusted.update(answer.reported_addresses)
-        return await self._recovery.ask_each({peer.node_id: peer.address for peer in target if peer.address in trusted})
+        addresses = {peer.node_id: peer.address for peer in target if peer.address in trusted}
+        return await self._recovery.ask_each(addresses, reconnects=True)
 
     async def cancel(self) -> None:
         async with self._member.pipeline.exclusive() as submit:
