@@ -43,6 +43,7 @@ __all__ = [
     "ROLE_PRE_CANDIDATE",
     "TIME_BOUNDS_US",
     "Admission",
+    "BlockCounts",
     "CallRows",
     "ClientTls",
     "FailpointReached",

@@ -88,7 +88,7 @@ async def test_operator_commands_work_under_load(tmp_path: Path) -> None:
 
 async def restart_as_documented(cluster: ProcessCluster, operator: Operator, names: list[str]) -> None:
     """The steps of docs/how-to/operate/upgrade.md: while a process is away, no other of its kind may restart."""
-    (command,) = re.findall(r"^ *flotta (may-restart node-1 --wait)$", UPGRADING.read_text(), re.MULTILINE)
+    (command,) = re.findall(r"^ *flotta (may-restart node-1 --wait) && ", UPGRADING.read_text(), re.MULTILINE)
     for name in names:
         await operator.run(*command.replace("node-1", name).split())
         await cluster.command("stop", name)

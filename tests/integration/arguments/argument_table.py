@@ -300,6 +300,9 @@ COMMANDS = f"""
     1 | move shard=shard-0 from_node=node-1 to_node=missing
     1 | transfer shard=shard-0 node=missing
     1 | drain node=missing
+    0 | coordinator list
+    ? | coordinator change add=other=127.0.0.1:1 remove=missing
+    ? | coordinator cancel
     ? | rebalance
     ? | may-restart name=node-1
     3 | recover shards=shard-0 node=node-1 --dry-run

@@ -185,7 +185,7 @@ def try_command(site, row, findings):
     code, _, *words = shlex.split(row)
     flags = [word for word in words if word.startswith("--") and word != "---"]
     name = " ".join(word for word in words if "=" not in word and word not in flags)
-    valid = {key: known.get(value, value) for key, value in (word.split("=") for word in words if "=" in word)}
+    valid = {key: known.get(value, value) for key, value in (word.split("=", 1) for word in words if "=" in word)}
     run = partial(run_command, site, name, flags)
     usual = run(valid)
     if code not in ("?", (usual.failure or "0").split()[0]):
