@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Wine, and Windows' Python with the dependencies of the SDK and of tests/integration/portable. Needs x86-64 and micromamba.
+# Installs Wine, and Windows' Python with the dependencies of the SDK, the manual and tests/integration/portable. Needs x86-64 and micromamba.
 # Prints the path of a script that runs this Python. All but Wine itself is cached in ~/.cache/flotta.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -17,7 +17,7 @@ install_python() {
     # pip evaluates markers for this system, so it would miss colorama, which typer and pytest need on Windows.
     python3 -m pip install --quiet --no-compile --no-warn-conflicts --root-user-action ignore --only-binary :all: --platform win_amd64 \
         --python-version "$version" --target "$cache/env/Lib/site-packages" \
-        --requirement tests/integration/portable/requirements.txt --requirement <(echo "$dependencies") colorama
+        --requirement tests/integration/portable/requirements.txt --requirement <(echo "$dependencies") colorama opentelemetry-sdk
 }
 
 install_wine() {
