@@ -52,6 +52,8 @@ from flotta_runtime.tracing import open_tracer
 from flotta_runtime.web.server import HttpServer, status_server
 
 from flotta_gateway.dispatch.fast_path_requests import open_router
+from flotta_gateway.dispatch.tenant_rates import TenantRates
+from flotta_gateway.dispatch.tracing import CallTracer
 from flotta_gateway.face_context import Face, rules_of
 from flotta_gateway.faces.regatta.tokens import holders
 from flotta_gateway.gateway_core import GatewayCore
@@ -60,8 +62,6 @@ from flotta_gateway.own_zone import zone_of_host
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.stats import GatewayStats
 from flotta_gateway.telemetry import Telemetry
-from flotta_gateway.tenant_rates import TenantRates
-from flotta_gateway.tracing import CallTracer
 
 REMARK_S = 1.0
 MTU_PROBE = ("x-flotta-padding", "." * 1_500)  # so that no link comes up over a path that drops large packets

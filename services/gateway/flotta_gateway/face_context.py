@@ -23,8 +23,9 @@ from flotta_runtime.security.method_access import RULES, AccessRules, AllowedCal
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.permissions import Permissions
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.watches.watch_service import Watches
 
@@ -39,6 +40,7 @@ class FaceContext:
 
     dispatcher: Dispatcher  # for requests about keys
     coordinators: CoordinatorChannels  # for requests about tables, such as creating one
+    routing: Routing  # for the shard map
     scanner: Scanner  # for rows in the order of their keys
     clock: Clock
     watches: Watches  # for changes of rows, as they happen

@@ -26,21 +26,26 @@ from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
 from flotta_gateway.dispatch.call import CallObserver, GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests, open_router
+from flotta_gateway.dispatch.forwarding import SourceLink
+from flotta_gateway.dispatch.link_pool import LinkPool
+from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.storage_link import StorageLink, StorageLinkOptions
+from flotta_gateway.dispatch.tenant_rates import TenantRates
+from flotta_gateway.dispatch.tracing import CallTracer
 from flotta_gateway.face_context import FaceContext, no_metrics
 from flotta_gateway.faces import open_faces
-from flotta_gateway.link_pool import LinkPool
-from flotta_gateway.mirrors.forwarding import SourceLink
+from flotta_gateway.mirrors.armada.client import ArmadaClient
+from flotta_gateway.mirrors.armada.log import Spool
+from flotta_gateway.mirrors.armada.source import ArmadaSource
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.replication.local_shard import still_follows
-from flotta_gateway.mirrors.replication.table_sources import SourceToken, open_source
+from flotta_gateway.mirrors.replication.source_client import SourceClient
+from flotta_gateway.mirrors.replication.table_sources import SourceToken, TableSource
 from flotta_gateway.other_gateways import OtherGateways
 from flotta_gateway.own_zone import InferZone, OwnZone
-from flotta_gateway.permissions import Permissions
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.settings import ARMADA, GatewaySettings
-from flotta_gateway.storage_link import StorageLink, StorageLinkOptions
-from flotta_gateway.tenant_rates import TenantRates
-from flotta_gateway.tracing import CallTracer
 from flotta_gateway.watches.watch_service import Watches
 
 
@@ -92,9 +97,10 @@ class GatewayCore:
         self.dispatcher: Dispatcher = Dispatcher(
             self.maps, self.links, observer, clock, jitter, settings, admission, traces, permissions, self.fast_path
         )
-        self.scanner = self._new_scanner(admission)
+        self.routing = Routing(self.dispatcher, self.maps, clock, admission)
+        self.scanner = self._new_scanner()
         spawn = partial(supervisor.spawn, "watch positions", critical=False)
-        self.watches = Watches(self.scanner, settings.watches_max, spawn)
+        self.watches = Watches(self.routing, self.scanner, settings.watches_max, spawn)
         self.coordinators = CoordinatorChannels(addresses, dial, clock, jitter, permissions.client)
         self.other_gateways = OtherGateways(self.coordinators, clock)
         self.source_token: SourceToken | None = None
@@ -116,17 +122,18 @@ class GatewayCore:
         greeting = hello(self.maps.current.cluster_id)
         return StorageLink(address, self.dispatcher, options, links, greeting, self._jitter, self.fast_path.router)
 
-    def _new_scanner(self, admission: TenantRates | None) -> Scanner:
+    def _new_scanner(self) -> Scanner:
         settings = self._settings
         router = self.fast_path.router
         bytes_max = settings.scan_bytes_max // 2  # for each of the two
         router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, bytes_max)
-        return Scanner(self.dispatcher, self.maps, self._clock, router, admission, bytes_max)
+        return Scanner(self.routing, router, bytes_max)
 
     def _face_context(self, metrics: Callable[[], Awaitable[bytes]]) -> FaceContext:
         return FaceContext(
             dispatcher=self.dispatcher,
             coordinators=self.coordinators,
+            routing=self.routing,
             scanner=self.scanner,
             clock=self._clock,
             watches=self.watches,
@@ -144,7 +151,7 @@ class GatewayCore:
         self.source_token = SourceToken(settings)
         mirrors = Mirrors(
             settings,
-            open_source(settings, dial, self.source_token, clock),
+            _open_source(settings, dial, self.source_token, clock),
             self.dispatcher,
             self.maps,
             self.coordinators,
@@ -198,3 +205,10 @@ class GatewayCore:
         self.fast_path.map_changed(shard_map, self.dispatcher.local_nodes)
         self.links.keep(shard_map.addresses())
         self.dispatcher.map_changed()
+
+
+def _open_source(settings: GatewaySettings, dial: Dial, token: SourceToken, clock: Clock) -> TableSource:
+    """`dial` makes a connection without the internal token."""
+    if settings.mirror_source_kind == ARMADA:
+        return ArmadaSource(ArmadaClient(settings.mirror_source, dial), clock, Spool(settings.mirror_spool_bytes_max))
+    return SourceClient(settings.mirror_source, dial, token, clock)

@@ -10,7 +10,7 @@ from flotta_proto.flotta.storage_pb2 import CLEAR, Cleared, Operation, Reply
 from flotta_gateway.core.scans import missing_residues
 from flotta_gateway.dispatch.node_call import answers_to, whole_reply
 from flotta_gateway.dispatch.shard_calls import ShardCall
-from flotta_gateway.face_context import FaceContext
+from flotta_gateway.routing import Routing
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,15 +22,15 @@ class ClearedRange:
     revision: int
 
 
-async def clear(gateway: FaceContext, table: str, template: Operation, deadline_ms: float) -> ClearedRange:
+async def clear(routing: Routing, table: str, template: Operation, deadline_ms: float) -> ClearedRange:
     """Delete the keys in the range of `template`. The caller checks that its start comes before its end; an empty end
     is no bound. After a ServiceError or RequestFailed, some shards may have deleted their keys."""
     make = []
-    for index in range(await gateway.scanner.shards(table, deadline_ms)):
+    for index in range(await routing.shards(table, deadline_ms)):
         node_request = Operation(kind=CLEAR)
         node_request.MergeFrom(template)
         make.append(partial(ShardCall, table, index, node_request, deadline_ms, answer=whole_reply))
-    replies: list[Reply] = await answers_to(gateway.dispatcher, make)
+    replies: list[Reply] = await answers_to(routing.dispatcher, make)
     found = [Cleared.FromString(reply.value) for reply in replies]
     is_whole = missing_residues({(one.shard_index, one.shard_count) for one in found}) == []
     changing = not is_whole or any(one.changing for one in found)

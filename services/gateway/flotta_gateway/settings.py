@@ -140,7 +140,7 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
     )
     scan_bytes_max: SizeBytes = Field(
         default=SCAN_BYTES_DEFAULT,
-        description="Memory for all scan pages in progress; further scans wait for their turn.",
+        description="Memory for all scan pages in progress; further scans wait in a queue.",
     )
     watches_max: int = Field(
         default=20_000,

@@ -13,7 +13,7 @@ from flotta_runtime.metrics import SIZE_BUCKETS, BeforeScrape, LoopCount, Metric
 from flotta_runtime.rpc.call_metrics import CallMetrics
 from flotta_runtime.top_counters import TopCounter
 
-from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.dispatch.tenant_rates import TenantRates
 
 if TYPE_CHECKING:
     from flotta_gateway.gateway_core import GatewayCore

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
+from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.failures import SourceLost
 from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.steps import CopiedPage, has_part
 from flotta_proto.flotta.mirror_pb2 import Progress, Step, Term, TermLog

@@ -43,7 +43,7 @@ ADMIN_PARTS = (VALIDATORS, "flotta_admin.service")
 """Only the first fork server has them: they cost as much as all others, and a cluster has one admin service."""
 IMPORTED_LATE = (
     *(f"flotta_gateway.faces.{name}" for name in ("kvdb", "flotta", "primatomic")),
-    *("flotta_gateway.dispatch.native_handlers", "flotta_gateway.mirrors.source.service"),
+    *("flotta_gateway.native_handlers", "flotta_gateway.faces.flotta.sources.service"),
     *("flotta_runtime.rpc.native_port", "flotta_runtime.rpc.native_turns", "uvicorn.lifespan.off", "encodings.idna"),
 )
 """What members import only while they start."""

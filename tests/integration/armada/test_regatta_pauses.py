@@ -10,7 +10,7 @@ from unittest import mock
 import grpc
 import pytest
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS
-from flotta_gateway import snapshots
+from flotta_gateway.scans import snapshots
 from flotta_proto.regatta.regatta_pb2 import RangeRequest
 from flotta_proto.regatta.regatta_pb2_grpc import KVStub
 from flotta_storage.views.view_requests import Views

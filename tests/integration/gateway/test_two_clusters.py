@@ -17,7 +17,7 @@ from flotta_admin.settings import AdminSettings
 from flotta_coordinator.app import start as start_coordinator
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.mirrors.failures import SourceLost
+from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.kvdb.coordinator_pb2 import GetCoordinatorLeaderResponse

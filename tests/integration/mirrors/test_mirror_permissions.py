@@ -9,7 +9,7 @@ import shlex
 import pytest
 from flotta import AsyncClient, PermissionDeniedError
 from flotta_coordinator.member import CoordinatorMember
-from flotta_gateway.mirrors.source.service import SourcesService
+from flotta_gateway.faces.flotta.sources.service import SourcesService
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line

@@ -13,10 +13,10 @@ from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_gateway.app import start as start_gateway
+from flotta_gateway.core.mirror_failures import NotReached, SourceLost
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import mirror_commands, rejoins
 from flotta_gateway.mirrors import mirrors as mirrors_module
-from flotta_gateway.mirrors.failures import NotReached, SourceLost
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.replication.local_shard import LocalShard

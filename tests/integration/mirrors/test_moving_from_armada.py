@@ -10,8 +10,8 @@ from typing import Any
 import grpc
 import pytest
 from flotta import PreconditionFailedError
-from flotta_gateway.mirrors.armada.source import CLUSTER
 from flotta_gateway.mirrors.mirrors import Mirrors
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata
@@ -97,7 +97,7 @@ async def test_tables_migrate_from_armada(site: WholeCluster) -> None:
             return "clients are still writing to orders in Armada" in status(site, "orders").problem
 
         writer = asyncio.create_task(keep_writing())
-        assert status(site, "empty").cluster_id == CLUSTER
+        assert status(site, "empty").cluster_id == ARMADA_CLUSTER_ID
         await promote(site, "empty")
         await promote(site, "orders")
         await until(waits)

@@ -19,8 +19,8 @@ from flotta._sync.commits.transactions import COMMIT
 from flotta_cluster.errors import InvalidArgument, Unauthenticated
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.cross_shard.commit import CrossShardCommits, _Commit
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.faces.flotta import face as flotta_face
-from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.storage_pb2 import DECIDE, PREPARE, Reply
 from flotta_runtime.rpc.native_port import NativePort

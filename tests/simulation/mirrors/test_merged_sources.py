@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
-from flotta_gateway.mirrors.failures import MirrorFailure
+from flotta_gateway.core.mirror_failures import MirrorFailure
 from flotta_gateway.mirrors.replication import shard_copier
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.kvdb import gateway_pb2 as kv

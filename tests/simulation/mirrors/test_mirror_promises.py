@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_coordinator.api.mirrors_service import OLD_GATEWAY
+from flotta_gateway.faces.flotta.sources import requests as source_requests
 from flotta_gateway.mirrors import promotion
 from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS, OLD_NODES
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
-from flotta_gateway.mirrors.source import requests as source_requests
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest

@@ -7,9 +7,9 @@ import random
 import pytest
 from flotta_cluster.features import Feature
 from flotta_coordinator.api import mirrors_service
+from flotta_gateway.faces.flotta.sources import requests as source_requests
 from flotta_gateway.mirrors.replication.shard_copier import ShardCopier
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
-from flotta_gateway.mirrors.source import requests as source_requests
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as kv

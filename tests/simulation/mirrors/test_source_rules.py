@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 from flotta_cluster.namespace_rows import HELD_BOUNDS, LOCK_COUNTER_KEY, held_key, lock_key, region_key
-from flotta_gateway.mirrors.source.rules import UNKNOWN_HOLDER
+from flotta_gateway.faces.flotta.sources.rules import UNKNOWN_HOLDER
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.locks_pb2 import StoredClaim

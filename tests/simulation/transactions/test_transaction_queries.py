@@ -6,7 +6,7 @@ from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.row_digest import digest_of_rows
-from flotta_gateway.cross_shard.commit import _Commit
+from flotta_gateway.cross_shard.part_sender import PartSender
 from flotta_proto.flotta import access_pb2, indexes_pb2, tables_pb2
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
@@ -267,13 +267,13 @@ def test_crowds_that_write_into_each_others_range_finish():
 
 
 def test_losers_of_a_race_give_up_at_the_first_shard(monkeypatch):
-    async def counting(commit, kind, asked, *others, **options):
+    async def counting(sender, kind, asked, *others, **options):
         reserved.extend(part.group for part, _ in asked if kind == pb.RESERVE)
-        return await ask(commit, kind, asked, *others, **options)
+        return await ask(sender, kind, asked, *others, **options)
 
-    ask = _Commit._ask
+    ask = PartSender.ask
     reserved = []
-    monkeypatch.setattr(_Commit, "_ask", counting)
+    monkeypatch.setattr(PartSender, "ask", counting)
     with small_cluster(shards=8) as cluster:
         node = Node(cluster)
         query = blue_query(node)

@@ -6,7 +6,7 @@ from copy import deepcopy
 
 import pytest
 from flotta_cluster.hashing import key_hash
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
 from flotta_gateway.watches import watch_service
 from flotta_proto.flotta import txn_pb2, txn_pb2_grpc
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
@@ -119,7 +119,7 @@ def test_watch_with_present_rows_starts_on_a_pre_split_map(monkeypatch):
     with small_cluster() as cluster:
         write(cluster, 1)
         split(cluster, 3)
-        monkeypatch.setattr(Scanner, "shards", former_number)  # as until the last shard of a table has split
+        monkeypatch.setattr(Routing, "shards", former_number)  # as until the last shard of a table has split
         watch = Watch(cluster, present=True, follows_splits=True)
         assert watch.error is None and watch.next() == [dict.fromkeys(KEYS, b"1")]
         write(cluster, 2)

@@ -12,19 +12,19 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.storage_link import Attempt
+from flotta_gateway.dispatch.tenant_rates import TenantRates
+from flotta_gateway.dispatch.tracing import CallTracer
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.permissions import Permissions
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
-from flotta_gateway.storage_link import Attempt
-from flotta_gateway.tenant_rates import TenantRates
-from flotta_gateway.tracing import CallTracer
 from flotta_gateway.watches.watch_service import Watches
 from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import dialer
 
 from tests.harness.manual_clock import ManualClock
@@ -68,10 +68,14 @@ class Observer:
     def resent(self, code: int) -> None: ...
 
 
-def face_context(dispatcher: Dispatcher, scanner: Scanner, clock: Clock, settings: GatewaySettings) -> FaceContext:
+def face_context(routing: Routing, scanner: Scanner, settings: GatewaySettings) -> FaceContext:
+    dispatcher = routing.dispatcher
+    clock = routing.clock
     coordinators = CoordinatorChannels((), dialer(None, None), clock, lambda: 0.5)
-    watches = Watches(scanner, settings.watches_max, asyncio.create_task)
-    return FaceContext(dispatcher, coordinators, scanner, clock, watches, DeadlineLimits(5_000, 60_000), settings)
+    watches = Watches(routing, scanner, settings.watches_max, asyncio.create_task)
+    return FaceContext(
+        dispatcher, coordinators, routing, scanner, clock, watches, DeadlineLimits(5_000, 60_000), settings
+    )
 
 
 class Cluster:
@@ -107,8 +111,9 @@ class Cluster:
 
     def door(self, **settings: Any) -> FaceContext:
         """What a face is given."""
-        scanner = Scanner(self.dispatcher, self, self.clock, FastPathRouter())
-        return face_context(self.dispatcher, scanner, self.clock, GatewaySettings(internal_token="t", **settings))
+        routing = Routing(self.dispatcher, self, self.clock)
+        scanner = Scanner(routing, FastPathRouter())
+        return face_context(routing, scanner, GatewaySettings(internal_token="t", **settings))
 
     def refresh_soon(self) -> None: ...
 

@@ -8,9 +8,9 @@ from typing import Any, cast
 
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.kvdb import KvdbHandlers
-from flotta_gateway.permissions import Permissions
 from flotta_native import FastPathRouter
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw

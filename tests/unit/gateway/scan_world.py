@@ -13,12 +13,13 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
+from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.storage_link import Attempt
+from flotta_gateway.dispatch.tenant_rates import TenantRates
 from flotta_gateway.faces.flotta.scans import page
-from flotta_gateway.permissions import Permissions
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
-from flotta_gateway.storage_link import Attempt
-from flotta_gateway.tenant_rates import TenantRates
 from flotta_native import FastPathRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, SCAN_SHARDS, Operation, Reply
@@ -115,8 +116,9 @@ class ScanWorld:
         )
         self.router = router or FastPathRouter()
         self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)
-        self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission, memory_bytes_max)
-        self.gateway = face_context(self.dispatcher, self.scanner, SYSTEM_CLOCK, settings)
+        routing = Routing(self.dispatcher, self, SYSTEM_CLOCK, admission)
+        self.scanner = Scanner(routing, self.router, memory_bytes_max)
+        self.gateway = face_context(routing, self.scanner, settings)
 
     def publish(self, num_shards: int) -> None:
         """A new map: that many shards to route to, and records of all there are."""

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from flotta_cluster.errors import RateLimited
-from flotta_gateway.admission import AdmissionQueue, Lane
+from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
 
@@ -17,7 +17,7 @@ MIB = 1 << 20
 
 async def ask(queue, client, count=1, timeout_ms=600_000):
     deadline_ms = SYSTEM_CLOCK.monotonic_ms() + timeout_ms
-    tasks = [asyncio.create_task(queue.acquire(Lane(client, "t"), deadline_ms, 1)) for _ in range(count)]
+    tasks = [asyncio.create_task(queue.acquire(Flow(client, "t"), deadline_ms, 1)) for _ in range(count)]
     await asyncio.sleep(0)
     return tasks
 

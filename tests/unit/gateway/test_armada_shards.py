@@ -11,12 +11,12 @@ import pytest
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
+from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.armada import client, shard, snapshot
 from flotta_gateway.mirrors.armada import log as armada_log
 from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.shard import ArmadaShard
-from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.replication import shard_copier
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext, ShardCopier

@@ -6,7 +6,7 @@ import pytest
 from flotta_cluster.errors import RateLimited
 from flotta_gateway.dispatch.call import UNNAMED_CALLER, Caller
 from flotta_gateway.dispatch.kv_call import KvCall
-from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.dispatch.tenant_rates import TenantRates
 from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import GET, PUT
 from flotta_proto.kvdb import gateway_pb2 as gw

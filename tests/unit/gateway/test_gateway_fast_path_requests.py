@@ -11,10 +11,10 @@ from typing import Any, cast
 import pytest
 from flotta_cluster import trace_context
 from flotta_cluster.trace_context import STATE_CHARS_MAX
-from flotta_gateway.dispatch.native_handlers import NativeHandlers
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
 from flotta_gateway.faces.kvdb import KvdbHandlers
+from flotta_gateway.native_handlers import NativeHandlers
 from flotta_proto.flotta import kv_pb2 as kv
 from flotta_proto.flotta import kv_tables_pb2, txn_pb2
 from flotta_proto.flotta import storage_pb2 as sp

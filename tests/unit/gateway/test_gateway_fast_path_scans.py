@@ -7,8 +7,8 @@ import pytest
 from flotta_cluster.hashing import key_hash
 from flotta_cluster.permissions import Right
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.faces.flotta.scans import token_of
-from flotta_gateway.permissions import Permissions
 from flotta_native import FastPathRouter
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse

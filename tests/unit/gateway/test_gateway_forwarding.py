@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from flotta_cluster.older_peers import SOURCE_PREFIX
 from flotta_cluster.retry import Failure
+from flotta_gateway.core.mirror_failures import MirrorStalled, NotReached, SourceLost
+from flotta_gateway.dispatch.forwarding import ANY_REVISION, SourceLink
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import NodeCall, whole_reply
 from flotta_gateway.dispatch.shard_calls import ShardCall
-from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceLost
-from flotta_gateway.mirrors.forwarding import ANY_REVISION, SourceLink
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, CLEAR, GET, PUT, READ_TXN, SCAN, TXN, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
 from flotta_proto.kvdb import coordinator_pb2 as pb

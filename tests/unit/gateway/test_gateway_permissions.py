@@ -9,7 +9,7 @@ from flotta_cluster.errors import RateLimited
 from flotta_cluster.permissions import Right
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.kv_call import KvCall
-from flotta_gateway.permissions import Permissions
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta.storage_pb2 import PUT, READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import Txn

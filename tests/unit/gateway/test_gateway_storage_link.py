@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 import pytest
-from flotta_gateway.storage_link import PURPOSE, Attempt, Reason, StorageLink, StorageLinkOptions, Unanswered
+from flotta_gateway.dispatch.storage_link import PURPOSE, Attempt, Reason, StorageLink, StorageLinkOptions, Unanswered
 from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply, ReplyFrame
 from flotta_runtime.links import Links
 from flotta_runtime.rpc.turns import Turns

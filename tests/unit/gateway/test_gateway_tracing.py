@@ -11,7 +11,7 @@ import pytest
 from flotta_cluster.requests.node_requests import KeyRequest
 from flotta_cluster.trace_context import parse
 from flotta_gateway.dispatch.kv_call import KvCall
-from flotta_gateway.tracing import CallTracer
+from flotta_gateway.dispatch.tracing import CallTracer
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_runtime.tracing import Tracer

@@ -7,8 +7,8 @@ from typing import Any, cast
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
+from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.dispatch.shard_calls import PinnedTable
-from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from flotta_cluster.shard_map import ShardMap
+from flotta_gateway.faces.flotta.sources.service import dropped_tables, source_tables
 from flotta_gateway.mirrors.replication.table_mirror import problems_in
 from flotta_gateway.mirrors.replication.table_plan import (
     Missing,
@@ -18,7 +19,6 @@ from flotta_gateway.mirrors.replication.table_plan import (
     replacement_of,
     unmirrored,
 )
-from flotta_gateway.mirrors.source.service import dropped_tables, source_tables
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.kvdb import coordinator_pb2 as pb

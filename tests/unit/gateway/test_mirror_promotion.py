@@ -8,8 +8,8 @@ from typing import Any, cast
 import pytest
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
+from flotta_gateway.core.mirror_failures import SourceDoubtful
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.failures import SourceDoubtful
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.table_plan import SourceTables

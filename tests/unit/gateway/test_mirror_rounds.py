@@ -10,8 +10,8 @@ from typing import Any, cast
 
 import pytest
 from flotta_cluster.shard_map import ShardMap
+from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.mirrors import mirrors as rounds
-from flotta_gateway.mirrors.failures import SourceLost
 from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror

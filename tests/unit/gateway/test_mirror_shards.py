@@ -10,9 +10,9 @@ from typing import Any, cast
 
 import pytest
 from flotta_cluster.change_rate import ChangeRate
+from flotta_gateway.core.mirror_failures import MirrorStalled, NotReached, SourceDoubtful, SourceHistoryGone, SourceLost
+from flotta_gateway.dispatch.forwarding import ANY_REVISION
 from flotta_gateway.dispatch.shard_calls import PinnedTable
-from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceDoubtful, SourceHistoryGone, SourceLost
-from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.replication import shard_copier, shard_supervisor, source_shard
 from flotta_gateway.mirrors.replication.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import Landed

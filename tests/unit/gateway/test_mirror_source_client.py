@@ -12,7 +12,7 @@ import grpc.aio
 import pytest
 from flotta_cluster.errors import KvCode, OtherCluster, PermissionDenied, ServiceError, Unauthenticated, Unavailable
 from flotta_cluster.grpc_errors import grpc_code, trailers
-from flotta_gateway.mirrors.failures import SourceLost
+from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.mirrors.replication.table_sources import SourceToken
 from flotta_gateway.settings import GatewaySettings

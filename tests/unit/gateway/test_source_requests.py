@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 from flotta_cluster.errors import RateLimited
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
-from flotta_gateway.mirrors.source.requests import CROWDED_WAIT_MS, SourceRequests
+from flotta_gateway.faces.flotta.sources.requests import CROWDED_WAIT_MS, SourceRequests
 from flotta_proto.flotta.mirror_pb2 import AskRequest
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status

@@ -31,7 +31,7 @@ class RequestKind(NamedTuple):
     right: Right  # the permission that the caller needs on the table
     at_lock: AtLock
     is_write: bool = False  # without a request id, never sent again once a node may have done it
-    waits_for_turn: bool = False  # may wait at the node until the caller's deadline, not for one attempt only
+    waits_at_node: bool = False  # may wait at the node until the caller's deadline, not for one attempt only
     feature: Feature | None = None  # all replicas must know it, or they would stop at the request's log entries
 
 
@@ -48,13 +48,11 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.SCAN_SHARDS_EXTENDED: RequestKind(SCANS, Right.READ, AtLock.REPORTS),
     pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.TRANSACTIONS),
     pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, feature=Feature.TRANSACTIONS),
-    pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, feature=Feature.CALLS),
+    pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_at_node=True, feature=Feature.CALLS),
     pb.CALL_MANY: RequestKind(
-        "calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, feature=Feature.CALLS
+        "calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_at_node=True, feature=Feature.CALLS
     ),
-    pb.TAKE: RequestKind(
-        "takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_for_turn=True, feature=Feature.QUEUES
-    ),
+    pb.TAKE: RequestKind("takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_at_node=True, feature=Feature.QUEUES),
     pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.CLEARS),
     pb.QUEUE_STATS: RequestKind("queue stats", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
@@ -64,7 +62,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.CLOSE_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     # Not `is_write`: a repetition changes nothing. Transactions across shards are refused in namespaces.
     pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES, feature=Feature.TRANSACTIONS),
-    pb.CHANGES: RequestKind("watches", Right.READ, AtLock.WAITS_FOR_ALL, waits_for_turn=True),
+    pb.CHANGES: RequestKind("watches", Right.READ, AtLock.WAITS_FOR_ALL, waits_at_node=True),
     # Not `is_write`, as for LOCK.
     pb.MIRROR: RequestKind("mirrors", Right.ADMIN, AtLock.IS_REFUSED, feature=Feature.MIRRORS),
     pb.TERMS: RequestKind("terms", Right.READ, AtLock.PASSES),
@@ -80,7 +78,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.DECIDE_QUERIED: RequestKind(
         "parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.TRANSACTION_QUERIES
     ),
-    pb.RESERVE: RequestKind("reservations", Right.WRITE, AtLock.WAITS, waits_for_turn=True),
+    pb.RESERVE: RequestKind("reservations", Right.WRITE, AtLock.WAITS, waits_at_node=True),
     pb.FINISH: RequestKind("parts", Right.WRITE, AtLock.PASSES, feature=Feature.CROSS_SHARD),
     pb.CONFIRM_VIEW: RequestKind("views", Right.READ, AtLock.IS_REFUSED),
 }

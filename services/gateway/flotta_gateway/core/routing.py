@@ -1,5 +1,5 @@
 """Which node an attempt goes to, for the requests that Python handles. The native router sends simple requests by the
-same rule. If this gateway has a `mirror_source`, writes to mirrors go there instead (`mirrors/forwarding.py`).
+same rule. If this gateway has a `mirror_source`, writes to mirrors go there instead (`dispatch/forwarding.py`).
 
 If the map of this gateway is old, the attempt goes to a node that no longer has the shard, or no longer leads it. If
 that node cannot serve the request, it refuses with SHARD_MOVED or NOT_LEADER, and names the right node if it can. The

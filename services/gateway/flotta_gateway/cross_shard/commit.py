@@ -8,11 +8,8 @@ Invariants:
 - Only the home says "committed" or "conflict". A failed prepare may have met the rows of this very request, committed
   in an earlier attempt, so the home is asked even then.
 - Parts are aborted only if no copy of the decide can reach the home's log, or after a verdict of that log.
-- No attempt begins while one of its shards is a suspect: its last step got no answer, or the map has reported it down
-  since. This is a circuit breaker. Only a decide in doubt waits for such a shard while keys are locked.
-- An attempt never waits for a lock. It is aborted, and the request then reserves its keys, shard by shard in the order
-  of their Raft groups. So there are no deadlocks. Only `reservation_rounds` departs from that order, and a cycle that
-  it causes ends when a reservation expires.
+- No attempt begins while one of its shards seems to be down (`circuit_breaker.py`).
+- An attempt never waits for a lock. It is aborted, and the request then reserves its keys (`reservations.py`).
 - A shared commit never reserves. It is *withdrawn* instead: the home records a conflict under its request id.
 - A decide is retried only at the Raft group that the parts name.
 - All attempts have their home in the same table. A new table of that name would not know the request id.
@@ -22,14 +19,11 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import enum
 import itertools
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
-from copy import deepcopy
 from dataclasses import replace
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from flotta_cluster.errors import (
     InvalidArgument,
@@ -42,7 +36,6 @@ from flotta_cluster.errors import (
 from flotta_cluster.hashing import table_of
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import RequestLimits
-from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN, RESERVE_MARGIN_MS
 from flotta_cluster.retry import Failure, Fate, failure_of_error
 from flotta_cluster.shard_map import ShardMap, TableRoutes
 from flotta_proto.flotta import cross_shard_pb2 as pb
@@ -53,24 +46,17 @@ from flotta_proto.flotta.storage_pb2 import (
     PREPARE,
     READ_TXN,
     RENEW_PART,
-    RESERVE,
     Operation,
-    OperationKind,
     Reply,
 )
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, CrossShardRequest, CrossShardResponse, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_runtime.rpc.turn_service import park_call
-from flotta_runtime.security.credentials import ALL_ALLOWED
-from google.protobuf.message import Message
 
-from flotta_gateway.admission import AdmissionQueue, Lane
 from flotta_gateway.core.shared_commits import may_concern_one_row, sharing_obstacle
-from flotta_gateway.cross_shard.outdated_queries import has_outdated_query
+from flotta_gateway.cross_shard.circuit_breaker import CircuitBreaker
 from flotta_gateway.cross_shard.part_calls import (
     NO_LEADER,
     UNREACHED,
-    PartCall,
     failure_of_status,
     finish_of,
     is_duplicate,
@@ -78,6 +64,7 @@ from flotta_gateway.cross_shard.part_calls import (
     operation_of,
     ordered_abort,
 )
+from flotta_gateway.cross_shard.part_sender import FINISH_MS, PartSender
 from flotta_gateway.cross_shard.parts import (
     NoRoute,
     ShardPart,
@@ -87,30 +74,20 @@ from flotta_gateway.cross_shard.parts import (
     fingerprint_of,
     item_count,
     needs_no_locks,
-    reservation_rounds,
-    reserved_txn,
     writes_to,
 )
-from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
-from flotta_gateway.face_context import FaceContext
-from flotta_gateway.permissions import Usage
+from flotta_gateway.cross_shard.reservations import QueueOutcome, Reservations
+from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.dispatch.permissions import Usage
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 
-FINISH_MS: Final = 1_000  # after that, the shards ask the home
 RENEW_EVERY_MS: Final = 250
-FIRST_RECOUNT_MS: Final = 100  # of a request that queues with a query; each further pause is twice as long
-EXTRA_MS_PER_ITEM: Final = 5  # a step may take this much longer for each compare, write and KiB of its transaction
 ATTEMPTS_MAX: Final = 32  # of one connection at the same shards; the renewals of many more would crowd out their steps
 FENCES_MAX: Final = 10_000
 _REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a retry of the decide would get the same
 _CHANGING: Final = "nothing was written: the shards of the transaction are being changed, or wait for another shard"
-
-
-class _CommitTurn(enum.Enum):
-    """The result of queueing, for a request that has met a lock."""
-
-    GRANTED = enum.auto()
-    LOST = enum.auto()  # it has to begin again
-    OUTDATED = enum.auto()  # it has given up its turn, because it would conflict
 
 
 class _MustWithdraw(Exception):
@@ -120,12 +97,14 @@ class _MustWithdraw(Exception):
 class CrossShardCommits:
     """Commits requests. It remembers the fence of each home, which saves a round of asking."""
 
-    def __init__(self, gateway: FaceContext) -> None:
-        self._gateway = gateway
-        self._limits = RequestLimits(value_bytes_max=gateway.settings.value_bytes_max)
+    def __init__(self, routing: Routing, scanner: Scanner, jitter: Callable[[], float], value_bytes_max: int) -> None:
+        self._routing = routing
+        self._scanner = scanner
+        self._jitter = jitter
+        self._limits = RequestLimits(value_bytes_max=value_bytes_max)
         self._fences: dict[int, int] = {}  # by group
-        # Only lanes have a limit, so that attempts at a lost shard delay no others.
-        self._attempts = AdmissionQueue(gateway.clock)
+        # Only flows have a limit, so that attempts at a lost shard delay no others.
+        self._attempts = AdmissionQueue(routing.clock)
 
     async def commit(
         self,
@@ -141,11 +120,11 @@ class CrossShardCommits:
         counted the request against the limits of its credential."""
         if lost is not None:
             request.retry_table_id = table_of(lost.shard_id)
-        commit = _Commit(self._gateway, self._fences, request, deadline_ms)
+        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, request, deadline_ms)
         commit.in_doubt = lost is not None
         commit.is_counted = is_counted
         try:
-            self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+            self._routing.admit((request.ctx.tenant_id, request.ctx.principal))
             if not self._can_attempt(request):
                 return await commit.withdraw()
             lost_attempt = None if lost is None else pb.Attempt.FromString(lost.value)
@@ -158,7 +137,7 @@ class CrossShardCommits:
             text = f"the transaction may have committed: {failure.message}"
             raise RequestFailed(Failure(Fate.LOST, KvCode.TIMEOUT, text, shard_id=failure.shard_id)) from error
         finally:
-            commit.release()
+            commit.reservations.release()
 
     def _can_attempt(self, request: CrossShardRequest) -> bool:
         """Validate a request. False: a shared commit is in doubt, and has a value above this gateway's limit. A refusal
@@ -174,46 +153,49 @@ class CrossShardCommits:
 
     async def reserve(self, request: CrossShardRequest, deadline_ms: float) -> CrossShardResponse:
         """Reserve the keys of a request for its ticket, or release them."""
-        self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+        self._routing.admit((request.ctx.tenant_id, request.ctx.principal))
         check_request(request, self._limits)
         if not request.ticket or not any(table.txn.success for table in request.tables):
             raise InvalidArgument("a reservation needs a ticket, and a step that writes")
-        commit = _Commit(self._gateway, self._fences, request, deadline_ms)
+        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, request, deadline_ms)
         try:
             return await commit.reserve()
         finally:
-            commit.release()
+            commit.reservations.release()
 
 
 class _Commit:
     def __init__(
-        self, gateway: FaceContext, fences: dict[int, int], request: CrossShardRequest, deadline_ms: float
+        self,
+        routing: Routing,
+        scanner: Scanner,
+        jitter: Callable[[], float],
+        fences: dict[int, int],
+        request: CrossShardRequest,
+        deadline_ms: float,
     ) -> None:
-        self._gateway = gateway
+        self._routing = routing
+        self._permissions = routing.dispatcher.permissions
+        self._jitter = jitter
         self._fences = fences
         self._request = request
         self._deadline_ms = deadline_ms
         self._request_id = ""  # a request without writes can do no harm twice
         if request.answer or any(table.txn.success for table in request.tables):
-            own_id = f"flotta:{gateway.clock.wall_ms()}:g{self._random().hex()}"
+            own_id = f"flotta:{routing.clock.wall_ms()}:g{self._random().hex()}"
             self._request_id = request.ctx.request_id or own_id
         self._time_ms = 0
         self._home_table_id = request.retry_table_id
         self.in_doubt = False  # an attempt may have committed
-        items = sum(map(item_count, request.tables))
-        self._extra_ms = EXTRA_MS_PER_ITEM * (items + request.ByteSize() // 1024)
-        self._grace_ms = self._extra_ms // 10  # large transactions also stall this gateway, and so its renewals
         self._renewal: asyncio.TimerHandle | None = None
-        self._last_calls: list[PartCall] = []  # of `_ask`
         self.is_counted = False
-        self._has_queued = False
         self._duplicate: Failure | None = None  # set if only a unique index kept the last attempt from being prepared
-        self._ticket = request.ticket
-        self._hold_ms = request.hold_ms
-        self._reserved: Sequence[ShardPart] = ()  # where the ticket may have a reservation that is ours to end
+        self._sender = PartSender(routing, request, deadline_ms)
+        self._breaker = CircuitBreaker(routing.dispatcher, self._sender)
+        self.reservations = Reservations(routing, scanner, self._sender, request, deadline_ms)
 
     def _random(self) -> bytes:
-        return b"".join(int(self._gateway.jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
+        return b"".join(int(self._jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
 
     async def run(self, lost: pb.Attempt | None, attempts: AdmissionQueue, client: str) -> CrossShardResponse:
         has_met_lock = False
@@ -226,32 +208,33 @@ class _Commit:
                 lost = None
             self._check_sharing(parts)
             needs_locks = not needs_no_locks(self._request)
-            if needs_locks and not await self._wait_until_up(parts):
+            if needs_locks and not await self._breaker.wait_until_up(parts):
                 continue
-            turn = await self._take_turn(parts, retries) if has_met_lock else _CommitTurn.GRANTED
-            if turn is _CommitTurn.LOST:
+            queued = await self.reservations.queue_for_retry(parts, retries) if has_met_lock else QueueOutcome.GRANTED
+            if queued is QueueOutcome.LOST:
                 continue
-            self._reserved = parts if self._ticket and turn is _CommitTurn.GRANTED else ()
-            began_ms = self._gateway.clock.monotonic_ms()
-            if turn is _CommitTurn.OUTDATED:
+            self.reservations.adopt(parts if queued is QueueOutcome.GRANTED else ())
+            began_ms = self._routing.clock.monotonic_ms()
+            if queued is QueueOutcome.OUTDATED:
                 verdict = await self._attempt(parts[:1], map_version, is_outdated=True)
             elif needs_locks:
                 async with self._admission(attempts, client, parts):
-                    began_ms = self._gateway.clock.monotonic_ms()
-                    if not self._ticket and not await self._wait_until_up(parts):
+                    began_ms = self._routing.clock.monotonic_ms()
+                    if not self.reservations.ticket and not await self._breaker.wait_until_up(parts):
                         continue
                     verdict = await self._attempt(parts, map_version)
             else:
                 verdict = await self._confirm(parts)
             if verdict.kind != Verdict.STALE:
                 return await self._conclude(verdict, parts)
-            self.release()
+            self.reservations.release()
             self._check_retry(verdict)
             if verdict.is_locked:
                 has_met_lock = True
-                self._take_ticket(attempt_ms=int(self._gateway.clock.monotonic_ms() - began_ms))
+                attempt_ms = int(self._routing.clock.monotonic_ms() - began_ms)
+                self.reservations.take_ticket(self._random(), attempt_ms)
             elif retries or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
-                await self._gateway.scanner.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
+                await self._routing.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
         raise AssertionError("only a verdict or an error ends the retries")
 
     def _check_retry(self, stale: Verdict) -> None:
@@ -264,7 +247,7 @@ class _Commit:
     def _check_sharing(self, parts: Sequence[ShardPart]) -> None:
         if not self._request.shared_shards:
             return
-        if obstacle := sharing_obstacle(self._request, len(parts), self._gateway.scanner.maps.current):
+        if obstacle := sharing_obstacle(self._request, len(parts), self._routing.maps.current):
             raise _MustWithdraw if self._may_have_committed() else PreconditionFailed(obstacle)
 
     def _may_have_committed(self) -> bool:
@@ -298,31 +281,25 @@ class _Commit:
             if verdict.is_held and not self._may_have_committed():  # a commit within one shard is not held
                 raise Unavailable(_CHANGING)
             if retries:
-                await self._gateway.scanner.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
+                await self._routing.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
         raise AssertionError("only a verdict or an error ends the retries")
 
     def _admission(
         self, attempts: AdmissionQueue, client: str, parts: Sequence[ShardPart]
     ) -> AbstractAsyncContextManager[None]:
         """A request that has reserved its keys does not wait again, because others wait for it."""
-        if self._ticket:
+        if self.reservations.ticket:
             return nullcontext()
         groups = frozenset(part.group for part in parts)
-        return attempts.turn(Lane(client, groups, ATTEMPTS_MAX), self._deadline_ms)
+        return attempts.permit(Flow(client, groups, ATTEMPTS_MAX), self._deadline_ms)
 
     async def _conclude(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
         """Respond with a commit or a conflict."""
         if self._request_id:
-            self._reserved = ()  # prepares and decides have ended the reservations
+            self.reservations.disown()  # prepares and decides have ended the reservations
         if verdict.kind == Verdict.CONFLICT:
             await self._raise_duplicate(parts[0])
         return self._response(verdict, parts)
-
-    def _take_ticket(self, attempt_ms: int) -> None:
-        """Reserve the keys from now on, each time for longer. `attempt_ms`: how long the last attempt took."""
-        needed_ms = HOLD_MS_MIN + 2 * attempt_ms
-        self._hold_ms = min(max(needed_ms, 2 * self._hold_ms), HOLD_MS_MAX)
-        self._ticket = int.from_bytes(self._random()) | 1
 
     async def _raise_duplicate(self, home: ShardPart) -> None:
         """A duplicate at a prepare is decided as a conflict, so the home recognises a retry of a committed request. It
@@ -340,105 +317,33 @@ class _Commit:
 
     async def _confirm_queries(self, part: ShardPart) -> bool:
         """Whether the home finds that the queries and compares of a part without steps hold."""
-        attempt = self._new_attempt(part, self._gateway.scanner.maps.current.version)
+        attempt = self._new_attempt(part, self._routing.maps.current.version)
         decide = pb.Decide(attempt=attempt, epoch=part.route.epoch, txn=part.txn, queries=part.queries)
-        (answer,) = await self._ask(DECIDE, [(part, decide)])
+        answer = await self._decide(part, decide)
         return isinstance(answer, Reply) and Verdict.FromString(answer.value).kind == Verdict.COMMITTED
 
     async def reserve(self) -> CrossShardResponse:
         retries = 0
         while True:
             parts, _ = await self._divide()
-            if not self._hold_ms:
-                self._reserved = parts  # `release` ends them
+            if not self._request.hold_ms:
+                self.reservations.adopt(parts)  # `release` ends them
                 break
-            if await self._wait_until_up(parts) and await self._queue(parts, retries):
-                self._reserved = ()  # they are the client's now
+            if await self._breaker.wait_until_up(parts) and await self.reservations.queue(parts, retries):
+                self.reservations.disown()  # they are the client's now
                 break
             retries += 1
         return self._response(Verdict(kind=Verdict.COMMITTED), parts)
 
-    async def _take_turn(self, parts: Sequence[ShardPart], retries: int) -> _CommitTurn:
-        """Requests that queue for one range of an index are outdated once the first of them has committed.
-        They find that out while they wait at the first queried shard."""
-        queried_groups = [part.group for part in parts if part.queries]
-        if len(queried_groups) > 1:
-            first_parts = [part for part in parts if part.group <= min(queried_groups)]
-            turn = await self._queue_unless_outdated(first_parts, retries)
-            if turn is _CommitTurn.OUTDATED:
-                self.release()
-            if turn is not _CommitTurn.GRANTED:
-                return turn
-        return _CommitTurn.GRANTED if await self._queue(parts, retries) else _CommitTurn.LOST
-
-    async def _queue_unless_outdated(self, parts: Sequence[ShardPart], retries: int) -> _CommitTurn:
-        """A crowd that recounted only at its turn would leave the queue one by one."""
-
-        async def queue() -> bool | ServiceError | RequestFailed:
-            try:
-                return await self._queue(parts, retries)
-            except (ServiceError, RequestFailed) as error:
-                return error  # raised below, unless the request is outdated anyway
-
-        queueing = asyncio.create_task(queue())
-        try:
-            pause_ms = FIRST_RECOUNT_MS
-            while not queueing.done():
-                await asyncio.wait([queueing], timeout=pause_ms / 1000)
-                if not queueing.done() and await self._is_outdated(max(pause_ms, self._hold_ms)):
-                    return _CommitTurn.OUTDATED
-                pause_ms *= 2
-        finally:
-            queueing.cancel()
-            await asyncio.wait([queueing])
-        outcome = queueing.result()
-        if isinstance(outcome, Exception):
-            raise outcome
-        if not outcome:
-            return _CommitTurn.LOST
-        if self._has_queued and await self._is_outdated(self._hold_ms):
-            return _CommitTurn.OUTDATED
-        return _CommitTurn.GRANTED
-
-    async def _is_outdated(self, timeout_ms: int) -> bool:
-        until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + timeout_ms)
-        return await has_outdated_query(self._gateway.scanner, self._request, until_ms)
-
-    async def _queue(self, parts: Sequence[ShardPart], retries: int) -> bool:
-        """Reserve the keys of all parts. Returns False, after a backoff, if that has to begin again."""
-        ordered = sorted(parts, key=lambda part: part.group)
-        self._reserved = ()
-        for together in reservation_rounds(self._request, ordered):
-            self._reserved = [*self._reserved, *together]
-            asked = [(part, reserved_txn(self._request, part, self._ticket)) for part in together]
-            answers = await self._ask(RESERVE, asked)
-            for part, answer in zip(together, answers, strict=True):
-                if isinstance(answer, Reply):
-                    self._has_queued |= bool(answer.value)
-                elif not answer.unknown_kind:
-                    self.release()
-                    if not answer.locked and not self._is_gone(part):
-                        raise RequestFailed(not_written(answer))
-                    until_ms = self._deadline_ms - RESERVE_MARGIN_MS
-                    await self._gateway.scanner.pause(retries, until_ms, f"nothing was written: {answer.message}")
-                    return False
-        return True
-
-    def release(self) -> None:
-        parts = self._reserved
-        self._reserved = ()
-        if parts:
-            self._send(parts, Operation(kind=RESERVE, ticket=self._ticket))
-
     async def _divide(self) -> tuple[list[ShardPart], int]:
         """Check the tables, and divide the request by the newest map. Returns the parts and the map's version."""
-        scanner = self._gateway.scanner
+        routing = self._routing
         if not self.is_counted:
             for table in self._request.tables:
-                await scanner.shards(table.name, self._deadline_ms)
+                await routing.shards(table.name, self._deadline_ms)
         pauses = 0
         while True:
-            current = scanner.maps.current
+            current = routing.maps.current
             table_ids = self._check_tables(current)
             if not self.is_counted:
                 self.is_counted = True
@@ -446,37 +351,18 @@ class _Commit:
             try:
                 return divide(self._request, current), current.version
             except NoRoute as lacking:
-                await scanner.pause(pauses, self._deadline_ms, str(lacking))
+                await routing.pause(pauses, self._deadline_ms, str(lacking))
                 pauses += 1
-
-    async def _wait_until_up(self, parts: Sequence[ShardPart]) -> bool:
-        """Wait until no shard is a suspect, or raise at the deadline. Returns False if a shard has left the map, so the
-        request must be divided again. The probe is an abort of no attempt: it needs a quorum, and changes nothing."""
-        while self._has_time():
-            suspects = [part for part in parts if self._gateway.dispatcher.is_suspect(part.group)]
-            if not suspects:
-                return True
-            park_call()
-            answers = await self._ask(FINISH, [(part, ordered_abort(b"")) for part in suspects])
-            for part, answer in zip(suspects, answers, strict=True):
-                if self._is_gone(part):
-                    return False
-                if isinstance(answer, Failure):
-                    raise RequestFailed(not_written(replace(answer, shard_id=part.route.shard_id)))
-        raise Unavailable("the deadline passed before the next attempt could begin")
-
-    def _has_time(self) -> bool:
-        return self._gateway.clock.monotonic_ms() < self._deadline_ms
 
     def _check_tables(self, current: ShardMap) -> list[str]:
         """Return the ids of the tables. Runs before each attempt, so that a refused transaction locks nothing."""
-        caller = self._gateway.permissions.caller()
+        caller = self._permissions.caller()
         table_ids: list[str] = []
         for table in self._request.tables:
             routes = current.table(table.name)
             writes = writes_to(self._request, table)
             if routes is None:
-                raise self._gateway.permissions.missing_table(caller, table.name)
+                raise self._permissions.missing_table(caller, table.name)
             caller.require(Right.WRITE if writes else Right.READ, routes.table_id, table.name)
             check_table(table.name, routes, writes=writes)
             if self._request_id and not table_ids:
@@ -499,13 +385,13 @@ class _Commit:
             Usage(table_id, 1, table.txn.ByteSize() if table.txn.success else 0, item_count(table))
             for table_id, table in zip(table_ids, self._request.tables, strict=True)
         ]
-        self._gateway.permissions.spend_together(amounts, self._gateway.clock.monotonic_ms())
+        self._permissions.spend_together(amounts, self._routing.clock.monotonic_ms())
 
     def _response(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
         routes = {part.table: part.route for part in parts}
         response = CrossShardResponse(status=Status(code=Status.OK), time_ms=self._time_ms)
         response.succeeded = verdict.kind == Verdict.COMMITTED
-        response.queued = self._has_queued
+        response.queued = self.reservations.has_queued
         response.answer = verdict.answer
         for table in self._request.tables:
             route = routes[table.name]
@@ -514,20 +400,20 @@ class _Commit:
 
     async def _confirm(self, parts: Sequence[ShardPart]) -> Verdict:
         """Have each shard compare behind a read barrier, without a log entry."""
-        answers = await self._ask(READ_TXN, [(part, part.txn) for part in parts])
+        answers = await self._sender.ask(READ_TXN, [(part, part.txn) for part in parts])
         for answer in answers:
             if isinstance(answer, Reply) and not CommitResponse.FromString(answer.value).succeeded:
                 return Verdict(kind=Verdict.CONFLICT)
         for part, answer in zip(parts, answers, strict=True):
             if isinstance(answer, Failure):
                 # The request was checked, so its keys are what is wrong: the shard has split.
-                if answer.code is KvCode.INVALID_ARGUMENT or self._is_gone(part):
+                if answer.code is KvCode.INVALID_ARGUMENT or self._sender.is_gone(part):
                     return Verdict(kind=Verdict.STALE)
                 raise RequestFailed(not_written(answer))
         return Verdict(kind=Verdict.COMMITTED)
 
     def _new_attempt(self, home: ShardPart, map_version: int) -> pb.Attempt:
-        attempt_id = self._gateway.clock.wall_ms().to_bytes(8, "big") + self._random()
+        attempt_id = self._routing.clock.wall_ms().to_bytes(8, "big") + self._random()
         fence = self._fences.get(home.group, 0)
         return pb.Attempt(id=attempt_id, home_group=home.group, fence=fence, map_version=map_version)
 
@@ -543,7 +429,7 @@ class _Commit:
             return first
         finish: pb.Finish | None = ordered_abort(attempt_id)  # None: only the home knows how the parts end
         try:
-            self._renew(attempt_id, parts, is_due=self._grace_ms >= RENEW_EVERY_MS)
+            self._renew(attempt_id, parts, is_due=self._sender.grace_ms >= RENEW_EVERY_MS)
             verdicts = await self._prepare(attempt, others)
             if stale := [verdict for verdict in verdicts if verdict.kind == Verdict.STALE]:
                 return max(stale, key=lambda verdict: (verdict.HasField("refusal"), verdict.is_locked))
@@ -566,9 +452,9 @@ class _Commit:
                 answer=self._request.answer,
             )
             try:
-                (answer,) = await self._ask(DECIDE, [(home, decide)], holds_locks=bool(others))
+                answer = await self._decide(home, decide, holds_locks=bool(others))
             finally:  # also if the call is cancelled
-                may_commit = any(call.may_be_logged or call.history.in_doubt for call in self._last_calls)
+                may_commit = any(call.may_be_logged or call.history.in_doubt for call in self._sender.last_calls)
                 if may_commit and self._request_id:  # without writes, a commit and an abort are the same
                     finish = None
             if isinstance(answer, Reply):
@@ -590,8 +476,8 @@ class _Commit:
 
     def _renew(self, attempt_id: bytes, parts: Sequence[ShardPart], is_due: bool = True) -> None:
         """Keep the shards from recovering a running attempt, unless it waits for a suspect."""
-        if is_due and not any(self._gateway.dispatcher.is_suspect(part.group) for part in parts):
-            self._send(parts[1:], Operation(kind=RENEW_PART, value=attempt_id, ttl_ms=self._grace_ms))
+        if is_due and not self._breaker.has_suspect(parts):
+            self._sender.send(parts[1:], Operation(kind=RENEW_PART, value=attempt_id, ttl_ms=self._sender.grace_ms))
         self._renewal = asyncio.get_running_loop().call_later(RENEW_EVERY_MS / 1000, self._renew, attempt_id, parts)
 
     def _abandon(self, attempt: pb.Attempt, home: ShardPart, others: Sequence[ShardPart]) -> None:
@@ -601,7 +487,7 @@ class _Commit:
             if isinstance(answer, Reply):
                 self._finish(others, finish_of(attempt, self._decided(home, answer)))
 
-        self._send([home], operation_of(DECIDE, home, self._query(home, attempt)), answered)
+        self._sender.send([home], operation_of(DECIDE, home, self._query(home, attempt)), answered)
 
     def _query(self, home: ShardPart, attempt: pb.Attempt) -> pb.Decide:
         """A decide without its part, which cannot commit. It gets the verdict recorded under the request id. Only if
@@ -616,7 +502,7 @@ class _Commit:
             (one, pb.Prepare(attempt=attempt, group=one.group, epoch=one.route.epoch, txn=one.txn, queries=one.queries))
             for one in parts
         ]
-        answers = await self._ask(PREPARE, asked, holds_locks=True)
+        answers = await self._sender.ask(PREPARE, asked, holds_locks=True, ticket=self.reservations.ticket)
         verdicts: list[Verdict] = []
         duplicates: list[Failure] = []
         for part, answer in zip(parts, answers, strict=True):
@@ -625,7 +511,7 @@ class _Commit:
             elif is_duplicate(answer):
                 duplicates.append(answer)
                 verdicts.append(Verdict(kind=Verdict.CONFLICT))
-            elif self._is_gone(part) or (answer.code in UNREACHED and self._has_time()):
+            elif self._sender.is_gone(part) or (answer.code in UNREACHED and self._sender.has_time()):
                 verdicts.append(Verdict(kind=Verdict.STALE))
             else:
                 raise RequestFailed(not_written(answer, has_queries=bool(part.queries)))
@@ -638,7 +524,7 @@ class _Commit:
     ) -> Verdict | None:
         """End an attempt without a verdict, whose locks would block the retry until their shards ask the home. Returns
         the verdict if the attempt has committed."""
-        until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + FINISH_MS)
+        until_ms = min(self._deadline_ms, self._routing.clock.monotonic_ms() + FINISH_MS)
         if home.group != attempt.home_group:
             return None
         verdict = await self._decline(home, attempt, until_ms, is_query=is_query)
@@ -652,7 +538,7 @@ class _Commit:
     ) -> Verdict | Failure:
         """Have the home end the attempt, and report its fence. Leaders log a decide without a part as declined."""
         decide = self._query(home, attempt) if is_query else pb.Decide(attempt=attempt, epoch=home.route.epoch)
-        (answer,) = await self._ask(DECIDE, [(home, decide)], until_ms)
+        answer = await self._decide(home, decide, until_ms)
         if isinstance(answer, Failure):
             return answer
         verdict = self._decided(home, answer)
@@ -665,7 +551,7 @@ class _Commit:
             self._fences.clear()
         self._fences[home.group] = verdict.fence
         self._time_ms = reply.time_ms
-        self._gateway.dispatcher.share_fence(home.group, verdict.fence, self._random())
+        self._routing.dispatcher.share_fence(home.group, verdict.fence, self._random())
         return verdict
 
     def _undecided(self, home: ShardPart, failure: Failure, *, writes: bool) -> Verdict:
@@ -674,57 +560,19 @@ class _Commit:
         if failure.locked:
             return Verdict(kind=Verdict.STALE, is_locked=True)
         retryable_codes = NO_LEADER if writes else UNREACHED
-        if self._is_gone(home) or (failure.code in retryable_codes and self._has_time()):
+        if self._sender.is_gone(home) or (failure.code in retryable_codes and self._sender.has_time()):
             return Verdict(kind=Verdict.STALE)
         raise RequestFailed(failure if self.in_doubt else not_written(failure, has_queries=bool(home.queries)))
 
-    def _is_gone(self, part: ShardPart) -> bool:
-        record = self._gateway.scanner.maps.current.shards.get(part.route.shard_id)
-        return record is None or record.detail.group_id != part.group
-
-    async def _ask(
-        self,
-        kind: OperationKind.ValueType,
-        asked: Sequence[tuple[ShardPart, Message]],
-        until_ms: float = 0,
-        *,
-        holds_locks: bool = False,
-    ) -> list[Reply | Failure]:
-        """Send one request to each part, and return the answers."""
-        dispatcher = self._gateway.dispatcher
-        self._last_calls = []
-
-        def make(part: ShardPart, message: Message, done: Callable[[Any], None]) -> PartCall:
-            request = operation_of(kind, part, message)
-            if kind in (PREPARE, RESERVE) or (isinstance(message, pb.Decide) and message.HasField("txn")):
-                request.ticket = self._ticket
-            if kind == RESERVE:
-                request.hold_ms = self._hold_ms
-                request.queries.extend(part.queries)
-            call = PartCall(dispatcher, part, request, self._request.ctx, until_ms or self._deadline_ms, done)
-            call.holds_locks = holds_locks
-            call.extra_ms = self._extra_ms if kind in (PREPARE, DECIDE) else 0
-            self._last_calls.append(call)
-            return call
-
-        answers = await answers_to(dispatcher, [partial(make, *pair) for pair in asked], failures=True)
-        if any(isinstance(message, pb.Decide) and message.request_id for _, message in asked):
+    async def _decide(
+        self, home: ShardPart, decide: pb.Decide, until_ms: float = 0, *, holds_locks: bool = False
+    ) -> Reply | Failure:
+        ticket = self.reservations.ticket if decide.HasField("txn") else 0
+        (answer,) = await self._sender.ask(DECIDE, [(home, decide)], until_ms, holds_locks=holds_locks, ticket=ticket)
+        if decide.request_id:
             # A sealed home answers a retry with STALE, even if the first one has committed.
-            self.in_doubt |= any(call.history.in_doubt for call in self._last_calls)
-        return answers
+            self.in_doubt |= any(call.history.in_doubt for call in self._sender.last_calls)
+        return answer
 
     def _finish(self, parts: Sequence[ShardPart], finish: pb.Finish) -> None:
-        self._send(parts, Operation(kind=FINISH, value=finish.SerializeToString()))
-
-    def _send(
-        self, parts: Sequence[ShardPart], request: Operation, done: Callable[[Any], None] = lambda _: None
-    ) -> None:
-        """Send a request to each part, without waiting. It needs no permission: locks must be released in any case."""
-        dispatcher = self._gateway.dispatcher
-        until_ms = self._gateway.clock.monotonic_ms() + FINISH_MS + self._grace_ms
-        calls = [PartCall(dispatcher, part, deepcopy(request), self._request.ctx, until_ms, done) for part in parts]
-        for call in calls:
-            call.presented = ALL_ALLOWED
-            call.extra_ms = self._grace_ms
-        if calls:
-            dispatcher.submit_to_shards(calls)
+        self._sender.send(parts, Operation(kind=FINISH, value=finish.SerializeToString()))

@@ -1,6 +1,6 @@
-"""A quick test of whether a commit with queries will conflict anyway, so that it need not take its turn in every shard.
+"""A quick test of whether a commit with queries will conflict anyway, so that it need not queue in every shard.
 
-It serves progress only: a wrong answer costs a turn or a run of the function, and the shards check every commit.
+It serves progress only: a wrong answer costs a reservation or a run of the function, and the shards check every commit.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from flotta_proto.flotta.txn_pb2 import CrossShardRequest
 
 from flotta_gateway.core.scans import PagePlan
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.scans.scanner import Scanner
 
 RECOUNTED_MAX: Final = 3  # queries of one request
 

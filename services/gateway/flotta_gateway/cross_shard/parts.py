@@ -190,10 +190,10 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
 
 def reserved_txn(request: CrossShardRequest, part: ShardPart, ticket: int) -> Txn:
     """The keys that a part reserves. Transactions that query and write one table may conflict, but each in
-    other shards. So they also reserve a *turn key*, which makes them writers of their queried ranges in every shard.
+    other shards. So they also reserve a *ticket key*, which makes them writers of their queried ranges in every shard.
     Those with overlapping queries then queue at the first shard, while they hold nothing. Each has its own key, so that
     the others do not queue."""
-    if not _has_turn_key(request, part):
+    if not _has_ticket_key(request, part):
         return part.txn
     txn = Txn(compares=part.txn.compares, success=part.txn.success)
     txn.success.add().delete.key = b"\0%d" % ticket
@@ -201,20 +201,20 @@ def reserved_txn(request: CrossShardRequest, part: ShardPart, ticket: int) -> Tx
 
 
 def reservation_rounds(request: CrossShardRequest, ordered: Sequence[ShardPart]) -> list[list[ShardPart]]:
-    """The parts to reserve together. Each is a round of its own, except that the holder of a turn key has no such
+    """The parts to reserve together. Each is a round of its own, except that the holder of a ticket key has no such
     rival in its table's further shards. One by one, the first reservations would expire before the last is granted."""
     rounds: list[list[ShardPart]] = []
-    for (_, has_turn_key), parts in groupby(ordered, lambda part: (part.table, _has_turn_key(request, part))):
+    for (_, has_ticket_key), parts in groupby(ordered, lambda part: (part.table, _has_ticket_key(request, part))):
         first, *others = parts
         rounds.append([first])
-        if has_turn_key and others:
+        if has_ticket_key and others:
             rounds.append(others)
         else:
             rounds += [[part] for part in others]
     return rounds
 
 
-def _has_turn_key(request: CrossShardRequest, part: ShardPart) -> bool:
+def _has_ticket_key(request: CrossShardRequest, part: ShardPart) -> bool:
     return bool(part.queries) and any(table.name == part.table and table.txn.success for table in request.tables)
 
 

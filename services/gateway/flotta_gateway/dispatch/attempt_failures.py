@@ -12,8 +12,8 @@ from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
 
 from flotta_gateway.dispatch.call import GatewayCall, Maps
-from flotta_gateway.permissions import Permissions
-from flotta_gateway.storage_link import Reason
+from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.storage_link import Reason
 
 OVERLOAD_RETRY_AFTER_MS: Final = 100
 SOURCE: Final = "source"

@@ -17,7 +17,7 @@ from flotta_native import key_hashes
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_runtime.security.credentials import KnownCredential
 
-from flotta_gateway.storage_link import Attempt, StorageLink, Unanswered
+from flotta_gateway.dispatch.storage_link import Attempt, StorageLink, Unanswered
 
 Caller = tuple[str, str]
 """The tenant and the principal that a request names."""

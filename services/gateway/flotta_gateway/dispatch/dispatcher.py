@@ -1,5 +1,5 @@
 """The path of a request through Python: from a face to a storage node, perhaps to further ones, and back with an
-answer. A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`). The native
+answer. A write or transaction on a mirror may go to the mirror's source instead (`dispatch/forwarding.py`). The native
 router does most simple requests without this (`fast_path_requests.py`), and hands over those that it cannot complete.
 
 `submit` takes the requests of a turn and finds their shards in one pass over the map. `Intake` checks each once.
@@ -50,17 +50,17 @@ from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
 
 from flotta_gateway.core import routing
 from flotta_gateway.core.partition import PartitionDetector
+from flotta_gateway.dispatch import forwarding
 from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS, SOURCE, late, no_node, no_reply
 from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, StorageLinks
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.intake import TOO_MANY, Intake
 from flotta_gateway.dispatch.open_calls import OpenCalls
-from flotta_gateway.mirrors import forwarding
-from flotta_gateway.permissions import Permissions
+from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.storage_link import Attempt, Reason, Unanswered
+from flotta_gateway.dispatch.tenant_rates import TenantRates
+from flotta_gateway.dispatch.tracing import CallTracer
 from flotta_gateway.settings import GatewaySettings
-from flotta_gateway.storage_link import Attempt, Reason, Unanswered
-from flotta_gateway.tenant_rates import TenantRates
-from flotta_gateway.tracing import CallTracer
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
 FAST_PATH_KINDS = (GET, PUT, DELETE, SCAN, SCAN_INDEX, SCAN_EXTENDED, TXN, PREPARE, DECIDE, DECIDE_QUERIED)
@@ -271,8 +271,8 @@ class Dispatcher:
         if retryable and not call.is_patient:
             transfer_ms = (call.size >> 16) * 64  # an early retry of a large value would only congest a slow link
             expires_ms = min(expires_ms, now_ms + self._attempt_ms + call.extra_ms + transfer_ms)
-        # A function waits at the node for its turn, and a retried call finds it there. So the node has all the time.
-        until_ms = call.deadline_ms if kind.waits_for_turn else expires_ms
+        # A function waits in a queue at the node, and a retried call finds it there. So the node has all the time.
+        until_ms = call.deadline_ms if kind.waits_at_node else expires_ms
         self._number += 2  # the native router has the odd numbers
         node_request.call = self._number
         node_request.deadline_ms = max(1, int(until_ms - now_ms))

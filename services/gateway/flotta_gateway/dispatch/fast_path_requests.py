@@ -28,7 +28,7 @@ from flotta_runtime.security.credentials import KnownCredential
 from flotta_gateway.core.routing import nearest_replicas
 from flotta_gateway.core.shared_commits import has_unique_index
 from flotta_gateway.dispatch.call import GatewayCall
-from flotta_gateway.permissions import Permissions
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
 
 _Indexes = dict[str, tuple[int, list[tuple[str, int]], bytes]]

@@ -24,9 +24,9 @@ from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_A
 from flotta_gateway.dispatch.call import FROM_CONTEXT, GatewayCall
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.open_calls import OpenCalls
-from flotta_gateway.permissions import Permissions
-from flotta_gateway.tenant_rates import TenantRates
-from flotta_gateway.tracing import CallTracer
+from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.tenant_rates import TenantRates
+from flotta_gateway.dispatch.tracing import CallTracer
 
 TOO_MANY: Final = "too many requests are open on this gateway"
 

@@ -92,7 +92,7 @@ class OpenCalls:
 
     def end_attempt(self, call: GatewayCall) -> bool:
         """The time of the running attempt is up, but not that of the call. Returns whether the attempt was sent."""
-        if KINDS[call.kind].waits_for_turn and call.attempt and call.link and call.link.has_sent(call.attempt):
+        if KINDS[call.kind].waits_at_node and call.attempt and call.link and call.link.has_sent(call.attempt):
             return True  # the node may run the function only now: its answer counts until the next attempt leaves
         self.note_overdue(call)
         return self.give_up_attempt(call)

@@ -17,9 +17,9 @@ from flotta_proto.kvdb.gateway_pb2_grpc import add_KvGatewayServicer_to_server
 
 from flotta_gateway.dispatch.call import GatewayCall, Respond
 from flotta_gateway.dispatch.kv_call import KvCall
-from flotta_gateway.dispatch.native_handlers import NativeHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.face_context import Face, FaceContext
+from flotta_gateway.native_handlers import NativeHandlers, methods_of
 
 _KINDS = (GET, PUT, DELETE)
 _QUIET_PASSES = 8  # grpc.aio takes some passes to hand over a request

@@ -27,12 +27,11 @@ from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.coordinators import CoordinatorChannels
+from flotta_gateway.core.mirror_failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.dispatch.call import Maps
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import rejoins
-from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.mirrored_indexes import method_to_set
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
@@ -50,6 +49,7 @@ from flotta_gateway.mirrors.replication.table_plan import (
     renewal_of,
     replacement_of,
 )
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
 
 COMMAND_TIMEOUT_MS: Final = 30_000
 MAP_LOOK_MS: Final = 50
@@ -112,7 +112,7 @@ class MirrorCommands:
         Armada's rows have no versions, so those of a table that took its rows would repeat."""
         possible = {}
         obstacles = {}
-        if cluster_id != ARMADA:
+        if cluster_id != ARMADA_CLUSTER_ID:
             for source in sources:
                 table = current.table(source.name)
                 if table is None or not table.initialised or not self._is_wanted(source.name):

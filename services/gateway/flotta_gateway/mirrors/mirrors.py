@@ -25,11 +25,10 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.coordinators import CoordinatorChannels
+from flotta_gateway.core.mirror_failures import MirrorFailure, NotReached, SourceLost
 from flotta_gateway.dispatch.call import Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
-from flotta_gateway.mirrors.failures import MirrorFailure, NotReached, SourceLost
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.open_mirrors import (
     closed_unless_known,
@@ -53,7 +52,7 @@ from flotta_gateway.mirrors.replication.table_plan import (
     owner_of,
     unmirrored,
 )
-from flotta_gateway.mirrors.replication.table_sources import TableSource
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, TableSource
 from flotta_gateway.settings import GatewaySettings
 
 ROUND_MS: Final = 5_000
@@ -292,7 +291,7 @@ class Mirrors:
     def _note_other_cluster(self, table: TableMirror, there: SourceTables) -> None:
         """The source was restored into a new cluster, for example. An operator decides whose rows count."""
         mirror = table.mirror
-        source = there.by_name.get(mirror.name) if there.cluster_id != ARMADA else None
+        source = there.by_name.get(mirror.name) if there.cluster_id != ARMADA_CLUSTER_ID else None
         if source is not None and self._has_token:
             source = closed_unless_known(source)
         table.leave()

@@ -36,8 +36,8 @@ from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, MirrorOf
 
 from flotta_gateway.coordinators import CoordinatorChannels
+from flotta_gateway.core.mirror_failures import MovedOn, SourceDoubtful, SourceRefused
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful, SourceRefused
 from flotta_gateway.mirrors.mirror_commands import COMMAND_TIMEOUT_MS
 from flotta_gateway.mirrors.mirrored_indexes import method_to_set, offered_indexes
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext

@@ -1,11 +1,11 @@
 """Backpressure: the queues in which watchers wait for reply memory, or for the key limit of their credential.
 
 A watcher that waits keeps only its position. It leaves the feed, and reads the changes from the shard's history again
-when its turn comes. So waiting takes no memory, and cannot lose or reorder a change.
+when it is served. So waiting takes no memory, and cannot lose or reorder a change.
 
 Invariants:
 - A watcher is in at most one queue for each source. Its other sources continue.
-- The watchers of a credential take turns: no watcher takes keys while another one waits for them.
+- The watchers of a credential are served round-robin: no watcher takes keys while another one waits for them.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_native import Quota
 from flotta_runtime.clock import Clock
 
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.dispatch.reply_memory import SMALL_BYTES, ReplyMemory
-from flotta_gateway.permissions import Permissions
 from flotta_gateway.watches.watcher import Hold, Source, Watcher
 
 TICK_MS: Final = 100
@@ -113,7 +113,7 @@ class Holds:
 
     def _grant_keys(self, budget: Quota, queue: Queue) -> None:
         """Resume the next watchers. Their keys are charged now, so that no other watcher takes them while they read
-        the changes again. A turn has up to a second's worth, because each one costs a request to the shard."""
+        the changes again. A share has up to a second's worth, because each one costs a request to the shard."""
         now_ms = self._clock.monotonic_ms()
         while queue:
             if self.budget_of(next(iter(queue.values()))) is not budget:  # the limit was removed or replaced

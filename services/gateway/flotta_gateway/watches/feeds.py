@@ -35,7 +35,7 @@ from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.shard_calls import PinnedTable, WatchCall
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.hidden_rows import visible_changes
@@ -90,7 +90,7 @@ class Feed(Generic[W]):
         self,
         table: PinnedTable,
         residue: Residue,
-        scanner: Scanner,
+        routing: Routing,
         rate: ChangeRate,
         deliver: Callable[[Feed[W], ChangeBatch, Sequence[Update[W]]], None],
         on_split: Callable[[Feed[W], ShardSplit, Sequence[W]], None],
@@ -100,9 +100,9 @@ class Feed(Generic[W]):
         self.members = 0  # its watchers, also those that have left it for a while
         self.is_failing = False  # a request has failed since the shard's last answer
         self._heard_ms = 0.0  # when the shard last answered, or an idle feed began to ask
-        self._dispatcher = scanner.dispatcher
-        self._maps = scanner.maps
-        self._clock = scanner.clock
+        self._dispatcher = routing.dispatcher
+        self._maps = routing.maps
+        self._clock = routing.clock
         self._rate = rate
         self._deliver = deliver
         self._on_split = on_split

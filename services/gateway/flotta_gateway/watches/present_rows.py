@@ -17,8 +17,9 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_gateway.core.scans import PagePlan, Residue
 from flotta_gateway.dispatch.call import UNNAMED_CALLER
 from flotta_gateway.dispatch.shard_calls import PinnedTable
-from flotta_gateway.scanner import Scanner
-from flotta_gateway.snapshots import SnapshotShards, TableSnapshots
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
+from flotta_gateway.scans.snapshots import SnapshotShards, TableSnapshots
 from flotta_gateway.watches.hidden_rows import visible_bounds
 from flotta_gateway.watches.messages import MESSAGE_BYTES
 
@@ -32,9 +33,10 @@ class PresentRows:
     `next_message` raises Unavailable if the snapshot is lost, such as after that hour, or because a node has started
     again. It raises RequestFailed if a node cannot be reached for `PAGE_MS`."""
 
-    def __init__(self, scanner: Scanner, table: PinnedTable, prefix: bytes) -> None:
+    def __init__(self, routing: Routing, scanner: Scanner, table: PinnedTable, prefix: bytes) -> None:
+        self._routing = routing
         self._scanner = scanner
-        self._snapshots = TableSnapshots(scanner)
+        self._snapshots = TableSnapshots(routing, scanner)
         self._table = table
         start, end = bounds_of(prefix, b"", b"")
         if is_of_namespace(table.name):
@@ -60,7 +62,7 @@ class PresentRows:
         if self._plan is None:
             return b""
         plan = replace(self._plan, rows=rows_max)
-        until_ms = self._scanner.clock.monotonic_ms() + PAGE_MS
+        until_ms = self._routing.clock.monotonic_ms() + PAGE_MS
         async with self._scanner.page(
             plan, Operation(), UNNAMED_CALLER, until_ms, self._table.name, self._source, counts_keys=False
         ) as page:

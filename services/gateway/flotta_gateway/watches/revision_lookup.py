@@ -16,7 +16,7 @@ from flotta_runtime.logging import get_logger
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.dispatch.shard_calls import NO_ROWS, PinnedTable, WatchCall
-from flotta_gateway.scanner import SHARDS_CHANGING, Scanner
+from flotta_gateway.routing import SHARDS_CHANGING, Routing
 
 WAIT_MS: Final = 10_000
 ISOLATED_WAIT_MS: Final = 250  # a replica without a leader would hold the probe, and keep clients from other gateways
@@ -28,8 +28,8 @@ Revisions = dict[Residue, int]
 class RevisionLookup:
     """`spawn` runs a task of the gateway."""
 
-    def __init__(self, scanner: Scanner, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
-        self._scanner = scanner
+    def __init__(self, routing: Routing, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
+        self._routing = routing
         self._spawn = spawn
         self._running: set[PinnedTable] = set()
         self._next: dict[PinnedTable, asyncio.Future[Revisions | str]] = {}
@@ -65,12 +65,12 @@ class RevisionLookup:
             self._running.discard(table)
 
     async def _read(self, table: PinnedTable) -> Revisions:
-        scanner = self._scanner
-        is_isolated = scanner.dispatcher.partition.is_isolated_from(table.table_id)
-        deadline_ms = scanner.clock.monotonic_ms() + (ISOLATED_WAIT_MS if is_isolated else WAIT_MS)
+        routing = self._routing
+        is_isolated = routing.dispatcher.partition.is_isolated_from(table.table_id)
+        deadline_ms = routing.clock.monotonic_ms() + (ISOLATED_WAIT_MS if is_isolated else WAIT_MS)
         pauses = 0
         while True:
-            routes = table.routes_in(scanner.maps.current)
+            routes = table.routes_in(routing.maps.current)
             if routes is None:
                 raise Unavailable(f"table {table.name!r} is being dropped")
             found: Revisions = {}
@@ -78,12 +78,12 @@ class RevisionLookup:
             wanted: list[Residue] | None = [(index, routes.num_shards) for index in range(routes.num_shards)]
             while wanted and asked.isdisjoint(wanted):
                 make = [partial(WatchCall, table, index, deepcopy(_PROBE), deadline_ms) for index, _ in wanted]
-                for _, reply in await answers_to(self._scanner.dispatcher, make):
+                for _, reply in await answers_to(self._routing.dispatcher, make):
                     part = ScanPart.FromString(reply.value)
                     found[part.shard_index, part.shard_count] = part.revision
                 asked.update(wanted)
                 wanted = missing_residues(found)
             if wanted == []:
                 return found
-            await scanner.pause(pauses, deadline_ms, SHARDS_CHANGING)
+            await routing.pause(pauses, deadline_ms, SHARDS_CHANGING)
             pauses += 1

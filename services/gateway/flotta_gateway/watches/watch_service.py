@@ -20,7 +20,8 @@ from flotta_gateway.dispatch.call import Presented
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.dispatch.shard_calls import PinnedTable
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.backpressure import Holds
 from flotta_gateway.watches.delivery import Delivery
@@ -41,14 +42,15 @@ class Watches:
     """All watches of this gateway. `spawn` runs a task of the gateway."""
 
     def __init__(
-        self, scanner: Scanner, watches_max: int, spawn: Callable[[Coroutine[Any, Any, None]], object]
+        self, routing: Routing, scanner: Scanner, watches_max: int, spawn: Callable[[Coroutine[Any, Any, None]], object]
     ) -> None:
+        self.routing = routing
         self.scanner = scanner
-        self.clock = clock = scanner.clock
-        self._permissions = scanner.dispatcher.permissions
+        self.clock = clock = routing.clock
+        self._permissions = routing.dispatcher.permissions
         self._max = watches_max
         self._rate = ChangeRate(clock.monotonic_ms())
-        self._newest = RevisionLookup(scanner, spawn)
+        self._newest = RevisionLookup(routing, spawn)
         self.memory = ReplyMemory(clock)
         self.holds = Holds(self._permissions, self.memory, clock)
         self.delivery = Delivery(self.holds, self.memory, clock)
@@ -77,14 +79,14 @@ class Watches:
                 newest = given = await self._send_present(watcher, deadline_ms)
             else:
                 if after is not None:
-                    positions.check_origin(after, self.scanner.maps.current.cluster_id, watcher.table)
+                    positions.check_origin(after, self.routing.maps.current.cluster_id, watcher.table)
                 newest = await self._newest.of(watcher.table)
                 if given is not None:
                     positions.check_reached(given, newest, follows_splits=request.follows_splits)
             watcher.check()
             revisions = given or newest
             self._follow(watcher, revisions, {index: revision for (index, _), revision in newest.items()})
-            first = position_message(revisions, self.scanner.maps.current.cluster_id, watcher.table.table_id)
+            first = position_message(revisions, self.routing.maps.current.cluster_id, watcher.table.table_id)
             self.delivery.send((watcher,), (first,))
             await watcher.run()
         except HistoryCompacted:
@@ -100,8 +102,8 @@ class Watches:
     async def _opened(self, request: WatchRequest, deadline_ms: float, writer: Writer) -> Watcher:
         """A watcher that follows no feed yet."""
         name = request.table or DEFAULT_TABLE
-        await self.scanner.shards(name, deadline_ms)  # raises an error for a missing table
-        routes = self.scanner.maps.current.table(name)
+        await self.routing.shards(name, deadline_ms)  # raises an error for a missing table
+        routes = self.routing.maps.current.table(name)
         if routes is None:
             raise Unavailable(f"table {name!r} is being dropped")
         table = PinnedTable(name, routes.table_id)
@@ -116,7 +118,7 @@ class Watches:
 
     async def _send_present(self, watcher: Watcher, deadline_ms: float) -> dict[Residue, int]:
         """Send the present rows, as fast as the client and all limits allow. Returns their revisions."""
-        present = PresentRows(self.scanner, watcher.table, watcher.prefix)
+        present = PresentRows(self.routing, self.scanner, watcher.table, watcher.prefix)
         try:
             await present.open(deadline_ms)
             while not present.are_sent:
@@ -168,7 +170,7 @@ class Watches:
         for residue, revision in revisions.items():
             feed = self._feeds.get((table, residue))
             if feed is None:
-                feed = Feed(table, residue, self.scanner, self._rate, deliver, self._split)
+                feed = Feed(table, residue, self.routing, self._rate, deliver, self._split)
                 self._feeds[table, residue] = feed
             feed.members += 1
             feeds[feed] = revision
@@ -219,7 +221,7 @@ class Watches:
         size = len(self._open) // LOOKS + 1
         part, self._unseen = self._unseen[:size], self._unseen[size:]
         now_ms = self.clock.monotonic_ms()
-        current = self.scanner.maps.current
+        current = self.routing.maps.current
         errors: dict[tuple[PinnedTable, Presented], ServiceError | None] = {}
         silent: dict[tuple[tuple[Residue, int], ...], list[Watcher]] = {}
         for watcher in part:

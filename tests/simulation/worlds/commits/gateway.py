@@ -14,17 +14,18 @@ from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests, open_router
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
+from flotta_gateway.dispatch.storage_link import Attempt, Reason, Unanswered
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.indexes import IndexQueriesService
 from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
-from flotta_gateway.permissions import Permissions
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
-from flotta_gateway.storage_link import Attempt, Reason, Unanswered
 from flotta_proto.flotta.indexes_pb2_grpc import IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.storage_pb2 import (
@@ -65,10 +66,13 @@ class CommitGateway:
         self.dispatcher = Dispatcher(
             self, self, world.uncounted, world, world.rng.random, settings, fast_path=fast_path
         )
-        scanner = Scanner(self.dispatcher, self, world, fast_path.router)
+        routing = Routing(self.dispatcher, self, world)
+        scanner = Scanner(routing, fast_path.router)
         limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
         watches = SimpleNamespace(memory=ReplyMemory(world))
-        context = FaceContext(self.dispatcher, None, scanner, world, watches, limits, settings, jitter=world.rng.random)
+        context = FaceContext(
+            self.dispatcher, None, routing, scanner, world, watches, limits, settings, jitter=world.rng.random
+        )
         self._services = {
             KvStub: TableKvHandlers(context),
             TransactionsStub: TransactionHandlers(context),

@@ -30,11 +30,11 @@ from flotta_gateway.faces.flotta.queue_stats import QueueStatisticsService
 from flotta_gateway.faces.flotta.queues import QueueHandlers
 from flotta_gateway.faces.flotta.ranges import RangesService
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
+from flotta_gateway.faces.flotta.sources.service import SourcesService
 from flotta_gateway.faces.flotta.table_sizes import TableSizesService
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
 from flotta_gateway.faces.flotta.watches import SERVICE as WATCHES
 from flotta_gateway.faces.flotta.watches import WatchesService, add_to_server
-from flotta_gateway.mirrors.source.service import SourcesService
 
 
 def face(gateway: FaceContext) -> Face:

@@ -26,7 +26,9 @@ QUERIES_DISABLED: Final = (
 class CrossShardService(CrossShardServicer):
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._commits = CrossShardCommits(gateway)
+        self._commits = CrossShardCommits(
+            gateway.routing, gateway.scanner, gateway.jitter, gateway.settings.value_bytes_max
+        )
 
     async def Commit(self, request: CrossShardRequest, context: Any) -> CrossShardResponse:
         return await self._serve(request, context)

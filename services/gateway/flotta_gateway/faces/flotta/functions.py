@@ -28,11 +28,11 @@ from flotta_proto.flotta.txn_pb2 import CallManyRequest, CallManyResponse, CallR
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
-from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.txns import RequestCall
+from flotta_gateway.native_handlers import TableHandlers, methods_of
 
 
 class FunctionHandlers(TableHandlers):
@@ -143,7 +143,7 @@ class FunctionBatch:
         settings = self._gateway.settings
         if settings.tenant_rate_max or settings.principal_rate_max:
             return [(place,) for place in every]  # together they might never fit into a rate
-        table = self._gateway.scanner.maps.current.table(self._table)
+        table = self._gateway.routing.maps.current.table(self._table)
         if not every or table is None or table.num_shards <= 1:
             return [every] if every else []
         found: dict[int, list[int]] = {}

@@ -26,7 +26,7 @@ from flotta_gateway.dispatch.node_call import status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import CoordinatorProxy, checked
 from flotta_gateway.faces.flotta.scans import page
-from flotta_gateway.snapshots import TableSnapshots
+from flotta_gateway.scans.snapshots import TableSnapshots
 
 
 class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
@@ -44,19 +44,19 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
         ids = {status.index.name: status.index.id for status in (*listed.indexes, *listed.extended_indexes)}
         request.index_id = request.index_id or ids.get(request.name, 0)  # the call below may be retried
         response = await self._ask("Drop", request, context)
-        scanner = self._gateway.scanner
+        routing = self._gateway.routing
         deadline_ms = self._gateway.deadline_ms(context)
         # With an older map, the caller's next query would wait for shards to build the index.
-        while scanner.maps.current.version < response.map_version:
+        while routing.maps.current.version < response.map_version:
             try:
-                await scanner.pause(0, deadline_ms, "the index is dropped, but this gateway still has an older map")
+                await routing.pause(0, deadline_ms, "the index is dropped, but this gateway still has an older map")
             except Unavailable as late:
                 raise Unfinished(late.message) from None
         return response
 
     async def List(self, request: pb.ListIndexesRequest, context: Any) -> pb.ListIndexesResponse:
         table = request.table or DEFAULT_TABLE
-        shard_map = self._gateway.scanner.maps.current
+        shard_map = self._gateway.routing.maps.current
         routes = shard_map.table(table)
         if not request.definitions_only or routes is None or not shard_map.version:
             return await self._list(table, Right.READ, context)
@@ -93,7 +93,7 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
 class IndexQueriesService(IndexQueriesServicer):
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._snapshots = TableSnapshots(gateway.scanner)
+        self._snapshots = TableSnapshots(gateway.routing, gateway.scanner)
 
     async def Query(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
         table = checked(request.table or DEFAULT_TABLE)
@@ -151,23 +151,23 @@ class IndexQueriesService(IndexQueriesServicer):
         try:
             check_context(request.ctx)
             routes = await self._readable_table(table, self._gateway.deadline_ms(context))
-            self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+            self._gateway.routing.admit((request.ctx.tenant_id, request.ctx.principal))
             rows = list(extract(request, routes.table_id))
         except ServiceError as error:
             return pb.ExtractResponse(status=status_after(error))
         return pb.ExtractResponse(status=Status(code=Status.OK), rows=rows)
 
     async def _readable_table(self, table: str, deadline_ms: float) -> TableRoutes:
-        scanner = self._gateway.scanner
-        await scanner.shards(table, deadline_ms)
-        routes = scanner.maps.current.others.get(table, scanner.maps.current)
+        routing = self._gateway.routing
+        await routing.shards(table, deadline_ms)
+        routes = routing.maps.current.others.get(table, routing.maps.current)
         self._gateway.permissions.caller().require(Right.READ, routes.table_id, table)
         return routes
 
     async def _ready_index(self, table: str, name: str, deadline_ms: float) -> IndexDefinition:
         """A query is refused only by a map that is newer than the query."""
         check_index_name(name)
-        scanner = self._gateway.scanner
+        routing = self._gateway.routing
         began_ms = self._gateway.clock.monotonic_ms()
         pauses = 0
         while True:
@@ -176,9 +176,9 @@ class IndexQueriesService(IndexQueriesServicer):
             index = next((index for index in indexes if index.name == name), None)
             if index is not None and index.ready:
                 return index
-            if scanner.maps.asked_ms > began_ms:
+            if routing.maps.asked_ms > began_ms:
                 break
-            await scanner.pause(pauses, deadline_ms, f"no coordinator reported in time whether index {name} is ready")
+            await routing.pause(pauses, deadline_ms, f"no coordinator reported in time whether index {name} is ready")
             pauses += 1
         if index is None:
             raise NotFound(f"{table} has no index {name!r}")

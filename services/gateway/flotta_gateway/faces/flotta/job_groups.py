@@ -16,9 +16,9 @@ from flotta_proto.flotta.storage_pb2 import QUEUE_STATS, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
-from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.faces.flotta.named_tables import checked
+from flotta_gateway.native_handlers import TableHandlers, methods_of
 
 
 class PositionCall(GatewayCall):

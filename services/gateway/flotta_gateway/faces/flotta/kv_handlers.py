@@ -9,11 +9,11 @@ from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 
 from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.kv_call import KvCall
-from flotta_gateway.dispatch.native_handlers import NativeHandlers, TableHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.faces.flotta.batch import Batch
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.scans import page
+from flotta_gateway.native_handlers import NativeHandlers, TableHandlers, methods_of
 
 _SINGLE: Final = ((GET, "get"), (PUT, "put"), (DELETE, "delete"))
 

@@ -53,7 +53,7 @@ class QueueStatisticsService(QueueStatisticsServicer):
         if request.queue and (fault := queue_name_fault(request.queue)):
             raise InvalidArgument(f"queue {fault}")
         check_size("page_token", len(request.page_token), KEY_BYTES_MAX + 1)
-        self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+        self._gateway.routing.admit((request.ctx.tenant_id, request.ctx.principal))
         if request.queue:
             asked = ListQueuesRequest(queue=request.queue, count_max=request.count_max, time_only=request.time_only)
             return await self._ask_about_queue(table, asked, deadline_ms)
@@ -86,12 +86,12 @@ class QueueStatisticsService(QueueStatisticsServicer):
         return ListQueuesResponse(queues=page.queues, time_ms=page.time_ms, level=page.level, is_mirror=page.is_mirror)
 
     async def _ask_shards(self, table: str, asked: ListQueuesRequest, deadline_ms: float) -> list[ListQueuesResponse]:
-        scanner = self._gateway.scanner
+        routing = self._gateway.routing
         operation = partial(Operation, kind=QUEUE_STATS, value=asked.SerializeToString())
         pauses = 0
         while True:
             pages: dict[Residue, ListQueuesResponse] = {}
-            count = await scanner.shards(table, deadline_ms)
+            count = await routing.shards(table, deadline_ms)
             missing: list[Residue] | None = [(index, count) for index in range(count)]
             tried = set[Residue]()
             while missing and tried.isdisjoint(missing):  # the children of a shard that has split are asked next
@@ -102,7 +102,7 @@ class QueueStatisticsService(QueueStatisticsServicer):
                 missing = missing_residues(pages)
             if missing == []:
                 return list(pages.values())
-            await scanner.pause(pauses, deadline_ms, f"the shards of {table} are being split or merged")
+            await routing.pause(pauses, deadline_ms, f"the shards of {table} are being split or merged")
             pauses += 1
 
 

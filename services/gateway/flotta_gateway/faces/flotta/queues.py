@@ -22,12 +22,12 @@ from flotta_runtime.security.credentials import ALL_ALLOWED
 from google.protobuf.message import Message
 
 from flotta_gateway.dispatch.call import Respond
-from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.txns import RequestCall
+from flotta_gateway.native_handlers import TableHandlers, methods_of
 
 REQUESTS_PER_TAKE: Final = 4  # takes may use only this fraction of the open requests, because they wait for long
 CANCEL_MS: Final = 2_000

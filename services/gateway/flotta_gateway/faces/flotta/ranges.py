@@ -39,12 +39,12 @@ class RangesService(RangesServicer):
             check_size(name, len(key), KEY_BYTES_MAX)
         if not request.start and not request.end and not request.everything:
             raise InvalidArgument("start and end are empty: set everything to delete all keys")
-        self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+        self._gateway.routing.admit((request.ctx.tenant_id, request.ctx.principal))
         # An empty range on a mirror still goes to the source: clients wait for the mirror to catch up that way.
-        routes = self._gateway.scanner.maps.current.table(table)
+        routes = self._gateway.routing.maps.current.table(table)
         waits_for_source = request.start == request.end and routes is not None and routes.is_mirror
         if request.end and request.start >= request.end and not waits_for_source:
             return False
         template = Operation(scan=ScanRange(start=request.start, end=request.end))
         add_trace(template, request.ctx)
-        return (await clear(self._gateway, table, template, deadline_ms)).changing
+        return (await clear(self._gateway.routing, table, template, deadline_ms)).changing

@@ -28,7 +28,7 @@ from flotta_gateway.core.routing import make_strong
 from flotta_gateway.core.scans import PagePlan
 from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.scanner import ScanPage, ScanSource
+from flotta_gateway.scans.scanner import ScanPage, ScanSource
 from flotta_gateway.settings import GatewaySettings
 
 ROWS_DEFAULT: Final = 1_000

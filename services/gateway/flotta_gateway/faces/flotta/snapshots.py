@@ -29,7 +29,7 @@ from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.scans import page
-from flotta_gateway.strict_snapshots import StrictShards, StrictSnapshots
+from flotta_gateway.scans.strict_snapshots import StrictShards, StrictSnapshots
 
 TABLES_MAX: Final = 64
 
@@ -37,7 +37,7 @@ TABLES_MAX: Final = 64
 class SnapshotsService(SnapshotsServicer):
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._snapshots = StrictSnapshots(gateway.scanner)
+        self._snapshots = StrictSnapshots(gateway.routing, gateway.scanner)
 
     async def Open(self, request: OpenRequest, context: Any) -> OpenResponse:
         table = checked(request.table or DEFAULT_TABLE)
@@ -57,8 +57,8 @@ class SnapshotsService(SnapshotsServicer):
             tables = [checked(name or DEFAULT_TABLE) for name in request.tables]
             shard_count = 0
             for name in tables:  # before any table is paused
-                shard_count += await gateway.scanner.shards(name, deadline_ms)
-                if (routes := gateway.scanner.maps.current.table(name)) is not None:
+                shard_count += await gateway.routing.shards(name, deadline_ms)
+                if (routes := gateway.routing.maps.current.table(name)) is not None:
                     gateway.dispatcher.permissions.check_reader(PRESENTED.get(), routes.table_id, name)
             if request.strict:
                 snapshots = await self._snapshots.open_strict(tables, shard_count, request.retries)

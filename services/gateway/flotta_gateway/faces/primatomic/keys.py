@@ -47,7 +47,7 @@ class KeyValueService(KeyValueServiceServicer):
         async with namespace_table(gateway, context, request.namespace):
             owner = gateway.permissions.caller().name
             table = table_of_namespace(request.namespace)
-            is_new = gateway.scanner.maps.current.table(table) is None
+            is_new = gateway.routing.maps.current.table(table) is None
             if is_new and gateway.settings.mirror_source and gateway.settings.mirrors_table(table):
                 raise PreconditionFailed(CREATE_AT_SOURCE.format(request.namespace))
         order = Order(name=request.namespace, owner="" if owner == ANONYMOUS else owner)

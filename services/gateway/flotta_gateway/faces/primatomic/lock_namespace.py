@@ -64,5 +64,5 @@ async def _create(gateway: FaceContext, deadline_ms: float) -> str:
 
 
 def _table_id(gateway: FaceContext) -> str:
-    table = gateway.scanner.maps.current.table(TABLE)
+    table = gateway.routing.maps.current.table(TABLE)
     return "" if table is None else table.table_id

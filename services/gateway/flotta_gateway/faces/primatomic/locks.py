@@ -56,7 +56,7 @@ class LockBrokers:
 
     def get(self, table: str) -> LockBroker:
         """Raises PreconditionFailed for a mirror, whose locks are at its source."""
-        known = self._gateway.scanner.maps.current.table(table)
+        known = self._gateway.routing.maps.current.table(table)
         if known is not None and known.is_mirror:
             self._gateway.permissions.caller().require(Right.WRITE, known.table_id, table)
             raise PreconditionFailed(OF_SOURCE)

@@ -64,7 +64,7 @@ async def namespace_table(gateway: FaceContext, context: Any, namespace: str) ->
 
 def _foreign(gateway: FaceContext, namespace: str) -> errors.PermissionDenied:
     """The error for a client without permission. Only clients who may read the namespace learn that it exists."""
-    table = gateway.scanner.maps.current.table(table_of_namespace(namespace))
+    table = gateway.routing.maps.current.table(table_of_namespace(namespace))
     try:
         if table is not None and gateway.permissions.may(Right.READ, table.table_id):
             return errors.PermissionDenied(f"this credential may only read namespace {namespace[:200]!r}")

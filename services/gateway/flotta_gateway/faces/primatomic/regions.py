@@ -192,7 +192,7 @@ class MemoryService(MemoryServiceServicer):
             for key, _ in await self._rows.list(table, namespace_rows.FREED_BOUNDS, deadline_ms, keys_only=True):
                 region_id = namespace_rows.freed_region_id(key)
                 pieces = ScanRange(start=piece_key(region_id, 0), end=piece_key(region_id + 1, 0))
-                if not (await clear(self._gateway, table, Operation(scan=pieces), deadline_ms)).changing:
+                if not (await clear(self._gateway.routing, table, Operation(scan=pieces), deadline_ms)).changing:
                     await self._rows.commit(table, key, Txn(success=[Step(delete=DeleteStep(key=key))]), deadline_ms)
 
     # --- bytes

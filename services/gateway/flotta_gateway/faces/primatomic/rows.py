@@ -18,7 +18,7 @@ from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import RequestCalls, reply_to, response_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.namespace_access import check
-from flotta_gateway.snapshots import TableSnapshots
+from flotta_gateway.scans.snapshots import TableSnapshots
 
 PAGE_ROWS: Final = 1 << 16
 PAGE_BYTES: Final = 4 << 20
@@ -35,7 +35,7 @@ class NamespaceRows:
 
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._snapshots = TableSnapshots(gateway.scanner)
+        self._snapshots = TableSnapshots(gateway.routing, gateway.scanner)
 
     async def get(self, table: str, key: bytes, deadline_ms: float) -> kv.KeyValue | None:
         """The newest row with this key."""
@@ -52,7 +52,7 @@ class NamespaceRows:
         """The row that a conditional write needs. None if it is missing, or has another value than `expected`. No write
         follows then, so on a mirror the source must confirm that the row is current."""
         while True:
-            routes = self._gateway.scanner.maps.current.table(table)
+            routes = self._gateway.routing.maps.current.table(table)
             may_be_stale = routes is None or routes.is_mirror
             row = await self.get(table, key, deadline_ms)
             if row is not None and expected in (None, row.value):

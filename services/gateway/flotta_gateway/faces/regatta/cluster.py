@@ -37,7 +37,7 @@ class RegattaClusterService(ClusterServicer):
         members = [
             pb.Member(id=_id(url), name=url.rpartition("/")[2], peerURLs=[url], clientURLs=[url]) for url in urls
         ]
-        return pb.MemberListResponse(cluster=self._gateway.scanner.maps.current.cluster_id, members=members)
+        return pb.MemberListResponse(cluster=self._gateway.routing.maps.current.cluster_id, members=members)
 
     async def Status(self, request: pb.StatusRequest, context: Any) -> pb.StatusResponse:
         """The state of the tables that these clients see (`table_access.py`) and that the caller may read, each by its
@@ -45,7 +45,7 @@ class RegattaClusterService(ClusterServicer):
         that the backup fails for it."""
         permissions = self._gateway.permissions
         permissions.caller().require_cluster(Right.READ)
-        current = self._gateway.scanner.maps.current
+        current = self._gateway.routing.maps.current
         now_ms = self._gateway.clock.monotonic_ms()
         deadline_ms = min(self._gateway.deadline_ms(context), now_ms + self._gateway.settings.deadline_default_ms)
         shown = {

@@ -86,7 +86,7 @@ class MaintenanceService(MaintenanceServicer):
         if not request.table and not request.reset_all:
             raise InvalidArgument("table must be set")
         name = request.table.decode("utf-8", "replace")
-        tables = self._gateway.scanner.maps.current.others
+        tables = self._gateway.routing.maps.current.others
         names = [name for name in tables if self._access.is_shown(name)] if request.reset_all else [name]
         chosen = [(one, tables[one].table_id) for one in sorted(names) if one in tables and self._access.is_mirror(one)]
         if not chosen and not request.reset_all:

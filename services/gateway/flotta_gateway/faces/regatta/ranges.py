@@ -28,8 +28,8 @@ from flotta_gateway.faces.regatta.armada_errors import armada_errors, from_failu
 from flotta_gateway.faces.regatta.checks import bounds
 from flotta_gateway.faces.regatta.chunks import RangeChunk
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.scanner import ScanPage
-from flotta_gateway.snapshots import TableSnapshots
+from flotta_gateway.scans.scanner import ScanPage
+from flotta_gateway.scans.snapshots import TableSnapshots
 
 PAGE_ROWS: Final = 1 << 16
 PAGE_BYTES: Final = 5 << 20  # more than fits into a response
@@ -54,7 +54,7 @@ class RangeReader:
     def __init__(self, gateway: FaceContext, access: TableAccess) -> None:
         self._gateway = gateway
         self._access = access
-        self._snapshots = TableSnapshots(gateway.scanner)
+        self._snapshots = TableSnapshots(gateway.routing, gateway.scanner)
 
     async def responses(self, query: RangeQuery) -> AsyncGenerator[RangeResponse, None]:
         """At least one response. All but the last one say that there is more. The last one says so if the range has

@@ -24,7 +24,7 @@ from flotta_gateway.dispatch.call import UNNAMED_CALLER, Presented
 from flotta_gateway.dispatch.node_call import NodeCall, answers_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import NO_TABLE, Busy, armada_errors
-from flotta_gateway.scanner import ScanPage, ScanSource
+from flotta_gateway.scans.scanner import ScanPage, ScanSource
 
 T = TypeVar("T")
 
@@ -44,20 +44,20 @@ class TableAccess:
         if not self.gateway.settings.mirror_source:
             return False
         name = table if isinstance(table, str) else table.decode("utf-8", "replace")
-        known = self.gateway.scanner.maps.current.table(name)
+        known = self.gateway.routing.maps.current.table(name)
         if known is None:
             return self.gateway.settings.mirrors_all
         return known.is_mirror and self.gateway.permissions.may(Right.READ, known.table_id)
 
     async def table_of(self, request: Any, context: Any) -> tuple[str, float]:
         """The name of the table in a request, and the deadline. Raises NotFound for a table that no client of Armada
-        sees, and otherwise as `Scanner.shards` does. The client's permissions are checked later."""
+        sees, and otherwise as `Routing.shards` does. The client's permissions are checked later."""
         name = request.table.decode("utf-8", "replace")
         deadline_ms = self.gateway.deadline_ms(context)
         if not self.is_shown(name) or "\ufffd" in name:
             raise NotFound(NO_TABLE)
         with armada_errors():
-            await self.gateway.scanner.shards(name, deadline_ms)
+            await self.gateway.routing.shards(name, deadline_ms)
         return name, deadline_ms
 
     async def failures(
@@ -107,7 +107,7 @@ class TableAccess:
     def header(self, table: str, revision: int = 0) -> ResponseHeader:
         """The header of an answer about a table. `revision` is that of a write. Term and leader are those that the map
         has for the table's first shard."""
-        current = self.gateway.scanner.maps.current
+        current = self.gateway.routing.maps.current
         header = ResponseHeader()
         routes = current.table(table)
         if routes is not None:

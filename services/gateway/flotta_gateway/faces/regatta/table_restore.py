@@ -136,7 +136,7 @@ class TableRestore:
         """The greatest revision of the table; 0 if it does not exist."""
         with armada_errors():
             try:
-                shards = await self._gateway.scanner.shards(name, deadline_ms)
+                shards = await self._gateway.routing.shards(name, deadline_ms)
             except NoTable:
                 return 0
             make: list[Callable[[Callable[[Any], None]], ShardCall]] = []

@@ -121,7 +121,7 @@ class TableWriter:
             return 0
         template = Operation(scan=ScanRange(start=delete.key, end=delete.range_end))
         with armada_errors():
-            cleared = await clear(self._gateway, table, template, deadline_ms)
+            cleared = await clear(self._gateway.routing, table, template, deadline_ms)
         return 0 if cleared.changing else cleared.revision
 
     async def _delete_in_chunks(
@@ -133,7 +133,7 @@ class TableWriter:
             # The source may have newer rows. A deletion of nothing is answered once they are here.
             nothing = Operation(scan=ScanRange(start=ZERO, end=ZERO))
             with armada_errors():
-                await clear(self._gateway, table, nothing, deadline_ms)
+                await clear(self._gateway.routing, table, nothing, deadline_ms)
         revision = 0
         results: list[flotta.StepResult] = []
         # If the client wants the deleted rows, they must fit into the answer of the transaction.
@@ -153,7 +153,7 @@ class TableWriter:
             plan = plan.rest(page.rest)
 
     def _by_shard(self, table: str, keys: Iterable[bytes]) -> Iterable[list[bytes]]:
-        routes = self._gateway.scanner.maps.current.table(table)
+        routes = self._gateway.routing.maps.current.table(table)
         found: dict[str, list[bytes]] = {}
         for key in keys:
             route = routes.route_of(key) if routes is not None else None

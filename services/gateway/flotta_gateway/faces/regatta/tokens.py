@@ -16,7 +16,7 @@ from flotta_cluster.permissions import ALL_TABLES, CLUSTER, Right
 from flotta_runtime.security.credentials import PRESENTED, KnownCredential, authorization_of
 from pydantic import SecretStr
 
-from flotta_gateway.permissions import Permissions
+from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
 
 SERVICES: Final = {

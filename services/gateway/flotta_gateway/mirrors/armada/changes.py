@@ -16,7 +16,7 @@ from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 from flotta_proto.regatta.mvcc_pb2 import Command, RequestOp
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand
 
-from flotta_gateway.mirrors.failures import SourceHistoryGone
+from flotta_gateway.core.mirror_failures import SourceHistoryGone
 from flotta_gateway.mirrors.replication.steps import Bounds
 
 NO_END: Final = b"\0"  # as the end of a range

@@ -29,8 +29,8 @@ from flotta_proto.regatta.replication_pb2_grpc import LogStub, MetadataStub, Sna
 from flotta_runtime.armada_rows import ArmadaRow
 from flotta_runtime.rpc.server import Channel, Channels, Dial
 
+from flotta_gateway.core.mirror_failures import MirrorFailure, SourceHistoryGone, SourceLost, SourceRefused
 from flotta_gateway.mirrors.armada.changes import NO_END
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceHistoryGone, SourceLost, SourceRefused
 from flotta_gateway.mirrors.replication.steps import Bounds
 
 T = TypeVar("T")

@@ -15,8 +15,8 @@ from weakref import WeakKeyDictionary
 
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand, ReplicateCommandsResponse
 
+from flotta_gateway.core.mirror_failures import SourceHistoryGone
 from flotta_gateway.mirrors.armada.client import ArmadaClient
-from flotta_gateway.mirrors.failures import SourceHistoryGone
 
 FETCH_BYTES: Final = 4 << 20  # the leader sends as much at a time
 PART_BYTES: Final = 1 << 20

@@ -13,11 +13,11 @@ from flotta_proto.flotta.watch_pb2 import Change, Row
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand
 from flotta_runtime.clock import Clock
 
+from flotta_gateway.core.mirror_failures import MirrorFailure, SourceDoubtful, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.armada.changes import ArmadaChange
 from flotta_gateway.mirrors.armada.client import ArmadaClient, LeaderBehind
 from flotta_gateway.mirrors.armada.log import ArmadaLog, Spool
 from flotta_gateway.mirrors.armada.snapshot import snapshot_pages
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.replication.source_shard import CHANGES_BYTES, TRANSFER_MS
 from flotta_gateway.mirrors.replication.steps import CopiedPage
 
@@ -36,7 +36,7 @@ class ArmadaShard:
     """Has the methods of `SourceShard`, which fail in the same ways, or with SourceDoubtful if the table went back.
 
     Armada soon forgets its log, and never resumes a copy that was cut off. So the entries that the shard here may
-    still need are kept until the next turn begins, also while that shard takes no steps.
+    still need are kept until the next round begins, also while that shard takes no steps.
     """
 
     num_shards = 1
@@ -47,7 +47,7 @@ class ArmadaShard:
         self._table = table
         self._clock = clock
         self._log = ArmadaLog(client, table, spool)
-        self._reached = 0  # where the newest turn began; the shard here has come to the one before it, at least
+        self._reached = 0  # where the newest round began; the shard here has come to the one before it, at least
         self._group_id = 0  # of the table that is followed; 0: unknown
         self._keeper: asyncio.Task[None] | None = None
         self._unasked = asyncio.Event()  # no caller waits for the next entries
@@ -72,7 +72,7 @@ class ArmadaShard:
         elif at_once and self._recent and after < (end := self._recent[-1][1].revision):
             entries = [entry for entry in entries if entry.leader_index <= end]  # a page never has older rows
         elif at_once:
-            self._turn(after)  # all rows are here, as in `_next`
+            self._begin_round(after)  # all rows are here, as in `_next`
         changes, upto = await self._changes_of(entries) if entries else ([], after)
         await self._check_group()
         return ShardChanges(shard_count=1, changes=changes, upto=upto)
@@ -126,7 +126,7 @@ class ArmadaShard:
         """Continue the snapshot, or ask for another one. Armada sends all rows then, and those before `start` are
         skipped. Raises SourceHistoryGone if Armada cannot report what has changed in these after a revision."""
         if start and self._pages is not None and self._recent and self._recent[-1][1].end == start:
-            self._turn(after)
+            self._begin_round(after)
         else:
             self._end_copy()
             index = await self.revision()
@@ -148,8 +148,8 @@ class ArmadaShard:
         self._coming = None
         self._recent = []
 
-    def _turn(self, after: int) -> None:
-        """The shard here has this revision once the previous turn has landed."""
+    def _begin_round(self, after: int) -> None:
+        """The shard here has this revision once the previous round has landed."""
         self._log.forget(min(after, self._reached or after))
         self._reached = after
 
@@ -173,7 +173,7 @@ class ArmadaShard:
     async def _next(self, after: int, wait_ms: int) -> Sequence[ReplicateCommand]:
         """The next entries as soon as there are any; none after `wait_ms`. All rows are here."""
         self._end_copy()
-        self._turn(after)
+        self._begin_round(after)
         self._keep()
         until_ms = self._clock.monotonic_ms() + wait_ms
         polls = 0

@@ -15,9 +15,9 @@ from typing import Final
 from flotta_proto.flotta.watch_pb2 import Row
 from flotta_runtime.armada_rows import UnfitKey, Unpacker
 
+from flotta_gateway.core.mirror_failures import MirrorFailure, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.armada.changes import armada_row
 from flotta_gateway.mirrors.armada.client import ArmadaClient
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.replication.source_shard import PAGE_BYTES, PAGE_ROWS
 from flotta_gateway.mirrors.replication.steps import CopiedPage
 

@@ -22,13 +22,13 @@ from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
 
+from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.log import Spool
 from flotta_gateway.mirrors.armada.shard import ArmadaShard
-from flotta_gateway.mirrors.failures import SourceLost
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
 
-CLUSTER: Final = "armada"
 QUIET_MS: Final = 1_000
 _WRITE_THERE: Final = (
     "the table still mirrors Armada and is read-only here: write to Armada until `flotta mirror promote` has finished"
@@ -67,7 +67,7 @@ class ArmadaSource:
             for table_id, name in self._names.items()
             if name not in self.unfit
         ]
-        return DescribeResponse(cluster_id=CLUSTER, tables=tables)
+        return DescribeResponse(cluster_id=ARMADA_CLUSTER_ID, tables=tables)
 
     async def ask(
         self, _cluster_id: str, _table_id: str, _shard_index: int, _request: Operation, _deadline_ms: float

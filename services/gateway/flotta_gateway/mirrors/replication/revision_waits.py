@@ -10,7 +10,7 @@ import asyncio
 
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.mirrors.failures import NotReached
+from flotta_gateway.core.mirror_failures import NotReached
 from flotta_gateway.mirrors.replication.local_shard import Landed
 
 Wanted = tuple[int, bytes | None]

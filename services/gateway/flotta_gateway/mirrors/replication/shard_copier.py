@@ -26,10 +26,7 @@ from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
-from flotta_gateway.core.scans import Residue
-from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.failures import (
+from flotta_gateway.core.mirror_failures import (
     MirrorFailure,
     MovedOn,
     SourceChanging,
@@ -38,6 +35,9 @@ from flotta_gateway.mirrors.failures import (
     SourceLost,
     SourceRefused,
 )
+from flotta_gateway.core.scans import Residue
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.replication.idle_waits import WAIT_MS, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
@@ -62,7 +62,7 @@ from flotta_gateway.mirrors.replication.steps import fold
 from flotta_gateway.mirrors.replication.table_sources import TableSource
 
 COPIED_AT_ONCE: Final = 8  # shards by one gateway; its others wait, so that the source need not remember their changes
-CHANGES_BYTES_MAX: Final = 8 << 20  # that one turn keeps in memory, give or take an answer
+CHANGES_BYTES_MAX: Final = 8 << 20  # that one round keeps in memory, give or take an answer
 CHECK_AFTER_MS: Final = 2_000  # in a shorter silence, the source's disks cannot have been replaced
 SHORT_MS: Final = 100  # a source that answers sooner without changes is asked again only after this time
 FAST_EVERY_MS: Final = 40
@@ -84,13 +84,13 @@ class MirrorContext:
     jitter: Callable[[], float]
     spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]]
     rate: ChangeRate  # counts the changes of all mirrors
-    turns: SourceThrottle
+    throttle: SourceThrottle
     waits: IdleWaits = field(default_factory=IdleWaits)
     copying: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
     importing: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
 
 
-class _MirrorTurn(NamedTuple):
+class _CopyRound(NamedTuple):
     """`rows`: how many were copied. `is_last`: the source seemed to have no further changes."""
 
     steps: Sequence[Step]
@@ -202,7 +202,7 @@ class ShardCopier:
                 return
             except (MirrorFailure, RequestFailed, ServiceError) as failure:
                 if isinstance(failure, SourceLost):
-                    self._parts.turns.lost()
+                    self._parts.throttle.lost()
                 self.has_other_keys = isinstance(failure, SourceChanging)
                 self._failed(str(failure))
             except Exception as error:  # without another attempt, the mirror would stall forever
@@ -210,7 +210,7 @@ class ShardCopier:
                 self._failed("this gateway failed to follow the source: see its log")
             pauses = pauses + 1 if self.at == before else 0
             await asyncio.sleep(pause_ms(pauses, self._parts.jitter()) / 1000)
-            await self._parts.turns.wait()
+            await self._parts.throttle.wait()
 
     def _failed(self, problem: str) -> None:
         now_ms = self._clock.monotonic_ms()
@@ -220,7 +220,7 @@ class ShardCopier:
         self._behind_ms = self._behind_ms or max(self._heard_ms, now_ms - WAIT_MS)  # it was there for most of the wait
 
     async def _continue(self) -> None:
-        async with self._parts.turns.here:
+        async with self._parts.throttle.here:
             landed = await self._local.progress()
         self._reached.land(landed)
         at = landed.progress
@@ -237,10 +237,10 @@ class ShardCopier:
         if at.key:
             self.rows = max(self.rows, 1)  # another gateway has copied some
         try:
-            async with self._parts.turns.there:
+            async with self._parts.throttle.there:
                 self._newest = await check_source(self._source, at)
                 log = await self._terms()
-            self._parts.turns.answered()
+            self._parts.throttle.answered()
             if has_branched(at, self._keys, log):
                 await self._prove(at)
             elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
@@ -272,45 +272,45 @@ class ShardCopier:
         return log
 
     async def _work(self, at: Progress, *, is_copying: bool) -> Progress:
-        """Take turns: until all rows are copied, or for ever. Returns where the shard is then."""
-        coming = self._begin_turn(at)
+        """Run rounds until all rows are copied, or for ever. Returns where the shard is then."""
+        coming = self._begin_round(at)
         try:
             while True:
-                turn = await coming
-                after = turn.steps[-1].after if turn.steps else at
+                copy_round = await coming
+                after = copy_round.steps[-1].after if copy_round.steps else at
                 is_end = is_copying and after.whole
                 if not is_end:
-                    coming = self._begin_turn(after)
-                await self._land(turn)
+                    coming = self._begin_round(after)
+                await self._land(copy_round)
                 at = after
                 if is_end:
                     return at
         finally:
             coming.cancel()
 
-    def _begin_turn(self, at: Progress) -> asyncio.Task[_MirrorTurn]:
-        turn = asyncio.create_task(self._follow(at) if at.whole else self._copy_page(at))
-        turn.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # it may never be awaited
-        return turn
+    def _begin_round(self, at: Progress) -> asyncio.Task[_CopyRound]:
+        copy_round = asyncio.create_task(self._follow(at) if at.whole else self._copy_page(at))
+        copy_round.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # it may never be awaited
+        return copy_round
 
-    async def _land(self, turn: _MirrorTurn) -> None:
-        if turn.steps or not turn.is_last:
+    async def _land(self, copy_round: _CopyRound) -> None:
+        if copy_round.steps or not copy_round.is_last:
             self._behind_ms = self._behind_ms or self._clock.monotonic_ms()
-        for step in turn.steps:
+        for step in copy_round.steps:
             step.num_shards = self._source.num_shards
             landed = await self._local.take(step)
             self._reached.land(landed)
             if landed.progress != step.after:
                 raise MovedOn("another gateway has moved the shard")
             self.at = landed.progress
-        self.rows += turn.rows
+        self.rows += copy_round.rows
         self._problem = ""
         self.has_other_keys = False
-        if turn.is_last and self.at.whole:
+        if copy_round.is_last and self.at.whole:
             self._behind_ms = 0
             self._was_current = True
 
-    async def _follow(self, at: Progress) -> _MirrorTurn:
+    async def _follow(self, at: Progress) -> _CopyRound:
         """Wait for the next changes."""
         now_ms = self._clock.monotonic_ms()
         if self._terms_due_ms is not None and now_ms >= self._terms_due_ms:
@@ -341,7 +341,7 @@ class ShardCopier:
             self._newest = await self._source.revision(may_have_split=True)
         seen_ms = await observe_revision(self._source, self._keys, at, found.upto)
         self._newest, self._split = max(self._newest, found.upto), split
-        return _MirrorTurn(fold(at, found.changes, found.upto, mark=self._mark(), seen_ms=seen_ms), is_last=is_last)
+        return _CopyRound(fold(at, found.changes, found.upto, mark=self._mark(), seen_ms=seen_ms), is_last=is_last)
 
     async def _wait(self, revision: int) -> ShardChanges:
         if not self._has_caught_up:  # the time of a wait may be too short for a large change
@@ -356,8 +356,8 @@ class ShardCopier:
                 self._parts.waits.shorten(now_ms)
             raise
 
-    async def _copy_page(self, at: Progress) -> _MirrorTurn:
-        """Read the next page, and then what changed since the last one. If that is too much for one turn, the page is
+    async def _copy_page(self, at: Progress) -> _CopyRound:
+        """Read the next page, and then what changed since the last one. If that is too much for one round, the page is
         read again in the next one."""
         page = await self._source.page(at.key, at.revision)
         _check_revision(at, page.revision)
@@ -374,11 +374,11 @@ class ShardCopier:
             changes += found.changes
             size, upto = size + found.ByteSize(), max(upto, found.upto)
             if size > CHANGES_BYTES_MAX:
-                return _MirrorTurn(fold(at, changes, upto, mark=self._mark()))
+                return _CopyRound(fold(at, changes, upto, mark=self._mark()))
         self._heard_ms = self._clock.monotonic_ms()
         self._newest = max(self._newest, page.revision)
         seen_ms = 0 if changes else await observe_revision(self._source, self._keys, at, max(upto, page.revision))
-        return _MirrorTurn(fold(at, changes, upto, page, mark=self._mark(), seen_ms=seen_ms), len(page.rows))
+        return _CopyRound(fold(at, changes, upto, page, mark=self._mark(), seen_ms=seen_ms), len(page.rows))
 
     async def _last_change(self, revision: int) -> list[Change]:
         """The source's last change up to a revision; none if it is forgotten. A copy begins with it, because a source
@@ -393,7 +393,7 @@ class ShardCopier:
         return []
 
     def _mark(self) -> int:
-        """A number that no other turn has, most likely."""
+        """A number that no other round has, most likely."""
         return int(self._parts.jitter() * (1 << 52)) << 8
 
 

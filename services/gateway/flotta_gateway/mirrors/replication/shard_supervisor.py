@@ -9,8 +9,7 @@ from typing import Final
 from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import ServiceError
 
-from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.failures import (
+from flotta_gateway.core.mirror_failures import (
     MirrorFailure,
     MirrorStalled,
     NotReached,
@@ -20,7 +19,8 @@ from flotta_gateway.mirrors.failures import (
     SourceLost,
     SourceRefused,
 )
-from flotta_gateway.mirrors.forwarding import ANY_REVISION
+from flotta_gateway.dispatch.forwarding import ANY_REVISION
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorContext, ShardCopier

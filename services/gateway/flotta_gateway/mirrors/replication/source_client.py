@@ -31,8 +31,8 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channels, Dial
 from flotta_runtime.security.credentials import HEADER
 
+from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.mirrors.failures import SourceLost
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 
 CALLS_MAX: Final = 500  # on one connection: a server takes up calls beyond 1,000 later, and many calls wait for changes

@@ -5,8 +5,8 @@ from __future__ import annotations
 from flotta_cluster.witnesses import witness_of
 from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
 
+from flotta_gateway.core.mirror_failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.source_checks import (
     NOT_TAKEN_OVER,

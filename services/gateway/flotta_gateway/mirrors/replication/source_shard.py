@@ -24,8 +24,8 @@ from flotta_proto.flotta.watch_pb2 import Row
 from flotta_proto.kvdb.gateway_pb2 import STRONG, KeyValue, Status
 from flotta_runtime.clock import Clock
 
+from flotta_gateway.core.mirror_failures import SourceChanging, SourceDoubtful, SourceHistoryGone, SourceRefused
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.mirrors.failures import SourceChanging, SourceDoubtful, SourceHistoryGone, SourceRefused
 from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful, why_other_history
 from flotta_gateway.mirrors.replication.steps import CopiedPage
 

@@ -38,7 +38,7 @@ class SourceThrottle:
             self._next_ms = 0.0
 
     async def wait(self) -> None:
-        """Return once the source answers, or once it is this shard's turn to find that out."""
+        """Return once the source answers, or once this shard is the next to find that out."""
         if self._answers.is_set():
             return
         now_ms = self._clock.monotonic_ms()

@@ -14,7 +14,7 @@ from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.mirrors.failures import MirrorFailure
+from flotta_gateway.core.mirror_failures import MirrorFailure
 from flotta_gateway.mirrors.replication.table_plan import SourceTables
 from flotta_gateway.mirrors.replication.table_sources import TableSource
 

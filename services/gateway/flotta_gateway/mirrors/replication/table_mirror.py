@@ -8,12 +8,12 @@ from typing import Final
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
 
-from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
-from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
+from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import newest_change
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
 
 TEXT_CHARS_MAX: Final = 400  # of a problem, in which the source may say anything
 PROBLEMS_MAX: Final = 5
@@ -113,7 +113,7 @@ class TableMirror:
     def status(self, source: str, silent_ms: int = 0) -> MirrorStatus:
         """`source`: the addresses of its gateways. `silent_ms`: since one of them last answered."""
         following = self._following()
-        has_times = self.mirror.of.cluster_id != ARMADA
+        has_times = self.mirror.of.cluster_id != ARMADA_CLUSTER_ID
         changed_ms = max((one.at.changed_ms for one in following if has_times and newest_change(one.at)), default=0)
         # A shard whose progress this gateway has not read yet is at copy 0.
         stays_whole = self._was_whole and all(one.is_whole or not one.at.copy for one in following)

@@ -1,4 +1,4 @@
-"""What mirrors need of the cluster that they follow, and the choice between the kinds of such clusters."""
+"""What mirrors need of the cluster that they follow, whether it runs Flotta or Armada."""
 
 from __future__ import annotations
 
@@ -9,22 +9,17 @@ from typing import Final, Protocol
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
-from flotta_runtime.clock import Clock
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import MIRROR_TOKEN_REJECTED, rejection_notices
-from flotta_runtime.rpc.server import Dial
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.threads import to_thread
 
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.mirrors.armada.client import ArmadaClient
-from flotta_gateway.mirrors.armada.log import Spool
-from flotta_gateway.mirrors.armada.source import ArmadaSource
-from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.mirrors.replication.source_shard import FollowedShard
-from flotta_gateway.settings import ARMADA, GatewaySettings
+from flotta_gateway.settings import GatewaySettings
 
+ARMADA_CLUSTER_ID: Final = "armada"
 LOOK_S: Final = 1.0
 
 
@@ -90,10 +85,3 @@ class TableSource(Protocol):
     ) -> SetTableOptionsResponse: ...
 
     async def close(self) -> None: ...
-
-
-def open_source(settings: GatewaySettings, dial: Dial, token: SourceToken, clock: Clock) -> TableSource:
-    """`dial` makes a connection without the internal token."""
-    if settings.mirror_source_kind == ARMADA:
-        return ArmadaSource(ArmadaClient(settings.mirror_source, dial), clock, Spool(settings.mirror_spool_bytes_max))
-    return SourceClient(settings.mirror_source, dial, token, clock)

@@ -22,11 +22,11 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ShardCha
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import PRESENTED
 
-from flotta_gateway.admission import Lane
+from flotta_gateway.dispatch.admission import Flow
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.dispatch.shard_calls import PinnedCall, PinnedTable
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.mirrors.source.rules import TAKEN, WITH_KEY, check_request, hide_holders
+from flotta_gateway.faces.flotta.sources.rules import TAKEN, WITH_KEY, check_request, hide_holders
 from flotta_gateway.watches.feeds import OTHER_REPLICA_WAIT_MS
 
 MIRROR_SCAN_BYTES_MAX: Final = 4 << 20
@@ -77,7 +77,7 @@ class SourceRequests:
         waits = request.kind == pb.CHANGES and changes.HasField("after") and not changes.at_once
         if waits and self._waiting >= self._waiting_max:
             raise RateLimited(TOO_MANY_WAIT, retry_after_ms=WAIT_LATER_MS)
-        if waits and self._waiting >= self._waiting_max // 2:  # those that are refused have a turn soon
+        if waits and self._waiting >= self._waiting_max // 2:  # those that are refused are admitted soon
             deadline_ms = min(deadline_ms, self._gateway.clock.monotonic_ms() + CROWDED_WAIT_MS)
         self._waiting += waits
         try:
@@ -98,7 +98,7 @@ class SourceRequests:
     def _table_of(self, wanted: AskRequest) -> PinnedTable:
         """The table of a request that may be made."""
         kind = wanted.request.kind
-        current = self._gateway.scanner.maps.current
+        current = self._gateway.routing.maps.current
         if kind not in TAKEN:
             raise InvalidArgument(f"request.kind {kind} is not allowed from other clusters")
         found = current.table_by_id(wanted.table_id)
@@ -123,20 +123,20 @@ class SourceRequests:
         """Like `_ask`, with memory for the rows."""
         request.scan.rows_max = min(request.scan.rows_max, SCAN_ROWS_MAX)
         request.scan.bytes_max = min(request.scan.bytes_max, MIRROR_SCAN_BYTES_MAX)
-        turn = self._gateway.scanner.turn(deadline_ms)
+        permit = self._gateway.scanner.permit(deadline_ms)
 
         async def scan() -> tuple[str, Reply]:
-            await turn.acquire(Lane("mirror", table.name), request.scan.bytes_max or VALUE_BYTES_MAX)
+            await permit.acquire(Flow("mirror", table.name), request.scan.bytes_max or VALUE_BYTES_MAX)
             make = partial(PinnedCall, table, index, deepcopy(request), deadline_ms)
-            ((address, reply),) = await answers_to(self._gateway.dispatcher, [make], turn.submit)
+            ((address, reply),) = await answers_to(self._gateway.dispatcher, [make], permit.submit)
             return address, reply
 
         try:
-            return await turn.run(scan)
+            return await permit.run(scan)
         except RequestFailed as error:
             return error.failure.address, reply_of(error.failure)
         finally:
-            turn.release()
+            permit.release()
 
     async def _ask(
         self, table: PinnedTable, index: int, request: Operation, address: str, deadline_ms: float, weight: int = 1
@@ -162,7 +162,7 @@ class SourceRequests:
         address, reply = first
         if _knows_changes(reply) or not request.changes.HasField("after"):
             return _short_enough(reply)
-        route = table.route_at(self._gateway.scanner.maps.current, index)
+        route = table.route_at(self._gateway.routing.maps.current, index)
         clock = self._gateway.clock
         if route is not None:
             for other in route.candidates():

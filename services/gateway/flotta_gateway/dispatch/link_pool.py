@@ -10,7 +10,7 @@ from functools import reduce
 from flotta_runtime.process.tasks import Supervisor
 
 from flotta_gateway.dispatch.call import GatewayCall
-from flotta_gateway.storage_link import StorageLink
+from flotta_gateway.dispatch.storage_link import StorageLink
 
 
 class LinkPool:

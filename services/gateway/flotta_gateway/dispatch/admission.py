@@ -1,4 +1,4 @@
-"""The queue in which pages, new snapshots and commits across shards wait for their turn. `native/src/admission.rs`
+"""The queue in which pages, new snapshots and commits across shards wait for a permit. `native/src/admission.rs`
 makes all decisions, as it does for the native router.
 
 Invariant: a request that waits here holds no capacity, so requests never wait for each other in a cycle.
@@ -20,7 +20,9 @@ from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS
 OVERLOADED: Final = "the cluster is overloaded: too many such requests are waiting at this gateway"
 
 
-class Lane(NamedTuple):
+class Flow(NamedTuple):
+    """Requests that share one place in fair queuing."""
+
     client: str
     target: Hashable  # what its requests read or write
     running_max: int | None = None  # None: the usual limit
@@ -34,12 +36,12 @@ class AdmissionQueue:
         self._verdicts: dict[int, asyncio.Future[int | None]] = {}  # by ticket
         self._timer: asyncio.TimerHandle | None = None
 
-    async def acquire(self, lane: Lane, deadline_ms: float, cost: int = 0, *, continues: bool = False) -> int:
-        """Wait for a turn, and return the ticket for `release`. Raises RateLimited if it does not come in time.
+    async def acquire(self, flow: Flow, deadline_ms: float, cost: int = 0, *, continues: bool = False) -> int:
+        """Wait for a permit, and return the ticket for `release`. Raises RateLimited if it does not come in time.
         `continues`: a refusal would waste earlier work."""
         now_ms = self._clock.monotonic_ms()
-        key = (hash(lane.client), hash(lane))
-        ticket = self.rule.push(key, lane.running_max, cost, deadline_ms - now_ms, continues, now_ms)
+        key = (hash(flow.client), hash(flow))
+        ticket = self.rule.push(key, flow.running_max, cost, deadline_ms - now_ms, continues, now_ms)
         verdict = self._verdicts[ticket] = asyncio.get_running_loop().create_future()
         self._decide(now_ms)
         try:
@@ -58,8 +60,8 @@ class AdmissionQueue:
         self._decide(now_ms)
 
     @asynccontextmanager
-    async def turn(self, lane: Lane, deadline_ms: float) -> AsyncIterator[None]:
-        ticket = await self.acquire(lane, deadline_ms)
+    async def permit(self, flow: Flow, deadline_ms: float) -> AsyncIterator[None]:
+        ticket = await self.acquire(flow, deadline_ms)
         try:
             yield
         finally:

@@ -1,7 +1,7 @@
 """Keeps a read that waits for a shard from holding what other requests need.
 
 A read of several shards stops when one of its calls would back off, for example because the shard has no leader or a
-key stays locked. The read gives up its turn, its memory and its other calls. It waits with a single *probe*: the same
+key stays locked. The read gives up its permit, its memory and its other calls. It waits with a single *probe*: the same
 request without rows. When that succeeds, the read queues again. If it fails, so does the read.
 
 A shard is *stalled* while a read waits for it after a failure. Other reads then probe it before they ask it, like a
@@ -24,11 +24,11 @@ from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import OPEN_VIEW, SCAN, Operation
 from flotta_runtime.rpc.turn_service import park_call
 
-from flotta_gateway.admission import AdmissionQueue, Lane
-from flotta_gateway.dispatch.call import GatewayCall, Maps
-from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
+from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.dispatch.shard_calls import NO_ROWS, ShardCall
+from flotta_gateway.routing import Routing
 
 PROBE_ROWS: Final = 1_024  # a probe counts this far, to meet the locks that a page of the default size would
 T = TypeVar("T")
@@ -55,17 +55,17 @@ class _Probe(ShardCall):
 
 class StalledShards:
     def __init__(self, router: FastPathRouter) -> None:
-        self.by_table: dict[str, dict[str, set[Turn]]] = {}  # the reads that wait for each shard
+        self.by_table: dict[str, dict[str, set[Permit]]] = {}  # the reads that wait for each shard
         self._router = router
 
-    def add(self, table: str, shard_id: str, turn: Turn) -> None:
-        self.by_table.setdefault(table, {}).setdefault(shard_id, set()).add(turn)
+    def add(self, table: str, shard_id: str, permit: Permit) -> None:
+        self.by_table.setdefault(table, {}).setdefault(shard_id, set()).add(permit)
         self._router.set_stalled(table, True)
 
-    def discard(self, table: str, shard_id: str, turn: Turn) -> None:
+    def discard(self, table: str, shard_id: str, permit: Permit) -> None:
         shards = self.by_table.get(table, {})
         if shard_id in shards:
-            shards[shard_id].discard(turn)
+            shards[shard_id].discard(permit)
             if not shards[shard_id]:
                 del shards[shard_id]
         if not shards:
@@ -73,28 +73,27 @@ class StalledShards:
             self._router.set_stalled(table, False)
 
 
-class Turn:
-    """One read. Its work calls `acquire`, and passes `submit` to `answers_to`. Its owner calls `release` at the end."""
+class Permit:
+    """The permit of one read. Its work calls `acquire`, and passes `submit` to `answers_to`. Its owner calls `release`
+    at the end."""
 
-    def __init__(
-        self, queue: AdmissionQueue, stalled: StalledShards, dispatcher: Dispatcher, maps: Maps, deadline_ms: float
-    ) -> None:
+    def __init__(self, queue: AdmissionQueue, stalled: StalledShards, routing: Routing, deadline_ms: float) -> None:
         self.stops = 0
         self._queue = queue
         self._stalled = stalled
-        self._dispatcher = dispatcher
-        self._maps = maps
+        self._dispatcher = routing.dispatcher
+        self._maps = routing.maps
         self._deadline_ms = deadline_ms
         self._ticket: int | None = None
         self._probed: set[str] = set()
         self._submits = 0  # of this run
         self.counted_submits = 0  # a further run does not count against the credential's limits again
 
-    async def acquire(self, lane: Lane, cost: int = 0, *, continues: bool = False) -> None:
+    async def acquire(self, flow: Flow, cost: int = 0, *, continues: bool = False) -> None:
         """Like `AdmissionQueue.acquire`. It replaces what the read holds."""
         continues |= self._ticket is not None
         self.release()
-        self._ticket = await self._queue.acquire(lane, self._deadline_ms, cost, continues=continues)
+        self._ticket = await self._queue.acquire(flow, self._deadline_ms, cost, continues=continues)
 
     def try_extend(self, cost: int) -> bool:
         return self._ticket is not None and self._queue.rule.try_extend(self._ticket, cost)

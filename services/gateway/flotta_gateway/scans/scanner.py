@@ -8,30 +8,24 @@ The native router makes most pages of `Kv/Scan`, with one request for each node 
 must agree with this module.
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds
-meanwhile, and is released with the page, or while it waits for a shard (`turns.py`); no page takes longer than its
+meanwhile, and is released with the page, or while it waits for a shard (`permits.py`); no page takes longer than its
 deadline; a page that failed returns no rows.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
 
-from flotta_cluster.errors import Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, is_within_one_tag, key_hash, table_of, tag_of
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_cluster.retry import pause_ms
 from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Operation, ScanPart, ScanRange
-from flotta_runtime.clock import Clock
-from flotta_runtime.security.credentials import PRESENTED
 
-from flotta_gateway.admission import AdmissionQueue, Lane
 from flotta_gateway.core.scans import (
     PagePlan,
     PageRows,
@@ -43,23 +37,19 @@ from flotta_gateway.core.scans import (
     share_of,
     skip_positions,
 )
-from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
-from flotta_gateway.dispatch.call import Caller, Maps
-from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
+from flotta_gateway.dispatch.call import Caller
 from flotta_gateway.dispatch.node_call import Submit, answers_to
 from flotta_gateway.dispatch.shard_calls import ShardCall
+from flotta_gateway.routing import SHARDS_CHANGING, Routing
+from flotta_gateway.scans.permits import Permit, StalledShards
 from flotta_gateway.settings import SCAN_BYTES_DEFAULT
-from flotta_gateway.tenant_rates import TenantRates
-from flotta_gateway.turns import StalledShards, Turn
 
 COUNTED_SHARDS_MAX: Final = 16
-"""By all row counts of one lane. More would queue at the nodes, be cut short there, and have to count again."""
-ROW_COUNTS_MIN: Final = 2  # may run in one lane, however many shards each has
+"""By all row counts of one flow. More would queue at the nodes, be cut short there, and have to count again."""
+ROW_COUNTS_MIN: Final = 2  # may run in one flow, however many shards each has
 PAGE_COST_MIN: Final = 1 << 20  # a count needs no memory, but must not flood the nodes either
 SHARD_COST_MIN: Final = 128 << 10
-_JITTER: Final = 0.5
-_NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"
-SHARDS_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
 
 Parts = dict[Residue, ScanPart]
 
@@ -99,11 +89,11 @@ class ScanSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _LiveShards:
-    scanner: Scanner
+    routing: Routing
     table: str
 
     async def residues(self, deadline_ms: float) -> list[Residue]:
-        count = await self.scanner.shards(self.table, deadline_ms)
+        count = await self.routing.shards(self.table, deadline_ms)
         return [(index, count) for index in range(count)]
 
     def tag_hashes(self, plan: PagePlan) -> set[int] | None:
@@ -112,7 +102,7 @@ class _LiveShards:
             return set(map(key_hash, plan.heads.values())) if all(plan.heads.values()) else None
         if plan.tag is not None:
             return {key_hash(plan.tag)} if plan.tag else None
-        table = self.scanner.maps.current.table(self.table)
+        table = self.routing.maps.current.table(self.table)
         if table is None or not has_tags(table.table_id) or not is_within_one_tag(plan.start, plan.end):
             return None
         return {key_hash(tag_of(plan.start))}
@@ -124,36 +114,25 @@ class _LiveShards:
             partial(ShardCall, self.table, index, request, deadline_ms)
             for (index, _), request in zip(residues, requests, strict=True)
         ]
-        return [ScanPart.FromString(part) for part in await answers_to(self.scanner.dispatcher, make, submit)]
+        return [ScanPart.FromString(part) for part in await answers_to(self.routing.dispatcher, make, submit)]
 
 
 class Scanner:
     """Makes pages, on the event loop. `bytes_max` is their memory; the router has its own."""
 
-    def __init__(
-        self,
-        dispatcher: Dispatcher,
-        maps: Maps,
-        clock: Clock,
-        router: FastPathRouter,
-        admission: TenantRates | None = None,
-        bytes_max: int = SCAN_BYTES_DEFAULT // 2,
-    ) -> None:
-        self.queue = AdmissionQueue(clock, bytes_max)
+    def __init__(self, routing: Routing, router: FastPathRouter, bytes_max: int = SCAN_BYTES_DEFAULT // 2) -> None:
+        self.queue = AdmissionQueue(routing.clock, bytes_max)
         self.stalled = StalledShards(router)
-        self.dispatcher = dispatcher
-        self.maps = maps
-        self.clock = clock
+        self._routing = routing
         self._router = router
-        self._admission = admission
 
     @property
     def bytes_open(self) -> int:
         """The memory that is reserved for pages."""
         return self._router.page_bytes() + self.queue.rule.used()
 
-    def turn(self, deadline_ms: float) -> Turn:
-        return Turn(self.queue, self.stalled, self.dispatcher, self.maps, deadline_ms)
+    def permit(self, deadline_ms: float) -> Permit:
+        return Permit(self.queue, self.stalled, self._routing, deadline_ms)
 
     @asynccontextmanager
     async def page(
@@ -172,57 +151,31 @@ class Scanner:
     ) -> AsyncIterator[ScanPage]:
         """One page, whose memory is reserved until the context ends. `template` is the request to each shard, without
         the range. `source` replaces the shards that the table has now. Without `counts_keys`, the caller charges the
-        rows to the credential. Each `client` gets its turns. `continues`: it is not the first page of its scan.
+        rows to the credential. Each `client` gets a fair share. `continues`: it is not the first page of its scan.
         `is_counted`: the router has counted its first request against the credential's limits. Raises a ServiceError,
         or RequestFailed."""
-        self.admit(caller)
+        self._routing.admit(caller)
         if plan.empty:
             yield ScanPage()
             return
         pauses = 0
-        turn = self.turn(deadline_ms)
-        turn.counted_submits = int(is_counted)
-        source = source or _LiveShards(self, table)
-        work = _PageWork(self, turn, source, template, deadline_ms, table, client, continues)
+        permit = self.permit(deadline_ms)
+        permit.counted_submits = int(is_counted)
+        source = source or _LiveShards(self._routing, table)
+        work = _PageWork(self, permit, source, template, deadline_ms, table, client, continues)
         try:
-            while (found := await turn.run(partial(work.page, plan))) is None:
-                turn.release()
-                await self.pause(pauses, deadline_ms, SHARDS_CHANGING)
+            while (found := await permit.run(partial(work.page, plan))) is None:
+                permit.release()
+                await self._routing.pause(pauses, deadline_ms, SHARDS_CHANGING)
                 pauses += 1
             if counts_keys:
                 read = next((table_of(part.shard_id) for part in found.parts), ALL_TABLES)
-                self.dispatcher.permissions.count_scanned(read, found.count, self.clock.monotonic_ms())
-            yield replace(found, has_waited=True) if turn.stops else found
+                self._routing.dispatcher.permissions.count_scanned(
+                    read, found.count, self._routing.clock.monotonic_ms()
+                )
+            yield replace(found, has_waited=True) if permit.stops else found
         finally:
-            turn.release()
-
-    def admit(self, caller: Caller) -> None:
-        """Raise RateLimited if the caller is over its rate."""
-        if self._admission is not None:
-            self._admission.admit(caller)
-
-    async def shards(self, name: str, deadline_ms: float) -> int:
-        """The number of shards of a table, as soon as that is known."""
-        began_ms = self.clock.monotonic_ms()
-        pauses = 0
-        while True:
-            table = self.maps.current.table(name)
-            if table is not None and table.initialised:
-                return table.num_shards
-            if table is None and self.maps.asked_ms > began_ms:
-                raise self.dispatcher.permissions.missing_table(PRESENTED.get(), name)
-            if table is not None and self.maps.answered:
-                raise Unavailable(NO_SHARDS)
-            await self.pause(pauses, deadline_ms, _NO_MAP)
-            pauses += 1
-
-    async def pause(self, pauses: int, deadline_ms: float, reason: str) -> None:
-        """Ask for a newer map, and wait a little. Raises Unavailable with `reason` if the deadline comes first."""
-        wait_ms = pause_ms(pauses, _JITTER)
-        if self.clock.monotonic_ms() + wait_ms >= deadline_ms:
-            raise Unavailable(reason)
-        self.maps.refresh_soon()
-        await asyncio.sleep(wait_ms / 1000)
+            permit.release()
 
 
 @dataclass(slots=True)
@@ -230,7 +183,7 @@ class _PageWork:
     """Makes one page."""
 
     scanner: Scanner
-    turn: Turn
+    permit: Permit
     source: ScanSource
     template: Operation
     deadline_ms: float
@@ -358,17 +311,17 @@ class _PageWork:
             request = Operation(scan=scan)
             request.MergeFrom(self.template)
             requests.append(request)
-        return await self.source.ask(residues, requests, self.deadline_ms, self.turn.submit)
+        return await self.source.ask(residues, requests, self.deadline_ms, self.permit.submit)
 
     async def _reserve(self, residues: Sequence[Residue], size: int, running_max: int | None = None) -> None:
-        """Wait for a turn to ask these shards, with `size` bytes of memory. It replaces what the page had reserved."""
+        """Wait for a permit to ask these shards, with `size` bytes of memory. It replaces what the page holds."""
         cost_min = min(max(PAGE_COST_MIN, len(residues) * SHARD_COST_MIN), self.scanner.queue.capacity // 4)
-        lane = Lane(self.client, self.table, running_max)
-        await self.turn.acquire(lane, max(size, cost_min), continues=self.continues)
+        flow = Flow(self.client, self.table, running_max)
+        await self.permit.acquire(flow, max(size, cost_min), continues=self.continues)
 
     def _reserve_row(self) -> None:
         """Waiting with the memory that the page has could deadlock, so it starts over if there is no more."""
-        if not self._row_bytes and not self.turn.try_extend(VALUE_BYTES_MAX):
+        if not self._row_bytes and not self.permit.try_extend(VALUE_BYTES_MAX):
             raise _LargeRow
 
 

@@ -20,7 +20,7 @@ from flotta_proto.flotta.txn_pb2 import Snapshot
 
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.node_call import RequestFailed, Submit
-from flotta_gateway.snapshots import SnapshotShards, TableSnapshots
+from flotta_gateway.scans.snapshots import SnapshotShards, TableSnapshots
 
 PAUSE_MS: Final = 500
 PAUSE_MS_PER_SHARD: Final = 2

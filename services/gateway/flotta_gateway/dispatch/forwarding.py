@@ -44,10 +44,10 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.deadlines import early_ms
+from flotta_gateway.core.mirror_failures import MirrorStalled, NotReached, SourceLost
 from flotta_gateway.dispatch.attempt_failures import SOURCE
 from flotta_gateway.dispatch.call import GatewayCall, Maps
-from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceLost
-from flotta_gateway.storage_link import Attempt, LinkEvents, Reason, Unanswered
+from flotta_gateway.dispatch.storage_link import Attempt, LinkEvents, Reason, Unanswered
 
 ANY_REVISION: Final = 1  # each shard of a mirror has reached this one as soon as it has any rows
 _UNDECIDED: Final = frozenset(

@@ -25,13 +25,14 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
-from flotta_gateway.admission import Lane
 from flotta_gateway.core.scans import Residue, is_partition, missing_residues
+from flotta_gateway.dispatch.admission import Flow
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed, Submit, answers_to
 from flotta_gateway.dispatch.shard_calls import NO_ROWS, ShardCall
-from flotta_gateway.scanner import Scanner
+from flotta_gateway.routing import Routing
+from flotta_gateway.scans.scanner import Scanner
 
 READ_EVERY_S: Final = SNAPSHOT_IDLE_MS / 4_000
 CLOSE_MS: Final = 1_000
@@ -73,9 +74,10 @@ class _TableViews(NamedTuple):
 
 
 class TableSnapshots:
-    def __init__(self, scanner: Scanner) -> None:
-        self._clock = scanner.clock
-        self._dispatcher = scanner.dispatcher
+    def __init__(self, routing: Routing, scanner: Scanner) -> None:
+        self._clock = routing.clock
+        self._dispatcher = routing.dispatcher
+        self._routing = routing
         self._scanner = scanner
 
     async def open(self, table: str, deadline_ms: float) -> Snapshot:
@@ -96,7 +98,7 @@ class TableSnapshots:
             if None not in await self._confirm(parts, deadline_ms):
                 break
             self._discard(snapshots)
-            await self._scanner.pause(pauses, deadline_ms, _NO_CUT)
+            await self._routing.pause(pauses, deadline_ms, _NO_CUT)
         return snapshots
 
     async def _confirm(self, parts: Sequence[Snapshot.Part], deadline_ms: float) -> list[bytes | None]:
@@ -124,21 +126,21 @@ class TableSnapshots:
     async def _open_tables(
         self, tables: Sequence[str], request: pb.Operation, deadline_ms: float, client: str = ""
     ) -> list[_TableViews]:
-        """Open all views. A request that times out halfway leaves its views to expire, so it waits for a turn."""
-        turn = self._scanner.turn(deadline_ms)
+        """Open all views. A request that times out halfway leaves its views to expire, so it waits for a permit."""
+        permit = self._scanner.permit(deadline_ms)
 
         async def open_all() -> list[_TableViews]:
-            await turn.acquire(Lane(client, tuple(tables)))
+            await permit.acquire(Flow(client, tuple(tables)))
             opened = await asyncio.gather(
-                *(self._open_views(name, request, deadline_ms, turn.submit) for name in tables)
+                *(self._open_views(name, request, deadline_ms, permit.submit) for name in tables)
             )
             self._check_whole(opened)
             return opened
 
         try:
-            return await turn.run(open_all)
+            return await permit.run(open_all)
         finally:
-            turn.release()
+            permit.release()
 
     async def _open_views(
         self, table: str, request: pb.Operation, deadline_ms: float, submit: Submit | None = None
@@ -146,14 +148,14 @@ class TableSnapshots:
         """While a table splits, the map's number of shards leaves out the children, so they are found by the keys that
         their parents no longer have."""
         try:
-            wanted = list(range(await self._scanner.shards(table, deadline_ms)))
+            wanted = list(range(await self._routing.shards(table, deadline_ms)))
             asked = set[int]()
         except ServiceError as error:  # the caller has to close the views of its other tables
             return _TableViews(Snapshot(), [], [failure_of_error(error)])
         snapshot, views, failures = opened = _TableViews(Snapshot(), [], [])
         while wanted and asked.isdisjoint(wanted):
             make = [partial(_OpenView, table, index, request, deadline_ms) for index in wanted]
-            names = {node.address: name for name, node in self._scanner.maps.current.nodes.items()}
+            names = {node.address: name for name, node in self._routing.maps.current.nodes.items()}
             for answer in await answers_to(self._dispatcher, make, submit, failures=True):
                 if isinstance(answer, Failure):
                     failures.append(answer)
@@ -240,7 +242,7 @@ class TableSnapshots:
             self._dispatcher.submit_to_shards(calls)
 
     def _route(self, part: Snapshot.Part) -> Route | None:
-        node = self._scanner.maps.current.nodes.get(part.node_id)
+        node = self._routing.maps.current.nodes.get(part.node_id)
         # The client names the node. The address of one that was only registered must not get the internal token.
         if node is None or not node.detail.node_num:
             return None

@@ -19,8 +19,8 @@ from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesServicer
 
 from flotta_gateway.face_context import FaceContext
+from flotta_gateway.faces.flotta.sources.requests import SourceRequests, reply_of
 from flotta_gateway.mirrors.mirrored_indexes import offer_indexes
-from flotta_gateway.mirrors.source.requests import SourceRequests, reply_of
 
 ASKED_MAX: Final = 20_000  # table ids in one `Describe`; a cluster has fewer tables
 LOOK_MS: Final = 500  # how often a request that waits for other tables looks for them
@@ -82,7 +82,7 @@ class SourcesService(SourcesServicer):
         return answer
 
     def _known_map(self) -> ShardMap:
-        current = self._gateway.scanner.maps.current
+        current = self._gateway.routing.maps.current
         if not current.version:
             raise Unavailable("this gateway has not received a shard map from a coordinator yet")
         return current

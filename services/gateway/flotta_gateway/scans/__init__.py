@@ -1,0 +1,1 @@
+"""Reads of several shards: pages of rows in key order, and snapshots."""
