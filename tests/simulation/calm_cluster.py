@@ -22,7 +22,7 @@ from flotta_sim.network import NetworkProfile
 from flotta_sim.outsider import Outsider
 from flotta_sim.rpc import SimChannel
 from flotta_sim.world import RaftProfile
-from flotta_storage.cluster.clock_filter import LEAP_MS
+from flotta_storage.replicas.clock_filter import LEAP_MS
 
 from tests.harness.sim.profile import ClockProfile, FaultProfile
 from tests.simulation.worlds.cluster.profile import ClusterProfile

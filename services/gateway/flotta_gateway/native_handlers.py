@@ -1,9 +1,9 @@
 """Requests that name their keys, as clients of Flotta and KvDB send them: turned into calls, and answered.
 
 The native transport hands over all requests of a turn at once (`take`). They are routed in one pass. The answers that
-are ready in one turn leave together. Simple requests that the native router answers by itself (`fast_path_requests.py`)
-never come here. grpcio makes a task for each request, and the task waits for its answer (`_serve`). A face writes the
-handlers of its methods once, in `calls`, for both transports.
+are ready in one turn leave together. Simple requests that the native router answers by itself
+(`dispatch/fast_path_requests.py`) never come here. grpcio makes a task for each request, and the task waits for its
+answer (`_serve`). A face writes the handlers of its methods once, in `calls`, for both transports.
 """
 
 from __future__ import annotations

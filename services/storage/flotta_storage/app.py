@@ -50,19 +50,19 @@ from flotta_storage.backend import Backend, open_backend
 from flotta_storage.calls.functions import load
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.disk import ballast
 from flotta_storage.disk.full_disk import close_engine
-from flotta_storage.metrics.node_stats import NodeStats
 from flotta_storage.metrics.size_reports import UsageMeter
 from flotta_storage.node_network import NodeNetwork
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.queues.monitor import QueueMonitor
-from flotta_storage.replicas.replica_manager import FAILPOINTS
 from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.request_path import RequestPath
 from flotta_storage.self_check.service import SelfCheckService
+from flotta_storage.serving.node_stats import NodeStats
 from flotta_storage.settings import StorageSettings
+from flotta_storage.upkeep.replica_manager import FAILPOINTS
 
 DATA_SERVICES = ("flotta.storage.v1.Shards", "kvdb.kvstore.KVService")  # not healthy before the node is ready
 

@@ -40,7 +40,6 @@ from flotta_runtime.process.tasks import Supervisor
 from flotta_runtime.rpc.map_watch import MapWatch
 from flotta_runtime.throttle import Throttle
 
-from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
 from flotta_storage.cluster.write_drain import WriteDrain
 from flotta_storage.command_registry import new_registry
@@ -48,7 +47,6 @@ from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.disk.auto_compaction import AutoCompactor
 from flotta_storage.disk.compaction import Compactor
 from flotta_storage.disk.full_disk import add_notices, close_engine, disk_state, remedy
-from flotta_storage.disk.repairs import ReplicaRepairs
 from flotta_storage.disk.shared_files import SharedFiles
 from flotta_storage.indexes.builder import IndexBuilder
 from flotta_storage.merge.source_pages import fetch_page
@@ -58,10 +56,12 @@ from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.catching_up import CatchUpTracker, IncomingSnapshots, starved_notice
 from flotta_storage.replicas.first_leaders import FirstLeaders
 from flotta_storage.replicas.health import HealthMonitor
-from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.records import NodeRecords, RecordsError
-from flotta_storage.replicas.replica_manager import ReplicaManager, open_machines
 from flotta_storage.split.child_copies import ChildCopies
+from flotta_storage.upkeep.heartbeat import Heartbeats
+from flotta_storage.upkeep.leader_duties import LeaderDuties
+from flotta_storage.upkeep.repairs import ReplicaRepairs
+from flotta_storage.upkeep.replica_manager import ReplicaManager, open_machines
 
 ENGINE_DIR = "rocks"
 FIRST_MAP_MS = 2_000

@@ -23,8 +23,8 @@ from flotta_runtime.throttle import Throttle
 from flotta_runtime.tls.native_tls import linked_tls
 
 from flotta_storage.cluster.roster_file import RosterFile
-from flotta_storage.cluster.stamps import SteadyClock
 from flotta_storage.replicas.membership import MembershipClient
+from flotta_storage.replicas.stamps import SteadyClock
 from flotta_storage.requests.connection import UNSENT_BYTES_MAX
 from flotta_storage.settings import StorageSettings
 

@@ -14,9 +14,9 @@ from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.turns import Turns
 
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable
+from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.settings import StorageSettings
 
 

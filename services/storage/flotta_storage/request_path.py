@@ -25,14 +25,11 @@ from flotta_storage.backups.backups_service import BackupsService
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core.limits import Limits
 from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.deletion.clear_requests import check_bounds, serve_clear
 from flotta_storage.disk.full_disk import groups_needing_full_voters, refusal, stalled_groups
-from flotta_storage.history.upkeep import HistoryUpkeep, record_to_files
 from flotta_storage.locks.lock_requests import Locks
-from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.mirrors.mirror_requests import serve_mirror_step
 from flotta_storage.mirrors.request_id_requests import serve_id_transfer
 from flotta_storage.mirrors.term_requests import serve_term_log
@@ -40,24 +37,27 @@ from flotta_storage.node_network import NodeNetwork
 from flotta_storage.queues.stats_requests import QueueStatsRequests
 from flotta_storage.queues.take_requests import Takes
 from flotta_storage.queues.ticker import Ticker
-from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.requests.budget import Budget
-from flotta_storage.requests.closed_tables import ClosedTables
 from flotta_storage.requests.connection import Connections
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
-from flotta_storage.requests.kvservice import KvService, ReplicationService
 from flotta_storage.requests.locked_requests import LockedRequests
-from flotta_storage.requests.request_handler import RequestHandler, RequestPart
-from flotta_storage.requests.request_links import serve_links
 from flotta_storage.requests.shard_access import ShardAccess, UnbatchedRequests
-from flotta_storage.requests.shards_service import ShardsService
-from flotta_storage.requests.tracing import RequestTracer
 from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.serving.closed_tables import ClosedTables
+from flotta_storage.serving.fast_path_reads import FastPathReads
+from flotta_storage.serving.kvservice import KvService, ReplicationService
+from flotta_storage.serving.node_metrics import NodeMetrics
+from flotta_storage.serving.request_handler import RequestHandler, RequestPart
+from flotta_storage.serving.request_links import serve_links
+from flotta_storage.serving.shards_service import ShardsService
+from flotta_storage.serving.tracing import RequestTracer
 from flotta_storage.settings import StorageSettings
 from flotta_storage.txns.txn_requests import Transactions
+from flotta_storage.upkeep.history_upkeep import HistoryUpkeep, record_to_files
 from flotta_storage.views.view_requests import Views
 from flotta_storage.watches.watch_requests import ShardWatches
 

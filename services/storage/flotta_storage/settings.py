@@ -26,7 +26,7 @@ from flotta_runtime.config.sizes import size_text
 from flotta_runtime.process.memory import available_bytes
 from pydantic import AfterValidator, Field, model_validator
 
-from flotta_storage.watches.history import HISTORY_BYTES
+from flotta_storage.history.memory import HISTORY_BYTES
 
 _PORT = 8001
 _HISTORY_DISK_BYTES_MIN = 1 << 20

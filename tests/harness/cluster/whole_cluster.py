@@ -22,8 +22,8 @@ from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
 from flotta_storage.app import StorageNode
 from flotta_storage.app import start as start_storage
-from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 from pydantic import SecretStr
 
 from scripts.free_ports import free_address

@@ -14,12 +14,12 @@ from flotta_runtime.saved_rows import SavedRow, encode_row
 from flotta_storage.backups.restored_rows import load_payload
 from flotta_storage.calls.calls_command import calls_payload
 from flotta_storage.core.keys import MIRROR_KEY
+from flotta_storage.core.mirror_progress import NOTHING_COPIED, encode_progress
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.writes import Write
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.mirrors.mirror_command import mirror_payload
-from flotta_storage.mirrors.mirror_progress import NOTHING_COPIED, encode_progress
 from flotta_storage.txns.txn_command import txn_payload
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write, fingerprint

@@ -7,9 +7,9 @@ from flotta_replica import dedup
 from flotta_replica.api import View
 from flotta_replica.machine import Machine
 from flotta_storage.core import keys, timed_ids
+from flotta_storage.core.index_catalog import read_catalog
+from flotta_storage.core.open_splits import OpenSplit
 from flotta_storage.core.rows import header_of
-from flotta_storage.indexes.catalog import read_catalog
-from flotta_storage.split.open_splits import OpenSplit
 
 
 def child_rows(view: View, table: str, open_split: OpenSplit) -> dict[int, dict[bytes, bytes]]:

@@ -15,7 +15,7 @@ import pytest
 from flotta_admin.backups.archiver import archiver, backup_schedule, rounds
 from flotta_admin.cluster import presence
 from flotta_backup.stores.store import FolderStore, NewFile
-from flotta_storage.replicas.leader_duties import LeaderDuties
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 from tests.harness.backups.made_archive import MadeArchive
 from tests.harness.cluster.whole_cluster import running

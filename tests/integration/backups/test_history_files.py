@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 from flotta import CompactedError
-from flotta_storage.replicas.leader_duties import LeaderDuties
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 from tests.harness.cluster.whole_cluster import WholeCluster, running
 from tests.harness.waiting import until

@@ -31,7 +31,7 @@ from flotta_proto.flotta.storage_pb2_grpc import ShardsStub
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
-from flotta_storage.requests import shards_service
+from flotta_storage.serving import shards_service
 
 from scripts.free_ports import free_address
 from tests.harness.cluster.whole_cluster import ANY, SHARED, WholeCluster, running

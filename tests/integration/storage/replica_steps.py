@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_replica.engine.rocks_engine import RocksEngine
-from flotta_storage.replicas.replica_manager import ReplicaManager
+from flotta_storage.upkeep.replica_manager import ReplicaManager
 
 from tests.harness.waiting import until
 from tests.integration.storage.storage_cluster import Cluster, Code, put

@@ -21,8 +21,8 @@ from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.rpc.server import GrpcServer, build_server
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from flotta_storage.app import StorageNode, start
-from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 from scripts.free_ports import free_port
 from tests.harness.network import certificates

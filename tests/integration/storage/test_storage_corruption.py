@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc.aio
 import pytest
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
-from flotta_storage.disk.repairs import ReplicaRepairs
+from flotta_storage.upkeep.repairs import ReplicaRepairs
 
 from tests.integration.storage.replica_steps import THREE, equal_digests, fill
 from tests.integration.storage.storage_cluster import METADATA, OK, Cluster, Code, get, put
@@ -19,7 +19,7 @@ ROWS = 400
 
 @pytest.fixture(autouse=True)
 def quick_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flotta_storage.disk.repairs.LOOK_S", 0.1)
+    monkeypatch.setattr("flotta_storage.upkeep.repairs.LOOK_S", 0.1)
 
 
 def corrupt_files(folder: Path, begin: float, end: float) -> None:

@@ -11,8 +11,8 @@ from flotta_consensus import snapshot_sender, snapshot_stream
 from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
 from flotta_storage.core.moves import next_leader
-from flotta_storage.history import upkeep
-from flotta_storage.replicas.leader_duties import LeaderDuties
+from flotta_storage.upkeep import history_upkeep as upkeep
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 from tests.harness.waiting import until
 from tests.integration.storage.storage_cluster import Cluster, Code, delete, get, put

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from flotta_runtime.process.disk_space import DiskSpace
-from flotta_storage.history import upkeep
+from flotta_storage.upkeep import history_upkeep as upkeep
 
 from tests.harness.waiting import until
 from tests.integration.storage.storage_cluster import Cluster, Code, put

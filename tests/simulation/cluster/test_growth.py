@@ -160,7 +160,7 @@ def test_node_advice_never_counts_as_a_problem(calm):
 @pytest.mark.parametrize("older", ["coordinators are stopped, or run", "runs"])
 def test_the_option_is_refused_by_name_until_the_cluster_is_upgraded(calm, monkeypatch, older):
     if older == "runs":
-        monkeypatch.setattr("flotta_storage.cluster.heartbeat.LEVEL", 16)
+        monkeypatch.setattr("flotta_storage.upkeep.heartbeat.LEVEL", 16)
         calm.wait(3_000)
     else:
         monkeypatch.setattr(Feature.GROWING_TABLES, "level", 1_000)

@@ -11,8 +11,8 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.rpc.server import token_metadata
 from flotta_sim.rpc import TOKEN
-from flotta_storage.replicas import replica_manager
 from flotta_storage.split import split_leader
+from flotta_storage.upkeep import replica_manager
 
 from tests.simulation.calm_cluster import calm_cluster, small_cluster
 

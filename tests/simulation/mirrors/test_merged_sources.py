@@ -13,8 +13,8 @@ from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.core.keys import MERGED_TERMS_KEY
+from flotta_storage.core.mirror_progress import MirrorProgress
 from flotta_storage.merge import merged_terms
-from flotta_storage.mirrors.mirror_progress import MirrorProgress
 from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.cluster.features import withhold_feature

@@ -17,7 +17,7 @@ from flotta_proto.flotta.storage_pb2 import EXPORT_IDS, IMPORT_IDS, TERMS, Opera
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.mirrors import request_ids
-from flotta_storage.requests import request_handler
+from flotta_storage.serving import request_handler
 
 from tests.simulation.cluster.coordinator_requests import order
 from tests.simulation.mirrors.mirrored_sites import (

@@ -120,7 +120,7 @@ def test_pages_have_each_queue_once_during_a_split_and_a_merge(calm, monkeypatch
 
 
 def test_node_of_an_earlier_release_asks_for_an_upgrade(calm, monkeypatch):
-    monkeypatch.setattr("flotta_storage.requests.request_handler.KINDS", {})
+    monkeypatch.setattr("flotta_storage.serving.request_handler.KINDS", {})
     status = calm.call(QueueStatisticsStub, "List", ListQueuesRequest()).status
     assert status.code == Status.PRECONDITION_FAILED and "upgrade the storage nodes" in status.message
 

@@ -20,7 +20,7 @@ def test_shard_waits_for_older_nodes_even_without_replicas(monkeypatch):
         cluster.wait(1_000)
         return leader.table.of_shard(shard_id).state().has_timed_ids
 
-    monkeypatch.setattr("flotta_storage.deletion.sweep_schedule.IDS_SWITCH_MS", 0)
+    monkeypatch.setattr("flotta_storage.upkeep.sweep_schedule.IDS_SWITCH_MS", 0)
     with small_cluster(nodes=3) as cluster:
         created = cluster.call(TablesStub, "Create", CreateTableRequest(name="t", num_shards=1, replication_factor=2))
         shard_id, nodes, levels = f"{created.table.table_id}-0", cluster.world.storages, {}

@@ -14,9 +14,9 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.indexes.catalog import IndexSpec
 
 NUMBERS = itertools.count()
 RANGE = Txn(compares=[Compare(key=b"a", range_end=b"b", target=Compare.ROWS, value=digest_of_rows([]))])

@@ -15,10 +15,10 @@ from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, GetRequest
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
-from flotta_storage.cross_shard.holds import RESHAPING
+from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.cross_shard.part_requests import PartRequests
-from flotta_storage.indexes.catalog import IndexSpec
 from flotta_storage.merge.merge_source import seal_payload
+from flotta_storage.replicas.holds import RESHAPING
 
 from tests.simulation.calm_cluster import small_cluster
 from tests.simulation.transactions.cross_shard_steps import RANGE, Node, commit, new_key, puts, request_at
@@ -236,7 +236,7 @@ def test_a_gateway_in_doubt_leaves_the_parts_to_the_home(node, monkeypatch):
 
 def test_snapshot_reopens_if_a_transaction_lands_between_its_views(node, monkeypatch):
     """The hold of shard-0 ends while the view of shard-1 waits for a part. Then a transaction commits in both."""
-    monkeypatch.setattr("flotta_storage.cross_shard.holds.HOLD_MS", 0)
+    monkeypatch.setattr("flotta_storage.replicas.holds.HOLD_MS", 0)
     home_key, key, attempt = new_key(0), new_key(), node.attempt(has_home=True)
     decide = node.decide_of(attempt, home_key, node.prepare(attempt, puts(key)).vote)
     opening = node.cluster.begin(SnapshotsStub(node.cluster.channel()).Open(txn_pb2.OpenRequest(), timeout=5))

@@ -7,8 +7,8 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CrossShardRequest
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.cross_shard.part_requests import PartRequests
+from flotta_storage.replicas.holds import RESHAPING
 
 from tests.simulation.calm_cluster import small_cluster
 from tests.simulation.security.credential_users import Users

@@ -334,7 +334,7 @@ def test_put_unless_needs_its_key_in_the_same_shard(node):
 def test_an_older_leader_is_named(node, monkeypatch, kind):
     query = blue_query(node)
     older_kinds = {known: row for known, row in KINDS.items() if known != kind}
-    monkeypatch.setattr("flotta_storage.requests.request_handler.KINDS", older_kinds)
+    monkeypatch.setattr("flotta_storage.serving.request_handler.KINDS", older_kinds)
     key = new_key(0)
     status = send(node, request_of(node, query, puts(key))).status
     assert status.code == Status.PRECONDITION_FAILED

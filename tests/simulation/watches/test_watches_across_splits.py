@@ -10,7 +10,7 @@ from flotta_gateway.routing import Routing
 from flotta_gateway.watches import watch_service
 from flotta_proto.flotta import txn_pb2, txn_pb2_grpc
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
-from flotta_storage.watches.history import History
+from flotta_storage.history.memory import History
 
 from tests.simulation.calm_cluster import CalmCluster, small_cluster
 from tests.simulation.watches.watch_steps import Watch, order, put

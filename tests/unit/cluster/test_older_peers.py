@@ -18,9 +18,9 @@ from flotta_proto.kvdb.coordinator_pb2 import ALIVE, NodeRecord
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.process.disk_space import DiskSpace
-from flotta_storage.cluster.heartbeat import disk_report
+from flotta_storage.core.txn_limits import StepFailure
 from flotta_storage.requests import replies
-from flotta_storage.txns.txn_steps import StepFailure
+from flotta_storage.upkeep.heartbeat import disk_report
 
 MIB = 1 << 20
 REWORDED = "in other words"

@@ -19,7 +19,7 @@ from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.state import NodeStatus
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_storage.cluster.stamps import Stamps, SteadyClock
+from flotta_storage.replicas.stamps import Stamps, SteadyClock
 from hypothesis import given
 from hypothesis import strategies as st
 

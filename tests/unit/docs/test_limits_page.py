@@ -20,9 +20,8 @@ from flotta_gateway.faces.regatta import checks as armada_checks
 from flotta_gateway.faces.regatta import chunks
 from flotta_gateway.settings import GatewaySettings
 from flotta_storage.calls import functions
-from flotta_storage.core import dedup
+from flotta_storage.core import dedup, txn_limits
 from flotta_storage.settings import StorageSettings
-from flotta_storage.txns import txn_steps
 from flotta_storage.views import view_requests as views
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/reference/limits.md"
@@ -63,9 +62,9 @@ LIMITS = {
     "conditions and steps per transaction": f"{txn_checks.STEPS_MAX:,}, "
     f"including at most {txn_checks.RANGES_MAX:,} ranges",
     "keys per `put_many`": f"{txn_checks.STEPS_MAX:,}, or {txn_checks.STEPS_MAX // 2:,} with `if_absent`",
-    "data read by its ranges": f"{txn_steps.RANGE_ROWS_MAX:,} rows, {size(txn_steps.READ_BYTES_MAX)}",
-    "rows returned by a conditional commit": f"{size(txn_steps.ANSWER_BYTES_MAX)}, "
-    f"or {size(txn_steps.KEPT_ANSWER_BYTES_MAX)} if it writes",
+    "data read by its ranges": f"{txn_limits.RANGE_ROWS_MAX:,} rows, {size(txn_limits.READ_BYTES_MAX)}",
+    "rows returned by a conditional commit": f"{size(txn_limits.ANSWER_BYTES_MAX)}, "
+    f"or {size(txn_limits.KEPT_ANSWER_BYTES_MAX)} if it writes",
     "function run time": f"{default(StorageSettings, 'function_ms') // 1_000} s",
     "data per function call": f"read and write {txn_checks.STEPS_MAX:,} keys, "
     f"write {size(request_limits.MESSAGE_BYTES_MAX)}, "

@@ -21,7 +21,7 @@ from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.turn_service import NativeAttempt, TurnCall
-from flotta_storage.reads.guarantees import STRONG, demand
+from flotta_storage.requests.guarantees import STRONG, demand
 from google.protobuf.message import Message
 
 from tests.harness.waiting import until

@@ -9,9 +9,9 @@ from flotta_proto.flotta.indexes_pb2 import ExtractRequest
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.flotta.txn_pb2 import IndexRead
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_storage.core.index_catalog import POSITION_AT, IndexSpec
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row
-from flotta_storage.indexes.catalog import POSITION_AT, IndexSpec
 
 TAG = {"path": "$tag", "type": "STR"}
 TEXT = {"path": "a", "type": "STR", "default_part": b"s:none#"}

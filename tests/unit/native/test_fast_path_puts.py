@@ -40,11 +40,11 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.writes import write_payload
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
-from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import Connections
-from flotta_storage.requests.request_links import _RequestLink
+from flotta_storage.serving.node_metrics import NodeMetrics
+from flotta_storage.serving.request_links import _RequestLink
 from flotta_storage.txns.txn_command import txn_payload
 from flotta_storage.txns.txn_replies import txn_reply
 

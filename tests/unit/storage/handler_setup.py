@@ -29,24 +29,24 @@ from flotta_replica.machine import Machine
 from flotta_runtime.tracing import Tracer
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.queues.take_requests import Takes
-from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from flotta_storage.replicas.stamps import Stamps, SteadyClock
 from flotta_storage.request_path import request_parts
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import Answer, Connection
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
-from flotta_storage.requests.request_handler import RequestHandler
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.requests.tracing import RequestTracer
 from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.serving.fast_path_reads import FastPathReads
+from flotta_storage.serving.request_handler import RequestHandler
+from flotta_storage.serving.tracing import RequestTracer
 from flotta_storage.views.view_requests import Views
 from flotta_storage.watches.watch_requests import ShardWatches
 

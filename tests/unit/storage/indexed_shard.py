@@ -15,14 +15,14 @@ from flotta_runtime import saved_rows
 from flotta_storage.backups.restored_rows import load_payload
 from flotta_storage.calls.calls_command import calls_payload, done_of, round_name
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.core.writes import write_payload
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.indexes.catalog import IndexSpec
-from flotta_storage.reads.read_gate import open_view
+from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans.chunks import open_chunk
 from flotta_storage.txns.txn_command import txn_payload

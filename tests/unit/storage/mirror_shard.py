@@ -13,12 +13,12 @@ from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.mirror_progress import MirrorProgress, decode_progress
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import value_of
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state
 from flotta_storage.core.writes import Write
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
-from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write
 

@@ -16,10 +16,10 @@ from flotta_storage.backups import restored_rows
 from flotta_storage.command_registry import new_registry, one_by_one
 from flotta_storage.core import commands
 from flotta_storage.core.keys import MERGE_KEY, SHARD_KEY
+from flotta_storage.core.open_merges import OpenMerge, decode_open_merge
 from flotta_storage.core.shard_state import ShardState, decode_state
 from flotta_storage.core.writes import Write
 from flotta_storage.deletion import expire_command
-from flotta_storage.merge import merge_target
 from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.split import split_commands
 
@@ -120,9 +120,9 @@ class ShardModel:
     def state(self) -> ShardState:
         return decode_state(self.rows[SHARD_KEY])
 
-    def open_merge(self) -> merge_target.OpenMerge | None:
+    def open_merge(self) -> OpenMerge | None:
         row = self.rows.get(MERGE_KEY)
-        return None if row is None else merge_target.decode_open_merge(row)
+        return None if row is None else decode_open_merge(row)
 
     def revision(self) -> int:
         return self.revision_base + self.index

@@ -8,8 +8,8 @@ from flotta_proto.flotta.storage_pb2 import GET, PUT, Operation, ReadBarrier, Re
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, token_metadata
 from flotta_storage.core.limits import TableRule
-from flotta_storage.requests.closed_tables import ClosedTables, checks_credentials
 from flotta_storage.requests.connection import Answer
+from flotta_storage.serving.closed_tables import ClosedTables, checks_credentials
 
 
 class Handler:

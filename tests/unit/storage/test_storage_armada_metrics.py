@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from flotta_runtime.metrics import Metrics
+from flotta_storage.core.mirror_progress import MirrorProgress
 from flotta_storage.metrics.armada_metrics import ArmadaMetrics
-from flotta_storage.mirrors.mirror_progress import MirrorProgress
 
 
 def replica(shard_id: str, group: int, progress: MirrorProgress | None = None) -> Any:

@@ -13,11 +13,11 @@ import pytest
 from flotta_proto.flotta.storage_pb2 import SCAN_EXTENDED, ScanPart, ScanRange
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.small_engine import SmallEngine
+from flotta_storage.core.index_catalog import SecondRules
 from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.indexes.build_commands import define_payload
-from flotta_storage.indexes.catalog import SecondRules
-from flotta_storage.reads.read_gate import open_view
+from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.scans import chunks
 
 from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of

@@ -19,9 +19,9 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.keys import SHARD_KEY
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import decode_state
+from flotta_storage.core.txn_limits import RANGE_ROWS_MAX
 from flotta_storage.core.writes import Write
 from flotta_storage.txns.txn_command import TxnKind
-from flotta_storage.txns.txn_steps import RANGE_ROWS_MAX
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write
 

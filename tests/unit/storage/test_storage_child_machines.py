@@ -15,10 +15,10 @@ from flotta_replica.generations import generations
 from flotta_replica.machine import Machine
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.mirror_progress import MirrorProgress, decode_progress, encode_progress
 from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
 from flotta_storage.split.child_machines import complete_children
 from flotta_storage.split.early_copy import Ranges
 from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload

@@ -10,7 +10,7 @@ from flotta_native import NodeScan
 from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_INDEX, SCAN_SHARDS_EXTENDED, Operation, ScanPart, ScanRange
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.shard_state import Stage
-from flotta_storage.reads.read_gate import open_view
+from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans import chunks
 from flotta_storage.scans.scan_checks import SCAN_BYTES_MAX, check_scan, check_scan_request

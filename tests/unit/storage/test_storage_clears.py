@@ -12,11 +12,11 @@ from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.open_splits import OpenSplit, encode_open_split
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state
 from flotta_storage.core.writes import Write
 from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS, ClearKind, clear_payload
 from flotta_storage.deletion.expire_command import expire_payload, sweep_payload
-from flotta_storage.split.open_splits import OpenSplit, encode_open_split
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from flotta_consensus.core.clock_bounds import PeerClocks
-from flotta_storage.cluster.clock_filter import SteadyTime
-from flotta_storage.cluster.stamps import RECENT_MS, Stamps, SteadyClock
+from flotta_storage.replicas.clock_filter import SteadyTime
+from flotta_storage.replicas.stamps import RECENT_MS, Stamps, SteadyClock
 
 from tests.harness.manual_clock import ManualClock
 

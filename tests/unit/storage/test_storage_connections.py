@@ -8,7 +8,7 @@ import grpc.aio
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 from flotta_storage.requests.connection import FRAME_BYTES, UNSENT_BYTES_MAX, Answer, Connection, Connections
-from flotta_storage.requests.shards_service import ShardsService
+from flotta_storage.serving.shards_service import ShardsService
 
 from tests.harness.waiting import until
 from tests.unit.storage.handler_setup import Silent

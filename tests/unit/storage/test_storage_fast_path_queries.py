@@ -16,8 +16,8 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.indexes.catalog import IndexSpec
 from flotta_storage.requests.replies import unknown_kind
 
 from tests.unit.storage.merging_nodes import KEYS, MergingNodes, keys_in

@@ -15,8 +15,8 @@ from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta.storage_pb2 import CaughtUpResponse
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.replica_decisions import MappedShard, MapView
-from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 from tests.harness.manual_clock import ManualClock
 from tests.harness.storage.log_commands import decode_command

@@ -20,7 +20,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import Limits, TableRule
 from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX
-from flotta_storage.requests.admission import check_request
+from flotta_storage.serving.admission import check_request
 
 from tests.unit.storage.handler_setup import Setup, get, put
 

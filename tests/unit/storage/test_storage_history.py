@@ -19,17 +19,18 @@ from flotta_replica.registry import raise_revisions
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge
+from flotta_storage.core.open_splits import Child
 from flotta_storage.core.rows import encode_row, header_of, value_of
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
 from flotta_storage.core.unsafe_recovery import epoch_payload
 from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.history.memory import Histories, History
 from flotta_storage.merge import merge_source
-from flotta_storage.merge.merge_source import CopyPhase, SourcePage
-from flotta_storage.merge.merge_target import MergeSource, OpenMerge, copy_payload, merge_payload, start_merge_payload
-from flotta_storage.split.open_splits import Child
+from flotta_storage.merge.merge_source import SourcePage
+from flotta_storage.merge.merge_target import copy_payload, merge_payload, start_merge_payload
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
 from flotta_storage.watches.change_messages import changes_after
-from flotta_storage.watches.history import Histories, History
 
 from tests.harness.storage.shard_entries import NAMES, OF_MIRROR, draw_entry, write_entry
 

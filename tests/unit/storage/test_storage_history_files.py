@@ -12,10 +12,10 @@ from flotta_storage.core.noted_changes import HistorySplits, NotedChange
 from flotta_storage.history import directory, records
 from flotta_storage.history.directory import HistoryDirectory
 from flotta_storage.history.files import FileLimits, HistoryFiles
-from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.merge import merge_source
 from flotta_storage.mirrors.term_log import term_payload
 from flotta_storage.settings import StorageSettings
+from flotta_storage.upkeep.history_upkeep import record_to_files
 from flotta_storage.watches import file_reads, watch_requests
 from pydantic import ValidationError
 

@@ -16,6 +16,7 @@ from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.index_catalog import IndexSpec, SecondRules
 from flotta_storage.core.key_locks import writers_of
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.rows import encode_row
@@ -26,7 +27,6 @@ from flotta_storage.cross_shard.part_commands import finish_payload, prepare_pay
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.indexes.catalog import IndexSpec, SecondRules
 from flotta_storage.txns.txn_command import TxnKind, txn_payload
 
 from tests.harness.storage.shard_entries import write_entry

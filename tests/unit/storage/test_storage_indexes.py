@@ -9,12 +9,12 @@ from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.calls.calls_command import RoundKind
 from flotta_storage.core import keys
+from flotta_storage.core.index_catalog import POSITION_AT, IndexPhase, IndexSpec, SecondRules
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import FORMAT_TIMED_IDS_LEDGER
 from flotta_storage.core.writes import WriteKind, write_payload
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.indexes.build_commands import VIOLATIONS_MAX, build_payload, define_payload
-from flotta_storage.indexes.catalog import POSITION_AT, IndexPhase, IndexSpec, SecondRules
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
 from flotta_storage.replicas.digest import digest
 from flotta_storage.split.child_machines import begin_children, complete_children

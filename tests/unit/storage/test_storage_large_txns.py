@@ -15,12 +15,13 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import HEADER_BYTES, READ_AT_ONCE, encode_row
+from flotta_storage.core.txn_limits import READ_BYTES_MAX, StepFailure
 from flotta_storage.cross_shard import simple_parts
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.txns import txn_command
 from flotta_storage.txns.txn_command import TxnKind, txn_payload
-from flotta_storage.txns.txn_steps import READ_BYTES_MAX, StepFailure, TxnRows
+from flotta_storage.txns.txn_steps import TxnRows
 
 NOW_MS = 1_700_000_000_000
 REQUEST_ID = f"flotta:{NOW_MS}:x"

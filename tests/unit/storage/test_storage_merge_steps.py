@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge
 from flotta_storage.core.replica_decisions import (
     AskMembership,
     Drop,
@@ -18,9 +19,7 @@ from flotta_storage.core.replica_decisions import (
     decide,
 )
 from flotta_storage.core.shard_state import Stage, new_shard_state
-from flotta_storage.merge.merge_source import CopyPhase
 from flotta_storage.merge.merge_steps import MergeStep, next_step, wanted
-from flotta_storage.merge.merge_target import MergeSource, OpenMerge
 from flotta_storage.requests.hints import Hints
 
 from tests.unit.storage.storage_support import ShardModel

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from flotta_replica.dedup import row_key
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS
+from flotta_storage.core.open_merges import CopyPhase, MergeSource
 from flotta_storage.merge import merge_leader
 from flotta_storage.merge.expiry_times import with_earlier_times
 from flotta_storage.merge.merge_leader import MergeLeader
-from flotta_storage.merge.merge_source import CopyPhase, SourcePage
-from flotta_storage.merge.merge_target import MergeSource
+from flotta_storage.merge.merge_source import SourcePage
 
 from tests.harness.manual_clock import ManualClock
 

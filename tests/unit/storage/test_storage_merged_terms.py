@@ -12,8 +12,8 @@ from flotta_cluster.term_logs import complete_since_ms
 from flotta_gateway.mirrors.replication.source_checks import Lineage, lineage_of, lineage_of_row
 from flotta_proto.flotta.mirror_pb2 import MergedTerms, Term, TermLog, Witness
 from flotta_proto.flotta.watch_pb2 import Row
-from flotta_storage.merge.merge_source import CopyPhase, SourcePage
-from flotta_storage.merge.merge_target import MergeSource, OpenMerge
+from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge
+from flotta_storage.merge.merge_source import SourcePage
 from flotta_storage.merge.merged_terms import MERGED_TERMS_MAX, WAIT_MS, NoTerms, TermCollector, add_log
 
 from tests.unit.storage.term_log_source import Source

@@ -9,13 +9,13 @@ import pytest
 from flotta_cluster.hashing import shard_index
 from flotta_runtime.saved_rows import SavedRow
 from flotta_storage.backups.restored_rows import LoadKind
-from flotta_storage.core import keys
+from flotta_storage.core import keys, open_splits
+from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state, new_shard_state
 from flotta_storage.core.writes import WriteKind
 from flotta_storage.merge import merge_source
 from flotta_storage.merge.merge_source import (
-    CopyPhase,
     SourcePage,
     end_history_payload,
     page_of,
@@ -24,15 +24,12 @@ from flotta_storage.merge.merge_source import (
 )
 from flotta_storage.merge.merge_target import (
     MergeKind,
-    MergeSource,
-    OpenMerge,
     cancel_merge_payload,
     copy_payload,
     merge_payload,
     start_merge_payload,
 )
 from flotta_storage.reads.row_reads import Miss
-from flotta_storage.split import open_splits
 from flotta_storage.split.split_commands import Split, SplitKind
 from hypothesis import given
 from hypothesis import strategies as st

@@ -10,13 +10,13 @@ from flotta_proto.flotta.watch_pb2 import Row
 from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
+from flotta_storage.core.mirror_progress import MirrorProgress, decode_progress, encode_progress
+from flotta_storage.core.open_splits import Child, OpenSplit, encode_open_split
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import Stage, decode_state
 from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
-from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
-from flotta_storage.split.open_splits import Child, OpenSplit, encode_open_split
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
 
 from tests.unit.storage.mirror_shard import BASE, NOW_MS, Shard, names

@@ -15,14 +15,14 @@ from flotta_replica.codec import encode_value
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.server import Channel
-from flotta_storage.cluster.heartbeat import ReportSchedule, report_of
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import TableRule
 from flotta_storage.core.moves import LearnerProgress
 from flotta_storage.core.replica_decisions import LocalReplica, Origin
-from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency, demand
 from flotta_storage.replicas.records import SPACE, NodeRecords, RecordsError
+from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency, demand
 from flotta_storage.settings import StorageSettings
+from flotta_storage.upkeep.heartbeat import ReportSchedule, report_of
 
 REPLICA = LocalReplica(100, 1 << 32 | 7, "shard-3", Origin.CREATION, (1 << 32 | 7, 2 << 32 | 8), "default", 3, 8, 55)
 

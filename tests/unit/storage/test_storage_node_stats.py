@@ -10,9 +10,9 @@ from flotta_runtime.metrics import Metrics
 from flotta_runtime.process.disk_space import DiskSpace
 from flotta_runtime.rpc.native_stats import TIME_BOUNDS_S
 from flotta_runtime.stats.log_disk import LogDiskStats
-from flotta_storage.cluster.stamps import Stamps, SteadyClock
-from flotta_storage.metrics.node_metrics import NodeMetrics
-from flotta_storage.metrics.node_stats import NodeStats
+from flotta_storage.replicas.stamps import Stamps, SteadyClock
+from flotta_storage.serving.node_metrics import NodeMetrics
+from flotta_storage.serving.node_stats import NodeStats
 
 from tests.harness.manual_clock import ManualClock
 

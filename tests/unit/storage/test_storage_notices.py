@@ -15,11 +15,11 @@ from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_replica.engine.rocks_engine import ScanCounts
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.rpc.coordinator_choice import CoordinatorChoice
-from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.cluster.notices import Notices
 from flotta_storage.metrics.engine_stats import READ_S, TOMBSTONES_MAX, WINDOW_S, EngineStats, tombstone_notice
 from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.upkeep.heartbeat import Heartbeats
 
 from tests.harness.manual_clock import ManualClock
 

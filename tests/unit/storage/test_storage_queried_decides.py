@@ -18,13 +18,13 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexField
 from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.index_catalog import IndexCatalog, IndexPhase, IndexSpec, SecondRules, ShardIndex, entry_bounds
 from flotta_storage.core.keys import INDEXES_KEY, LEDGER_KEY, SHARD_KEY, data_key
-from flotta_storage.core.ledger import read_ledger
+from flotta_storage.core.ledger import read_ledger, stored_part
 from flotta_storage.core.rows import encode_row, header_of
 from flotta_storage.cross_shard import home_commands, simple_parts
 from flotta_storage.cross_shard.home_commands import decide_payloads
-from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads, stored_part
-from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, IndexSpec, SecondRules, ShardIndex, entry_bounds
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.txns.txn_command import txn_payload
 
 NOW_MS = 1_700_000_000_000

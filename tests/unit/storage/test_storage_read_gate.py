@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from flotta_storage.core.shard_state import Stage
-from flotta_storage.reads.read_gate import Closed, open_view
+from flotta_storage.replicas.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
 
 from tests.unit.storage.indexed_shard import Shard

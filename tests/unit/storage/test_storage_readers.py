@@ -19,14 +19,13 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.small_engine import SmallEngine
+from flotta_storage.core.index_catalog import IndexSpec, SecondRules
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.indexes import index_cursor
-from flotta_storage.indexes.catalog import IndexSpec, SecondRules
-from flotta_storage.reads.read_gate import open_view
-from flotta_storage.scans import chunks, scan_cursor
+from flotta_storage.replicas.read_gate import open_view
+from flotta_storage.scans import chunks, index_cursor, scan_cursor
 
 from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of, document
 

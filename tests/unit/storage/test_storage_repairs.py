@@ -10,7 +10,6 @@ import pytest
 from flotta_consensus.api import Members, RoleChange, replica_id
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_storage.core.moves import LeaderView
-from flotta_storage.disk import repairs
 from flotta_storage.disk.corruption_limits import (
     DAY_MS,
     SAME_SHARD_MAX,
@@ -19,8 +18,9 @@ from flotta_storage.disk.corruption_limits import (
     others_suffice,
     with_corruption,
 )
-from flotta_storage.disk.repairs import CORRUPTION_FILE, ReplicaRepairs
 from flotta_storage.replicas.replica_spaces import group_of_space
+from flotta_storage.upkeep import repairs
+from flotta_storage.upkeep.repairs import CORRUPTION_FILE, ReplicaRepairs
 
 MINE, OTHER, THIRD = (replica_id(number, 1) for number in (1, 2, 3))
 NONE, WANTED, UNDER_WAY = (pb.SurveyResponse.NONE, pb.SurveyResponse.WANTED, pb.SurveyResponse.UNDER_WAY)

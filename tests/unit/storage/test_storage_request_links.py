@@ -12,10 +12,10 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import Links, hello_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access, token_metadata
-from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import STOPPING, Answer, Connections
-from flotta_storage.requests.request_links import PURPOSE, UNCOUNTED_BYTES, refusal, serve_links
+from flotta_storage.serving.fast_path_reads import FastPathReads
+from flotta_storage.serving.request_links import PURPOSE, UNCOUNTED_BYTES, refusal, serve_links
 
 from tests.harness.network.fake_hub import FakeHub
 from tests.harness.waiting import until

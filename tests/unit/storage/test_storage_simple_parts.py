@@ -16,18 +16,12 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexField
 from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.index_catalog import IndexCatalog, IndexPhase, IndexSpec, ShardIndex
 from flotta_storage.core.keys import INDEXES_KEY, LEDGER_KEY, data_key
-from flotta_storage.core.ledger import read_ledger
+from flotta_storage.core.ledger import read_ledger, stored_part
 from flotta_storage.cross_shard import simple_parts
 from flotta_storage.cross_shard.home_commands import decide_payloads
-from flotta_storage.cross_shard.part_commands import (
-    PARTS_BYTES_MAX,
-    PARTS_MAX,
-    finish_payload,
-    prepare_payloads,
-    stored_part,
-)
-from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, IndexSpec, ShardIndex
+from flotta_storage.cross_shard.part_commands import PARTS_BYTES_MAX, PARTS_MAX, finish_payload, prepare_payloads
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flotta_storage.core.dedup import WINDOW_MS
 from flotta_storage.core.writes import Write
-from flotta_storage.deletion.sweep_schedule import IDS_LATE_MS, IDS_WAIT_MS, SWEEP_EVERY_MS, SweepSchedule
+from flotta_storage.upkeep.sweep_schedule import IDS_LATE_MS, IDS_WAIT_MS, SWEEP_EVERY_MS, SweepSchedule
 
 from tests.unit.storage.counting_replica import CountingView, replica_of
 from tests.unit.storage.storage_support import ShardModel

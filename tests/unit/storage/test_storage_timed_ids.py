@@ -9,13 +9,13 @@ from flotta_replica.dedup import EXPIRY, ROWS
 from flotta_replica.overlay import Layer
 from flotta_storage.core import dedup, keys
 from flotta_storage.core.dedup import SINGLE_DELETES_MAX, SKEW_MS, SWEEP_STEP_MS, WINDOW_MS
+from flotta_storage.core.open_splits import OpenSplit, encode_open_split
 from flotta_storage.core.timed_ids import PROMPT_MS, TIMED_ROWS
 from flotta_storage.core.writes import WriteKind
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.deletion.sweep_schedule import IDS_SWITCH_MS, IDS_WAIT_MS, SweepSchedule
 from flotta_storage.merge.merge_target import MergeKind
 from flotta_storage.mirrors import request_ids
-from flotta_storage.split.open_splits import OpenSplit, encode_open_split
+from flotta_storage.upkeep.sweep_schedule import IDS_SWITCH_MS, IDS_WAIT_MS, SweepSchedule
 
 from tests.unit.storage.counting_replica import replica_of
 from tests.unit.storage.merge_steps import KEYS, Merge, write_of

@@ -18,14 +18,15 @@ from flotta_proto.flotta.txn_pb2 import (
     Txn,
 )
 from flotta_storage.core import keys
+from flotta_storage.core.open_merges import CopyPhase
+from flotta_storage.core.open_splits import Child
 from flotta_storage.core.shard_state import Stage, decode_state
+from flotta_storage.core.txn_limits import RANGE_ROWS_MAX, StepFailure
 from flotta_storage.core.writes import Write
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge import merge_source
-from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, SplitKind, split_payload
 from flotta_storage.txns.txn_command import TxnKind, txn_payload
-from flotta_storage.txns.txn_steps import RANGE_ROWS_MAX, StepFailure
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write
 from tests.unit.storage.txn_shard import NOW_MS, Shard
@@ -222,7 +223,7 @@ def test_merge_history_notes_every_row() -> None:
     shard.apply(merge_source.start_history_payload(NOW_MS))
     assert decode_state(shard.machine.view().get(keys.SHARD_KEY) or b"").stage is Stage.SOURCE
     shard.run(Txn(success=[put(b"a", b"1"), put(b"b", b"2"), delete(b"gone")]), "id")
-    page = merge_source.page_of(shard.machine.view(), merge_source.CopyPhase.CHANGES, b"")
+    page = merge_source.page_of(shard.machine.view(), CopyPhase.CHANGES, b"")
     assert page is not None
     present = {key: row is not None for key, row in page.rows}
     assert {key[1:]: there for key, there in present.items() if key[:1] == b"d"} == {
@@ -241,7 +242,7 @@ def test_history_page_can_end_within_a_transaction() -> None:
     shard.run(Txn(success=[put(name, b"x" * (1 << 20)) for name in names]))
     cursor, found, pages = b"", [], 0
     while True:
-        page = merge_source.page_of(shard.machine.view(), merge_source.CopyPhase.CHANGES, cursor)
+        page = merge_source.page_of(shard.machine.view(), CopyPhase.CHANGES, cursor)
         assert page is not None and sum(len(row or b"") for _, row in page.rows) <= 2 << 20
         found += [key[1:] for key, _ in page.rows]
         cursor, pages = page.cursor, pages + 1

@@ -20,11 +20,11 @@ from flotta_proto.flotta.cross_shard_pb2 import Attempt, Decide, Finish, Prepare
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
 from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 from flotta_storage.command_registry import COMMANDS
+from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.core.key_locks import Footprint
-from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.indexes.build_commands import define_payload
-from flotta_storage.indexes.catalog import IndexSpec
+from flotta_storage.replicas.holds import RESHAPING
 
 from tests.harness.waiting import until
 from tests.unit.storage.handler_setup import Setup, put

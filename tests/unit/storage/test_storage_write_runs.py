@@ -17,13 +17,13 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core import commands, keys
 from flotta_storage.core.commands import apply_members, apply_writes
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS, dedup_row
+from flotta_storage.core.open_splits import OpenSplit, encode_open_split
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import Stage, encode_state, new_shard_state
 from flotta_storage.core.timed_ids import PROMPT_MS
 from flotta_storage.core.write_runs import SHORT_ROW_BYTES, SLICE_ROWS, WriteResults, apply_write_runs
 from flotta_storage.core.writes import WRITE, Write, WriteKind, WriteResult
 from flotta_storage.deletion.expire_command import EXPIRE, apply_expiries, apply_expiries_with_timed_ids, expire_payload
-from flotta_storage.split.open_splits import OpenSplit, encode_open_split
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -34,8 +34,8 @@ from flotta_runtime.saved_rows import read_rows
 
 from flotta_storage.backups.dump import dump
 from flotta_storage.backups.restored_rows import LoadKind, LoadResult, load_payload
-from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from flotta_storage.replicas.stamps import StampSource
 from flotta_storage.requests.hints import Hints
 from flotta_storage.requests.replies import NO_ROOM_RETRY_AFTER_MS, NOT_SERVING
 

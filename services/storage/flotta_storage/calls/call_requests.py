@@ -29,12 +29,12 @@ from flotta_storage.calls.call_rounds import Offload, ProposedRound, Rounds
 from flotta_storage.calls.functions import Functions, PreparedCall
 from flotta_storage.calls.waiting_calls import BatchedCall, BatchReply, WaitingCall
 from flotta_storage.core.limits import Refusal, check_conditions, check_key
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer, Outbox
 from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.waiting.waiters import Blocked
 
 ROUND_CALLS: Final = 256  # calls in one round, so that no round takes long
 WAITING_MAX: Final = 4_096  # waiting calls of a shard

@@ -26,7 +26,7 @@ from flotta_replica.view import Row
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.txns.txn_steps import RANGE_ROWS_MAX, READ_BYTES_MAX
+from flotta_storage.core.txn_limits import RANGE_ROWS_MAX, READ_BYTES_MAX
 
 ROUND_BYTES: Final = 8 << 20  # size of a round's log entry; the last call may exceed it
 ROUND_KEYS: Final = 20_000  # keys that a round reads or writes; the last call may exceed it

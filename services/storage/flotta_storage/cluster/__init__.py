@@ -1,1 +1,1 @@
-"""What this node shares with its cluster: the shard map, heartbeats and the time."""
+"""What this node shares with its cluster: the shard map, the roster and notices."""

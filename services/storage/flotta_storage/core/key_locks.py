@@ -3,7 +3,7 @@
 A locked key has a row with the mode and the votes of its holders. A part's ranges are in one row of their own, and are
 always shared. A shared lock blocks writes; an exclusive one blocks reads, too. A shared lock of a row with a TTL
 also has the row's expiry time, from which it blocks reads: no request sees the row expire before its reader is decided.
-The ranges of its queries have another row (`cross_shard/query_locks.py`).
+The ranges of its queries have another row (`core/query_locks.py`).
 `now_ms` is always the group time by which the request reads.
 
 Invariant: everything here defines what log entries do, so it never changes.

@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from flotta_proto.flotta.cross_shard_pb2 import Part
 from flotta_replica.api import Overlay, View
 
 from flotta_storage.core import keys
@@ -72,3 +73,11 @@ def write_ledger(overlay: Overlay, state: ShardState, ledger: Ledger) -> None:
         overlay.put(keys.SHARD_KEY, encode_state(replace(state, has_ledger=True)))
     parts = [_PART.pack(*part) for part in ledger.parts]
     overlay.put(keys.LEDGER_KEY, b"".join((_HEADER.pack(*ledger[:3]), *parts)))
+
+
+def stored_part(view: View, vote: int) -> Part:
+    """The part of the ledger with this vote."""
+    row = view.get(keys.part_key(vote))
+    if row is None:
+        raise ValueError(f"the ledger lists a part at revision {vote}, but its row is missing")
+    return Part.FromString(row)

@@ -25,7 +25,7 @@ class TableRule:
     name: str
     read_only: bool = False
     value_bytes_max: int = 0  # 0: as large as the node takes
-    closed: bool = False  # only for callers whose credentials are checked (`requests/closed_tables.py`)
+    closed: bool = False  # only for callers whose credentials are checked (`serving/closed_tables.py`)
     restoring: bool = False  # it lacks rows of a backup; `read_only` is then set, too
     mirror_copy: int = 0  # for a mirror: the number of its newest copy; `read_only` is then set, too
     moved: bool = False  # another cluster takes the table over, with its locks; `read_only` is then set, too

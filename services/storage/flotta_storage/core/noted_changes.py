@@ -1,4 +1,4 @@
-"""What the handlers of commands note for a shard's history (`watches/history.py`).
+"""What the handlers of commands note for a shard's history (`history/memory.py`).
 
 The notes of an entry say how it changed the stored rows of the keys that the shard owns. Invariant: applying them to
 the rows before the entry gives the rows after it. An expired row counts until it is deleted, so a reader sees each

@@ -2,8 +2,8 @@
 
 Version 1 of prepares and decides reports a lock as a conflict, locks rows with a TTL exclusively, and needs all keys of
 a range in the shard. In version 2, a range stands for those of its keys that the shard owns. Version 3 adds index
-compares (`index_compares.py`), whose part locks all keys, shared. Version 4 locks only their ranges (`query_locks.py`),
-and adds the steps `rewrite` and `put_unless`.
+compares (`index_compares.py`), whose part locks all keys, shared. Version 4 locks only their ranges
+(`core/query_locks.py`), and adds the steps `rewrite` and `put_unless`.
 
 Invariants:
 - From its prepare to its finish, nothing that a part has read or will write changes, or is seen to change.
@@ -19,20 +19,22 @@ from typing import Final
 from flotta_cluster.requests.txn_checks import point_keys
 from flotta_proto.flotta.cross_shard_pb2 import Finish, Part, Prepare, Verdict, Vote
 from flotta_proto.flotta.txn_pb2 import Txn
-from flotta_replica.api import Command, Overlay, View
+from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder
 from flotta_replica.overlay import Layer
 
 from flotta_storage.core import keys
 from flotta_storage.core.key_locks import ALL_KEYS, Footprint, blocker, footprint_of, lock, unlock
-from flotta_storage.core.ledger import OpenPart, read_ledger, write_ledger
+from flotta_storage.core.ledger import OpenPart, read_ledger, stored_part, write_ledger
 from flotta_storage.core.noted_changes import NotedChange
+from flotta_storage.core.queried_entries import query_blocker
+from flotta_storage.core.query_locks import lock_queries
 from flotta_storage.core.rows import header_of, headers_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
-from flotta_storage.cross_shard.index_compares import compare_queries, query_blocker
-from flotta_storage.cross_shard.query_locks import lock_queries
+from flotta_storage.core.txn_limits import KEPT_ANSWER_BYTES_MAX
+from flotta_storage.cross_shard.index_compares import compare_queries
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, owns_all, run_steps
-from flotta_storage.txns.txn_steps import KEPT_ANSWER_BYTES_MAX, TxnRows, UncachedView
+from flotta_storage.txns.txn_steps import TxnRows, UncachedView
 
 PREPARE: Final = "kv.prepare"
 FINISH: Final = "kv.finish"
@@ -114,14 +116,6 @@ def finish(overlay: Overlay, command: Command) -> None:
     overlay.delete(keys.part_key(opened.vote))
     others = tuple(other for other in ledger.parts if other is not opened)
     write_ledger(overlay, state, ledger._replace(last_revision=command.revision, parts=others))
-
-
-def stored_part(view: View, vote: int) -> Part:
-    """The part of the ledger with this vote."""
-    row = view.get(keys.part_key(vote))
-    if row is None:
-        raise ValueError(f"the ledger lists a part at revision {vote}, but its row is missing")
-    return Part.FromString(row)
 
 
 def vote_of(state: ShardState, group: int, revision: int, changes: Changes) -> Vote:

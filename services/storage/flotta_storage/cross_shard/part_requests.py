@@ -1,5 +1,5 @@
 """Prepares, decides and finishes, from the request to the reply. Those of simple parts mostly take their shard's lane
-instead (`requests/fast_path_lanes.py`), so a new check here must also close that, in `core/write_gate.py`.
+instead (`serving/fast_path_lanes.py`), so a new check here must also close that, in `core/write_gate.py`.
 
 Invariant: only the log gives a verdict on a decide, because the request may repeat one that has committed. A leader
 that cannot take a decide logs it as declined, or answers `locked`, which says nothing about its duplicates.
@@ -34,22 +34,22 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import FINGERPRINT_BYTES
 from google.protobuf.message import DecodeError
 
-from flotta_storage.cluster.stamps import upkeep_stamp_ms
 from flotta_storage.core.key_locks import Footprint, footprint_of
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
 from flotta_storage.core.limits import Refusal, check_key
 from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.cross_shard.home_commands import decide_payloads
-from flotta_storage.cross_shard.index_claims import with_entries
 from flotta_storage.cross_shard.part_commands import PARTS_MAX, finish_payload, prepare_payloads
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.txn_command import TxnOutcome, owns_all
 from flotta_storage.txns.txn_replies import txn_reply
+from flotta_storage.waiting.index_claims import with_entries
 
 _MESSAGES: Final[dict[int, type[Prepare | Decide | Finish]]] = {
     PREPARE: Prepare,

@@ -20,13 +20,14 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_replica.keys import prefix_end
 
-from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core import keys
+from flotta_storage.core.ledger import stored_part
 from flotta_storage.cross_shard.home_commands import fence_payload
 from flotta_storage.cross_shard.incomplete import IncompleteTransactions
-from flotta_storage.cross_shard.part_commands import finish_payload, stored_part
+from flotta_storage.cross_shard.part_commands import finish_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 
 ROUND_MS: Final = 100
 ASK_AFTER_MS: Final = 1_000  # a living gateway finishes or renews its parts well before this

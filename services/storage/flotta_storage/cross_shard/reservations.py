@@ -1,7 +1,7 @@
 """Reservations give a contended transaction its turn: other writers of its keys wait until it has committed.
 
 A reservation is a short lease in the leader's memory, and serves progress only. Every commit still checks its compares
-and the locks, so one that expires or is lost in a failover costs only a retry. `parking.py` has the queue.
+and the locks, so one that expires or is lost in a failover costs only a retry. `waiting/parking.py` has the queue.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, RESERVE_MARGIN_MS
 from flotta_consensus.api import Outcome
 from flotta_proto.flotta.storage_pb2 import PREPARE, PREPARE_QUERIED, RESERVE, Operation, Reply
 
-from flotta_storage.cluster.stamps import upkeep_stamp_ms
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Refusal
-from flotta_storage.cross_shard.index_claims import claim_of
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer, Resubmit, is_disconnected
 from flotta_storage.requests.locked_requests import LockedRequests
 from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.waiting.index_claims import claim_of
+from flotta_storage.waiting.waiters import Blocked
 
 QUEUED: Final = b"queued"
 _PREPARES: Final = (PREPARE, PREPARE_QUERIED)

@@ -16,9 +16,9 @@ from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_replica.api import BulkResult, Command, LiveView, Overlay
 
 from flotta_storage.core import keys
+from flotta_storage.core.index_catalog import IndexPhase, decode_catalog, encoder_of
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import Stage, decode_state
-from flotta_storage.indexes.catalog import IndexPhase, decode_catalog, encoder_of
 
 
 def apply_part_runs(

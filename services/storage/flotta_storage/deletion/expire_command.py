@@ -25,9 +25,9 @@ from flotta_storage.core import dedup, keys
 from flotta_storage.core.key_locks import writers_of
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
+from flotta_storage.core.open_splits import held_since_ms, holds_shard
 from flotta_storage.core.rows import headers_of
 from flotta_storage.core.shard_state import encode_state, read_state
-from flotta_storage.split.open_splits import held_since_ms, holds_shard
 
 EXPIRE: Final = "kv.expire"
 EXPIRE_ROWS_MAX: Final = 4096

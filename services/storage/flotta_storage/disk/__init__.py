@@ -1,1 +1,1 @@
-"""The node's disk: compaction, a full disk, and the repair of corrupt replicas."""
+"""The node's disk: compaction, a full disk, and the limits of corruption."""

@@ -1,1 +1,1 @@
-"""Change history in files, which reaches further back than memory and survives restarts."""
+"""The change history of each replica: in memory, and in files, which reach further back and survive restarts."""

@@ -9,7 +9,7 @@ Invariants:
 - A failed write or read shortens the history, and never stops the node.
 
 A batch is queued for its file right after the engine's write. That is durable only with a later flush, so after a crash
-of the process the files are normally ahead of the rows. `upkeep.py` does the blocking work.
+of the process the files are normally ahead of the rows. `upkeep/history_upkeep.py` does the blocking work.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Secondary indexes: their entries, builds, uniqueness and queries."""
+"""Secondary indexes: their entries, builds and uniqueness."""

@@ -20,11 +20,7 @@ from flotta_replica.api import Command, Overlay, View
 from flotta_replica.codec import command_encoder
 
 from flotta_storage.core import keys
-from flotta_storage.core.key_locks import writers_of
-from flotta_storage.core.ledger import read_ledger
-from flotta_storage.core.rows import READ_AT_ONCE
-from flotta_storage.core.shard_state import ShardState, encode_state, read_state
-from flotta_storage.indexes.catalog import (
+from flotta_storage.core.index_catalog import (
     FIRST_VALID,
     IndexCatalog,
     IndexPhase,
@@ -35,9 +31,13 @@ from flotta_storage.indexes.catalog import (
     has_second_extraction,
     read_catalog,
 )
+from flotta_storage.core.key_locks import writers_of
+from flotta_storage.core.ledger import read_ledger
+from flotta_storage.core.open_splits import holds_shard, read_page
+from flotta_storage.core.rows import READ_AT_ONCE
+from flotta_storage.core.shard_state import ShardState, encode_state, read_state
 from flotta_storage.indexes.maintenance import pending_entries
 from flotta_storage.indexes.write_checks import is_exempt, is_held, value_end
-from flotta_storage.split.open_splits import holds_shard, read_page
 from flotta_storage.txns.txn_steps import UncachedView
 
 DEFINE: Final = "kv.index"

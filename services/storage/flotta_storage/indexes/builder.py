@@ -20,9 +20,7 @@ from flotta_proto.flotta.cluster_pb2 import IndexReport
 from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
-from flotta_storage.indexes.build_commands import STEP_ROWS, build_payload, define_payload, is_repaired
-from flotta_storage.indexes.catalog import (
+from flotta_storage.core.index_catalog import (
     POSITION_AT,
     IndexPhase,
     IndexSpec,
@@ -30,9 +28,11 @@ from flotta_storage.indexes.catalog import (
     encoder_of,
     has_second_extraction,
 )
-from flotta_storage.indexes.invalid_rows import count_invalid_rows
+from flotta_storage.core.invalid_rows import count_invalid_rows
+from flotta_storage.indexes.build_commands import STEP_ROWS, build_payload, define_payload, is_repaired
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 
 STEP_TIMEOUT_MS: Final = 2_000
 REVIEW_MS: Final = 3_000  # between looks at all shards, unless the map or a leader changes

@@ -25,11 +25,10 @@ from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_replica.registry import raise_revisions
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.merge.expiry_times import time_difference_ms, with_earlier_times
 from flotta_storage.merge.merge_source import (
-    CopyPhase,
     SourcePage,
     direct_seal_payload,
     end_history_payload,
@@ -39,8 +38,6 @@ from flotta_storage.merge.merge_source import (
 from flotta_storage.merge.merge_steps import MergeStep, next_step, wanted
 from flotta_storage.merge.merge_target import (
     MergeKind,
-    MergeSource,
-    OpenMerge,
     cancel_merge_payload,
     copy_payload,
     merge_payload,
@@ -52,6 +49,7 @@ from flotta_storage.merge.merged_witnesses import collect_witnesses
 from flotta_storage.mirrors.mirror_command import begin_payload, mirror_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 
 STEP_TIMEOUT_MS: Final = 10_000
 ROUND_MS: Final = 1_000

@@ -15,7 +15,6 @@ Invariants:
 
 from __future__ import annotations
 
-import enum
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -29,9 +28,10 @@ from flotta_storage.core import keys
 from flotta_storage.core.dedup import records_of
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import HistoryEnds
+from flotta_storage.core.open_merges import CopyPhase
+from flotta_storage.core.open_splits import DEDUP, SLICE_BYTES, SLICE_ROWS, TIMED_IDS, row_kinds
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state, read_state
 from flotta_storage.core.timed_ids import indexed_key
-from flotta_storage.split.open_splits import DEDUP, SLICE_BYTES, SLICE_ROWS, TIMED_IDS, row_kinds
 
 START_HISTORY: Final = "kv.follow"
 SEAL: Final = "kv.seal"
@@ -40,14 +40,6 @@ VERSION: Final = 1
 HISTORY_ROWS_MAX: Final = 4096  # notes that one `kv.unfollow` removes; a history may have any number
 
 _TOKEN = struct.Struct(">Q")
-
-
-class CopyPhase(enum.IntEnum):
-    """How far a copy has come. The numbers are those of flotta.storage.v1.FollowPhase."""
-
-    ROWS = 1  # all rows, in the order of their keys
-    CHANGES = 2  # the rows in the history
-    WHOLE = 3  # everything is copied
 
 
 @dataclass(frozen=True, slots=True)

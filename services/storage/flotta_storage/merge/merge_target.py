@@ -21,26 +21,25 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from functools import lru_cache
+from dataclasses import replace
 from typing import Final
 
 from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.mirror_progress import row_after_merge
 from flotta_storage.core.noted_changes import HistoryBegins
+from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge, decode_open_merge, encode_open_merge
+from flotta_storage.core.open_splits import DATA, DEDUP, OpenSplit, encode_open_split
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
-from flotta_storage.merge.merge_source import CopyPhase, SourcePage
-from flotta_storage.mirrors.mirror_progress import row_after_merge
-from flotta_storage.split.open_splits import DATA, DEDUP, OpenSplit, encode_open_split
+from flotta_storage.merge.merge_source import SourcePage
 
 START_MERGE: Final = "kv.absorb"
 COPY: Final = "kv.copy"
 MERGE: Final = "kv.merge"
 CANCEL_MERGE: Final = "kv.let_go"
 VERSION: Final = 1
-FORMAT: Final = 1
 
 _encode_start_merge = command_encoder(START_MERGE, VERSION)
 _encode_copy = command_encoder(COPY, VERSION)
@@ -49,76 +48,12 @@ _encode_merge_with_proofs = command_encoder(MERGE, 2)
 _encode_cancel_merge = command_encoder(CANCEL_MERGE, VERSION)
 
 
-@dataclass(frozen=True, slots=True)
-class MergeSource:
-    """One source of a merge, and how far the copy of its rows has come. `token`: of the source's history
-    (`merge_source.py`); 0 before the first page. `revision`: the source's, at the newest page."""
-
-    shard_id: str
-    group: int
-    shard_index: int
-    token: int = 0
-    phase: CopyPhase = CopyPhase.ROWS
-    cursor: bytes = b""
-    revision: int = 0
-
-    @property
-    def whole(self) -> bool:
-        return self.phase is CopyPhase.WHOLE
-
-
-@dataclass(frozen=True, slots=True)
-class OpenMerge:
-    order: int
-    shard_count: int  # after the merge
-    sources: tuple[MergeSource, ...]
-
-    @property
-    def whole(self) -> bool:
-        return all(source.whole for source in self.sources)
-
-    @property
-    def revision(self) -> int:
-        return max(source.revision for source in self.sources)
-
-    def source(self, group: int) -> MergeSource | None:
-        return next((one for one in self.sources if one.group == group), None)
-
-    def is_of(self, other: OpenMerge) -> bool:
-        """Whether both are the same merge, however far it has come."""
-        ours = (self.order, self.shard_count, [source.group for source in self.sources])
-        return ours == (other.order, other.shard_count, [source.group for source in other.sources])
-
-
 class MergeKind(enum.IntEnum):
     """Everything but MERGED changed nothing."""
 
     MERGED = 1
     NOT_WHOLE = 2  # a source is not copied whole, or the merge is not open here
     TOO_LOW = 3  # this shard's revisions are not above those of the sources yet
-
-
-def encode_open_merge(open_merge: OpenMerge) -> bytes:
-    sources = [
-        [one.shard_id, one.group, one.shard_index, one.token, int(one.phase), one.cursor, one.revision]
-        for one in open_merge.sources
-    ]
-    return encode_value([FORMAT, open_merge.order, open_merge.shard_count, sources])
-
-
-@lru_cache(maxsize=256)
-def decode_open_merge(row: bytes) -> OpenMerge:
-    found, order, shard_count, sources = decode_value(row)
-    if found != FORMAT:
-        raise ValueError(f"an open merge has format {found}, this build reads {FORMAT}")
-    return OpenMerge(
-        order,
-        shard_count,
-        tuple(
-            MergeSource(shard_id, group, index, token, CopyPhase(phase), cursor, revision)
-            for shard_id, group, index, token, phase, cursor, revision in sources
-        ),
-    )
 
 
 def start_merge_payload(stamp_ms: int, open_merge: OpenMerge) -> bytes:

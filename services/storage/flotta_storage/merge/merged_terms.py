@@ -22,8 +22,8 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import MergedTerms, Term, TermLog
 
 from flotta_storage.core.keys import TERMS_KEY
+from flotta_storage.core.open_merges import MergeSource, OpenMerge
 from flotta_storage.merge.merge_source import SourcePage
-from flotta_storage.merge.merge_target import MergeSource, OpenMerge
 from flotta_storage.mirrors.term_requests import has_recorded_term, read_term_log
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica

@@ -1,4 +1,4 @@
-"""Carries the witnesses of a mirror's shards (`mirrors/mirror_progress.py`) through their merge.
+"""Carries the witnesses of a mirror's shards (`core/mirror_progress.py`) through their merge.
 
 The merged shard is copied again, and its source must first prove that it had all that each shard had copied. Rows
 cannot show that for deletions. Shards take no steps while they merge, so their witnesses do not change meanwhile.
@@ -13,7 +13,7 @@ from typing import Final
 
 from flotta_proto.flotta.mirror_pb2 import Witness
 
-from flotta_storage.merge.merge_target import OpenMerge
+from flotta_storage.core.open_merges import OpenMerge
 from flotta_storage.merge.merged_terms import LOGS_AT_ONCE, AskPage
 from flotta_storage.replicas.replica_table import Replica
 

@@ -13,12 +13,12 @@ from typing import Final
 from flotta_proto.flotta import storage_pb2 as pb
 
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import Stamps
-from flotta_storage.merge.merge_source import CopyPhase, SourcePage, page_of
-from flotta_storage.merge.merge_target import MergeSource
+from flotta_storage.core.open_merges import CopyPhase, MergeSource
+from flotta_storage.merge.merge_source import SourcePage, page_of
 from flotta_storage.mirrors.term_requests import read_term_log
 from flotta_storage.replicas.membership import NodeClient
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import Stamps
 
 PAGE_TIMEOUT_MS: Final = 5_000
 

@@ -34,11 +34,7 @@ from flotta_replica.codec import command_encoder
 
 from flotta_storage.core import keys
 from flotta_storage.core.ledger import read_ledger
-from flotta_storage.core.noted_changes import NotedChange
-from flotta_storage.core.rows import READ_AT_ONCE, encode_row
-from flotta_storage.core.shard_state import ShardState, Stage, read_state
-from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS, delete_range, read_small_range
-from flotta_storage.mirrors.mirror_progress import (
+from flotta_storage.core.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,
     decode_progress,
@@ -50,7 +46,11 @@ from flotta_storage.mirrors.mirror_progress import (
     row_for_children,
     takes,
 )
-from flotta_storage.split.open_splits import DATA, decode_open_split, holds_shard
+from flotta_storage.core.noted_changes import NotedChange
+from flotta_storage.core.open_splits import DATA, decode_open_split, holds_shard
+from flotta_storage.core.rows import READ_AT_ONCE, encode_row
+from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS, delete_range, read_small_range
 
 MIRROR: Final = "kv.mirror"
 REOPEN: Final = "kv.reopen"
@@ -92,7 +92,7 @@ def split_step_payload(stamp_ms: int, epoch: int, step: bytes) -> bytes:
 
 def begin_payload(epoch: int) -> bytes:
     """The log entry that makes the shard a mirror's. It has no stamp, so that a shard without a write still has no
-    group time (`cluster/stamps.py`)."""
+    group time (`replicas/stamps.py`)."""
     return mirror_payload(0, epoch, b"")
 
 

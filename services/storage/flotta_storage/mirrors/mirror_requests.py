@@ -22,6 +22,7 @@ from flotta_replica.registry import raise_revisions
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
+from flotta_storage.core.mirror_progress import NOTHING_COPIED, takes
 from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.mirrors.mirror_command import (
     StepKind,
@@ -31,7 +32,6 @@ from flotta_storage.mirrors.mirror_command import (
     reopen_payload,
     split_step_payload,
 )
-from flotta_storage.mirrors.mirror_progress import NOTHING_COPIED, takes
 from flotta_storage.mirrors.step_checks import check_step
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies

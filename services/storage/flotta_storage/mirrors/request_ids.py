@@ -22,15 +22,15 @@ from flotta_replica.codec import command_encoder
 from flotta_storage.core import keys, timed_ids
 from flotta_storage.core.dedup import OUTCOME_BYTES, SKEW_MS, WINDOW_MS
 from flotta_storage.core.limits import Refusal
+from flotta_storage.core.mirror_progress import decode_progress
+from flotta_storage.core.open_splits import DEDUP
 from flotta_storage.core.rows import READ_AT_ONCE
 from flotta_storage.core.shard_state import ShardState, read_state
 from flotta_storage.core.timed_ids import attempt_ms
+from flotta_storage.core.txn_limits import StepFailure
 from flotta_storage.core.writes import WriteKind
 from flotta_storage.mirrors.mirror_command import StepKind, must_wait
-from flotta_storage.mirrors.mirror_progress import decode_progress
-from flotta_storage.split.open_splits import DEDUP
 from flotta_storage.txns.txn_command import TxnKind
-from flotta_storage.txns.txn_steps import StepFailure
 
 IMPORT: Final = "kv.import_ids"
 IMPORT_VERSION: Final = 1

@@ -38,7 +38,7 @@ class TermRecord(NamedTuple):
 
 
 def term_payload(first_revision: int, leader_started_ms: int) -> bytes:
-    """The entry has no stamp, so that a shard without a write still has no group time (`cluster/stamps.py`)."""
+    """The entry has no stamp, so that a shard without a write still has no group time (`replicas/stamps.py`)."""
     return _encode(0, _ARGS.pack(first_revision, leader_started_ms))
 
 

@@ -10,11 +10,11 @@ from flotta_cluster.features import Feature
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import Term, TermLog
 
-from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core.keys import MERGED_TERMS_KEY, TERMS_KEY
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.mirrors.term_log import TermRecord, decode_terms, logged_revision, term_payload
 from flotta_storage.replicas.replica_table import Levels, Replica
+from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import LeaderRequest
 

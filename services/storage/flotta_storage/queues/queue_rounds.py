@@ -41,7 +41,6 @@ from flotta_storage.core.dedup import records_of
 from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import header_of
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.queues.pending_marker import PendingMarker
 from flotta_storage.queues.take_command import TAKE_FINGERPRINT, take_payload
 from flotta_storage.queues.take_plan import QueueAlarms, TakePlan, held_jobs, live_row
@@ -52,6 +51,7 @@ from flotta_storage.requests.connection import Answer, is_backlogged, is_disconn
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, recorded_outcome
 from flotta_storage.txns.txn_replies import txn_reply
+from flotta_storage.waiting.waiters import Blocked
 
 PAUSED_MS: Final = 10  # between rounds while the shard's writes are paused, or replies fill the node's budget
 CATCH_UP_MS: Final = 3_000

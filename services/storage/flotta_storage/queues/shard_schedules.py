@@ -24,11 +24,11 @@ from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.history.memory import History
 from flotta_storage.history.records import NoteRecord
 from flotta_storage.queues.job_counts import STEP_ROWS, find_queues, read_rows
 from flotta_storage.queues.take_plan import live_row
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.watches.history import History
 
 INVALID_RETRY_MS: Final = 60_000  # the cause may pass, as when no file could be opened
 _KEY: Final = re.compile(key_pattern(RowKind.SCHEDULE))

@@ -21,13 +21,13 @@ from flotta_proto.flotta.storage_pb2 import Reply
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.queues.group_positions import report_position
 from flotta_storage.queues.job_counts import NO_LIMIT, STEP_ROWS, QueueCount, find_queues
 from flotta_storage.queues.older_nodes import lowest_level
 from flotta_storage.queues.queue_rounds import queue_time_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import LeaderRequest
+from flotta_storage.waiting.waiters import Blocked
 
 PAGE_STEPS: Final = 200  # a page ends with the queue that takes it past these
 EARLY_MS: Final = 2_000  # how long before its deadline a count ends, but at most a quarter of its time

@@ -1,1 +1,1 @@
-"""What reads promise, when a shard may answer them, and the reads of single keys."""
+"""Reads of single keys."""

@@ -1,5 +1,5 @@
-"""Reads of single keys, except most plain gets (`fast_path_reads.py`). Those of a shard in one turn that need a read
-barrier share one.
+"""Reads of single keys, except most plain gets (`serving/fast_path_reads.py`). Those of a shard in one turn that need a
+read barrier share one.
 
 Invariants:
 - A STRONG read is answered from a state that was read after a barrier, which began after the request had arrived.
@@ -23,16 +23,16 @@ from typing import Final
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency, demand
-from flotta_storage.reads.read_gate import Closed, open_view
 from flotta_storage.reads.row_reads import Miss, read_many
+from flotta_storage.replicas.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted
 from flotta_storage.requests.connection import Answer, Outbox
+from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency, demand
 from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.waiting.waiters import Blocked
 
 Later = Callable[[Callable[[], None]], object]
 """Runs a function later: at the end of the turn, or in the next pass of the event loop."""

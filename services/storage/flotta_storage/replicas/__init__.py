@@ -1,1 +1,1 @@
-"""Creates, maintains and deletes this node's replicas."""
+"""This node's replicas: their state, their stamps, their health, and their read gate."""

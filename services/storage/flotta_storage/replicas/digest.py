@@ -18,11 +18,11 @@ from flotta_replica.keys import META, prefix_end
 from flotta_replica.view import Row
 
 from flotta_storage.core import keys
+from flotta_storage.core.index_catalog import IndexPhase
+from flotta_storage.core.open_splits import DATA, DEDUP, TIMED_IDS, RowKind
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.indexes.catalog import IndexPhase
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.split.open_splits import DATA, DEDUP, TIMED_IDS, RowKind
 
 _LENGTHS = struct.Struct(">II")
 

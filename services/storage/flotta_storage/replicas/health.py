@@ -14,9 +14,9 @@ import flotta_native
 from flotta_consensus.groups import Groups
 from flotta_runtime.process.disk_watch import disk_hang
 
-from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.replicas.catching_up import CatchUpTracker, summary
 from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.replicas.stamps import Stamps
 
 CHECK_MS = 500
 SILENT_CHECKS_MAX = 6  # checks for which a leader may be silent before operators get a notice

@@ -13,17 +13,17 @@ from flotta_consensus.groups import Groups
 from flotta_replica.group_time import GroupTime
 from flotta_replica.machine import Machine
 
+from flotta_storage.core.index_catalog import IndexCatalog, IndexSpec, decode_catalog
+from flotta_storage.core.invalid_rows import count_invalid_rows
 from flotta_storage.core.keys import HISTORY_KEY, INDEXES_KEY, LEDGER_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
 from flotta_storage.core.ledger import Ledger, decode_ledger
+from flotta_storage.core.mirror_progress import MirrorProgress, decode_progress, witnesses_in
+from flotta_storage.core.open_merges import OpenMerge, decode_open_merge
+from flotta_storage.core.open_splits import OpenSplit, decode_open_split, holds_shard
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
-from flotta_storage.cross_shard.holds import LeaderHolds
 from flotta_storage.history.files import ReplicaFiles
-from flotta_storage.indexes.catalog import IndexCatalog, IndexSpec, decode_catalog
-from flotta_storage.indexes.invalid_rows import count_invalid_rows
-from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
-from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, witnesses_in
-from flotta_storage.split.open_splits import OpenSplit, decode_open_split, holds_shard
-from flotta_storage.watches.history import HISTORY_BYTES, Histories
+from flotta_storage.history.memory import HISTORY_BYTES, Histories
+from flotta_storage.replicas.holds import LeaderHolds
 
 Levels = Callable[[Iterable[int]], int]
 """The lowest level that the releases of these nodes know, by the nodes' numbers; below 0: one has reported none."""
@@ -160,7 +160,7 @@ class ReplicaTable:
             watcher(replica)
 
     def hold(self, replica: Replica, holder: int, now_ms: int) -> None:
-        """Begin or renew a hold (`cross_shard/holds.py`)."""
+        """Begin or renew a hold (`replicas/holds.py`)."""
         replica.holds.renew(holder, now_ms)
         self.gate_changed(replica)
 

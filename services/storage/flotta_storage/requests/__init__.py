@@ -1,1 +1,1 @@
-"""How requests are admitted, executed and answered."""
+"""What the requests of all features share: their way to a shard, their budget, and their replies."""

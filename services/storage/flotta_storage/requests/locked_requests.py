@@ -5,11 +5,11 @@ from __future__ import annotations
 from flotta_proto.flotta.storage_pb2 import Operation
 
 from flotta_storage.core.key_locks import Footprint
-from flotta_storage.cross_shard.index_claims import claim_of
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import Answer, Resubmit
 from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.waiting.index_claims import claim_of
+from flotta_storage.waiting.waiters import Blocked
 
 
 class LockedRequests:

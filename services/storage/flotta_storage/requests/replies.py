@@ -1,8 +1,8 @@
 """The replies of storage nodes, and which code each outcome has.
 
-Most replies to plain gets and puts are not made here, but by the native code (`reads/fast_path_reads.py`,
-`early_answers.py`). They must have the same fields as those made here. `txns/txn_replies.py` makes the replies to
-transactions that have an outcome.
+Most replies to plain gets and puts are not made here, but by the native code (`serving/fast_path_reads.py`,
+`serving/early_answers.py`). They must have the same fields as those made here. `txns/txn_replies.py` makes the replies
+to transactions that have an outcome.
 
 Invariant: TIMEOUT and INTERNAL are the only codes for a request that may have been done. An attempt that is answered
 with NOT_LEADER, SHARD_MOVED, UNAVAILABLE or RATE_LIMITED was not done, and never will be; an earlier attempt may have
@@ -35,11 +35,11 @@ from flotta_storage.core.dedup import began_before, records_of
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.timed_ids import attempt_ms
+from flotta_storage.core.txn_limits import StepFailure
 from flotta_storage.core.writes import WriteKind, WriteResult
-from flotta_storage.reads.guarantees import ReadConsistency
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests.guarantees import ReadConsistency
 from flotta_storage.requests.hints import Hints
-from flotta_storage.txns.txn_steps import StepFailure
 
 NOT_SERVING: Final = "the storage node is starting or stopping"
 

@@ -1,5 +1,5 @@
 """The way of requests to their shards. It collects the facts for each shard's write gate (`core/write_gate.py`), and
-admits all requests that need a leader, except puts and deletes (`admission.py`)."""
+admits all requests that need a leader, except puts and deletes (`serving/admission.py`)."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta.cross_shard_pb2 import Decide
 from flotta_proto.flotta.storage_pb2 import DECIDE, DELETE, GET, PUT, Operation, Reply
 
-from flotta_storage.cluster.stamps import Stamps
+from flotta_storage.core.ledger import stored_part
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_gate import GateFacts, WriteGate, decide_gate
-from flotta_storage.cross_shard.parking import Parking
-from flotta_storage.cross_shard.part_commands import stored_part
-from flotta_storage.cross_shard.waiters import Blocked
-from flotta_storage.reads.guarantees import STRONG, demand
 from flotta_storage.replicas.replica_table import Levels, Replica, ReplicaTable
+from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.deadlines import Deadlines
+from flotta_storage.requests.guarantees import STRONG, demand
 from flotta_storage.requests.hints import Hints
+from flotta_storage.waiting.parking import Parking
+from flotta_storage.waiting.waiters import Blocked
 
 READ_LAG_ENTRIES_MAX = 10_000  # a follower that lacks more is catching up, not merely busy
 

@@ -20,12 +20,12 @@ from flotta_replica.merged_keys import KeyRanges
 
 from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.keys import DATA_PREFIX, NAMED_END
-from flotta_storage.indexes.index_cursor import IndexCursor, entry_ranges
-from flotta_storage.reads.read_gate import OpenIndex, ShardView
-from flotta_storage.reads.read_locks import blocking_keys, covered_range, is_covered
+from flotta_storage.replicas.read_gate import OpenIndex, ShardView
+from flotta_storage.scans.client_view import KeyFilter
+from flotta_storage.scans.index_cursor import IndexCursor, entry_ranges
+from flotta_storage.scans.read_locks import blocking_keys, covered_range, is_covered
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
 from flotta_storage.scans.special_keys import SPECIAL_KEYS_MAX, SpecialKeys, list_special_keys
-from flotta_storage.views.client_view import KeyFilter
 
 STEP_KEYS: Final = 2_048  # that are counted without their rows; about a millisecond
 BLOCK_KEYS: Final = 256  # a write makes the next count read this many again

@@ -28,22 +28,22 @@ from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, Operation, Reply
 
 from flotta_storage.core.key_locks import ALL_KEYS, Footprint
 from flotta_storage.core.limits import Refusal, check_read, check_shard_id
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
-from flotta_storage.reads.read_gate import Closed, ShardView, open_view
 from flotta_storage.reads.turn_reads import Later, demand_of
+from flotta_storage.replicas.read_gate import Closed, ShardView, open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import scan_bytes
 from flotta_storage.requests.connection import Answer, Connection
+from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans import chunks
 from flotta_storage.scans.chunks import Chunk, ChunkRefused, NativeChunk, open_chunk
+from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import MERGED_KINDS, check_scan_request
 from flotta_storage.scans.scan_cursor import STEP_ROWS
-from flotta_storage.views.client_view import ClientView
+from flotta_storage.waiting.waiters import Blocked
 
 RUNNING_MAX: Final = 4  # each has an open chunk
 WAITING_MAX: Final = 1_024

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from flotta_replica.merged_keys import KeyRanges
 
 from flotta_storage.core import keys
-from flotta_storage.reads.read_gate import ShardView
+from flotta_storage.replicas.read_gate import ShardView
 
 SPECIAL_KEYS_MAX: Final = 2_048  # of each kind, in all shards of a chunk; they are listed in one step
 

@@ -18,14 +18,14 @@ from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, NewMachine, begi
 from flotta_replica.registry import Registry
 
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.index_catalog import decode_catalog
 from flotta_storage.core.keys import INDEXES_KEY, MERGED_TERMS_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY, TERMS_KEY
+from flotta_storage.core.mirror_progress import row_for_children
+from flotta_storage.core.open_splits import OpenSplit, decode_open_split
 from flotta_storage.core.replica_decisions import LocalReplica
 from flotta_storage.core.shard_state import decode_state
-from flotta_storage.indexes.catalog import decode_catalog
-from flotta_storage.mirrors.mirror_progress import row_for_children
 from flotta_storage.replicas.replica_spaces import group_of_space, space_name, spaces_of
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
-from flotta_storage.split.open_splits import OpenSplit, decode_open_split
 
 
 def begin_children(engine: Engine, plan: ChildPlan, failpoints: Failpoints, *, large: bool) -> dict[int, NewMachine]:

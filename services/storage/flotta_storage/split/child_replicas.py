@@ -17,9 +17,9 @@ from dataclasses import dataclass, replace
 
 from flotta_consensus.api import node_of, sequence_of
 
+from flotta_storage.core.open_splits import OpenSplit
 from flotta_storage.core.replica_decisions import LocalReplica, LocalState, MappedShard, MapView, Origin
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.split.open_splits import OpenSplit
 
 
 @dataclass(frozen=True, slots=True)

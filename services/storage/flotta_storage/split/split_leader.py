@@ -24,13 +24,13 @@ from flotta_consensus.api import Committed, node_of
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.moves import LeaderView
-from flotta_storage.cross_shard.holds import RESHAPING
+from flotta_storage.core.open_splits import Child, OpenSplit
 from flotta_storage.node_parts import NodeParts
+from flotta_storage.replicas.holds import RESHAPING
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.split.early_copy import is_copying
-from flotta_storage.split.open_splits import Child, OpenSplit
 from flotta_storage.split.split_commands import PRUNE_ROWS_MAX, Split, SplitKind, prune_payload, split_payload
 
 SPLIT_TIMEOUT_MS: Final = 10_000

@@ -15,8 +15,9 @@ from flotta_replica.overlay import Layer
 
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.core.txn_limits import ANSWER_BYTES_MAX
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all, run_steps
-from flotta_storage.txns.txn_steps import ANSWER_BYTES_MAX, TxnRows
+from flotta_storage.txns.txn_steps import TxnRows
 
 
 class Overdue(Exception):

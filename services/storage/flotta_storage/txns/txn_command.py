@@ -35,15 +35,8 @@ from flotta_storage.core.key_locks import blocker, footprint_of
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
-from flotta_storage.txns.txn_steps import (
-    ANSWER_BYTES_MAX,
-    KEPT_ANSWER_BYTES_MAX,
-    STEPS,
-    StepRefused,
-    TxnRows,
-    UncachedView,
-    holds,
-)
+from flotta_storage.core.txn_limits import ANSWER_BYTES_MAX, KEPT_ANSWER_BYTES_MAX
+from flotta_storage.txns.txn_steps import STEPS, StepRefused, TxnRows, UncachedView, holds
 
 TXN: Final = "kv.txn"
 _HEADER = struct.Struct(">BQHH")  # flags, epoch, bytes of the key, bytes of the request id

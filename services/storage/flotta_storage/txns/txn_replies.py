@@ -7,10 +7,7 @@ from typing import Final
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_storage.requests import replies
-from flotta_storage.requests.hints import Hints
-from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
-from flotta_storage.txns.txn_steps import (
+from flotta_storage.core.txn_limits import (
     ANSWER_BYTES_MAX,
     INDEX_FAILURES,
     KEPT_ANSWER_BYTES_MAX,
@@ -19,6 +16,9 @@ from flotta_storage.txns.txn_steps import (
     REWRITTEN_BYTES_MAX,
     StepFailure,
 )
+from flotta_storage.requests import replies
+from flotta_storage.requests.hints import Hints
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 
 SPREAD: Final = (
     "the keys of a transaction must be in one shard, but these are not: use a table with one shard, or one "

@@ -25,8 +25,7 @@ from google.protobuf.message import DecodeError
 from flotta_storage.core import keys
 from flotta_storage.core.key_locks import Footprint, footprint_of
 from flotta_storage.core.limits import Refusal, check_conditions
-from flotta_storage.cross_shard.parking import blocking_vote
-from flotta_storage.reads.read_gate import Closed, open_view
+from flotta_storage.replicas.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted
@@ -36,6 +35,7 @@ from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.read_txns import Overdue, read_txn
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all, txn_payload
 from flotta_storage.txns.txn_replies import txn_reply
+from flotta_storage.waiting.parking import blocking_vote
 
 ANSWER_BYTES: Final = 16 << 10
 """Bytes that a transaction takes of the budget for its reply, whose size is not known yet."""

@@ -1,11 +1,10 @@
 """The compares and steps of `kv.txn` (`txn_command.py`), and the rows that they see. Pure.
 
-Everything here, limits included, defines what a logged command does, so it never changes.
+Everything here defines what a logged command does, so it never changes.
 """
 
 from __future__ import annotations
 
-import enum
 import operator
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -29,32 +28,16 @@ from flotta_replica.overlay import Layer
 
 from flotta_storage.core import keys
 from flotta_storage.core.rows import HEADER_BYTES, RowHeader, encode_row, header_of, value_of
-
-RANGE_ROWS_MAX: Final = 10_000  # rows of ranges that a transaction may read
-PASSED_MAX: Final = 50_000  # rows that it had changed before it read a range, summed over all ranges
-READ_BYTES_MAX: Final = 64 << 20  # size of all rows that it reads
-REWRITTEN_BYTES_MAX: Final = 16 << 20  # size of the values that it writes again with a new expiry time
-GET_BYTES: Final = 1 << 20  # size of a range, if the step has no `bytes_max`
-ANSWER_BYTES_MAX: Final = 5 << 20  # size of an answer; the answers of many entries lie in memory together
-KEPT_ANSWER_BYTES_MAX: Final = 1 << 20  # the same with a request id, because the answer is kept for retries
+from flotta_storage.core.txn_limits import (
+    GET_BYTES,
+    PASSED_MAX,
+    RANGE_ROWS_MAX,
+    READ_BYTES_MAX,
+    REWRITTEN_BYTES_MAX,
+    StepFailure,
+)
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
-
-
-class StepFailure(enum.IntEnum):
-    """Why a transaction cannot be done on the present rows."""
-
-    NO_NUMBER = 1
-    TOO_GREAT = 2
-    TOO_MUCH_READ = 3
-    ANSWER_TOO_LARGE = 4
-    DUPLICATE = 5  # these four are followed by the name of an index, not by a key
-    UNINDEXABLE = 6
-    QUEUE_ROW = 7
-    INVALID_ROW = 8  # like UNINDEXABLE, but also with the field and the key
-
-
-INDEX_FAILURES: Final = (StepFailure.DUPLICATE, StepFailure.UNINDEXABLE, StepFailure.QUEUE_ROW, StepFailure.INVALID_ROW)
 
 
 class StepRefused(Exception):

@@ -31,21 +31,21 @@ from flotta_cluster.requests.request_limits import (
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, CONFIRM_VIEW, OPEN_VIEW, Operation, Reply, ViewOpened
 
-from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.reads.read_gate import Closed, open_view
+from flotta_storage.replicas.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, scan_bytes
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import check_scan
 from flotta_storage.scans.scan_requests import ShardScanner
-from flotta_storage.views.client_view import ClientView
 from flotta_storage.views.write_pauses import WritePauses
+from flotta_storage.waiting.waiters import Blocked
 
 VIEWS_MAX: Final = 4_096  # on one node; a snapshot of a table has one for each of its shards
 IDLE_MS: Final = SNAPSHOT_IDLE_MS

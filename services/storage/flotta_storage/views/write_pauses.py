@@ -1,7 +1,7 @@
 """Write pauses: a leader proposes no writes between a strict view and its confirmation.
 
 Pauses serve progress only, since the confirmation checks that nothing has changed. Prepares and decides are declined
-instead of delayed (`cross_shard/holds.py`), because another shard's view may be waiting for their locks.
+instead of delayed (`replicas/holds.py`), because another shard's view may be waiting for their locks.
 
 Invariant: overlapping views share one pause, and their limits count from its start. So a write waits for one pause.
 """
@@ -14,7 +14,7 @@ from typing import Final
 
 from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, TXN, Operation
 
-from flotta_storage.cross_shard.holds import WritePause
+from flotta_storage.replicas.holds import WritePause
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES

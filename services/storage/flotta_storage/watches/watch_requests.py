@@ -41,17 +41,17 @@ from flotta_replica.new_machine import FIRST_INDEX
 from flotta_storage.core.keys import TERMS_KEY
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.history.files import ReplicaFiles
+from flotta_storage.history.memory import History
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import STOPPING, Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.views.view_requests import Timer
+from flotta_storage.waiting.waiters import Blocked
 from flotta_storage.watches.change_messages import changes_after
 from flotta_storage.watches.file_reads import FileReads, Poll
-from flotta_storage.watches.history import History
 
 WAITING_MAX: Final = 20_000
 STEP_BYTES_MAX: Final = 32 << 20  # of all answers to one frame, one turn's changes, or one look at the deadlines

@@ -44,7 +44,7 @@ from flotta_sim.network import NetworkProfile
 from flotta_sim.outsider import Outsider
 from flotta_sim.rpc import TOKEN, sim_dial
 from flotta_sim.world import RaftProfile
-from flotta_storage.cluster.clock_filter import LEAP_MS
+from flotta_storage.replicas.clock_filter import LEAP_MS
 
 from tests.harness.sim.result import RunResult
 from tests.simulation.calm_cluster import CalmCluster, calm

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner
 from flotta_sim.wires import REFUSED, End, Endpoint, Wires
-from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.requests.connection import Connections
-from flotta_storage.requests.request_handler import RequestHandler
+from flotta_storage.serving.fast_path_reads import FastPathReads
+from flotta_storage.serving.request_handler import RequestHandler
 
 LINK = "link"
 ACCEPTED = b"accepted"

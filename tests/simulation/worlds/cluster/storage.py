@@ -39,34 +39,34 @@ from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.timed_ids import TIMED_PREFIX
 from flotta_storage.history.directory import Files
 from flotta_storage.history.files import FileLimits, HistoryFiles
-from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.queues.take_requests import Takes
 from flotta_storage.queues.ticker import Ticker
-from flotta_storage.reads.fast_path_reads import FastPathReads
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.records import NodeRecords
-from flotta_storage.replicas.replica_manager import open_machines
 from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.replicas.stamps import Stamps, SteadyClock
 from flotta_storage.request_path import request_parts
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import Connections
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
-from flotta_storage.requests.kvservice import KvService
-from flotta_storage.requests.request_handler import RequestHandler
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.requests.shards_service import ShardsService
 from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.serving.fast_path_reads import FastPathReads
+from flotta_storage.serving.kvservice import KvService
+from flotta_storage.serving.request_handler import RequestHandler
+from flotta_storage.serving.shards_service import ShardsService
 from flotta_storage.settings import StorageSettings
+from flotta_storage.upkeep.history_upkeep import record_to_files
+from flotta_storage.upkeep.replica_manager import open_machines
 from flotta_storage.views.view_requests import Views
 from flotta_storage.watches.watch_requests import ShardWatches
 

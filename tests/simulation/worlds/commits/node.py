@@ -24,19 +24,19 @@ from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta.cross_shard_pb2 import ResolveRequest
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.core.keys import LEDGER_KEY
 from flotta_storage.core.limits import Limits
 from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from flotta_storage.replicas.stamps import Stamps, SteadyClock
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
-from flotta_storage.requests.request_handler import RequestHandler
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.serving.request_handler import RequestHandler
 from flotta_storage.txns.txn_requests import Transactions
 from flotta_storage.views.view_requests import Views
 

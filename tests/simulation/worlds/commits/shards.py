@@ -21,12 +21,13 @@ from flotta_sim.checkers import SafetyViolation
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
-from flotta_storage.cross_shard.holds import RESHAPING
+from flotta_storage.core.open_merges import MergeSource, OpenMerge
+from flotta_storage.core.open_splits import Child
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge.merge_source import page_of, seal_payload, start_history_payload
-from flotta_storage.merge.merge_target import MergeSource, OpenMerge, copy_payload, merge_payload, start_merge_payload
+from flotta_storage.merge.merge_target import copy_payload, merge_payload, start_merge_payload
+from flotta_storage.replicas.holds import RESHAPING
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
 
 from tests.harness.storage.split_oracle import child_rows

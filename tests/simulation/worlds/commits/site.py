@@ -14,7 +14,8 @@ from flotta_sim.checkers import LivenessViolation
 from flotta_sim.clock import US_PER_S, Scheduler, stream
 from flotta_sim.outsider import Outsider
 from flotta_sim.transcript import Transcript
-from flotta_storage.cross_shard import holds, recovery
+from flotta_storage.cross_shard import recovery
+from flotta_storage.replicas import holds
 
 from tests.simulation.worlds.cluster.settings import gateway_settings
 from tests.simulation.worlds.cluster.stored_changes import ReportingReplicas, StoredChanges

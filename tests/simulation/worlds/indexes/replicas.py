@@ -14,12 +14,12 @@ from flotta_native import NodeScan
 from flotta_proto.flotta.storage_pb2 import ANY, SCAN_EXTENDED, Operation, ScanPart, ScanRange
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
+from flotta_storage.core.index_catalog import IndexPhase, ShardIndex
 from flotta_storage.core.rows import RowHeader, header_of, value_of
-from flotta_storage.indexes import build_commands, builder, index_cursor
-from flotta_storage.indexes.catalog import IndexPhase, ShardIndex
-from flotta_storage.reads.read_gate import Closed, open_view
+from flotta_storage.indexes import build_commands, builder
+from flotta_storage.replicas.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.scans import chunks
+from flotta_storage.scans import chunks, index_cursor
 
 from tests.harness.storage.index_oracle import Entry, complete, encode, extract
 from tests.simulation.worlds.cluster.world import ClusterWorld

@@ -20,7 +20,7 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_sim.checkers import LivenessViolation
 from flotta_sim.clock import US_PER_MS, US_PER_S, stream
 from flotta_sim.muted_logs import muted_logs
-from flotta_storage.cluster.clock_filter import LEAP_MS
+from flotta_storage.replicas.clock_filter import LEAP_MS
 
 from tests.harness.sim.result import RunResult
 from tests.simulation.calm_cluster import CalmCluster, calm

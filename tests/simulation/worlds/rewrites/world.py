@@ -26,7 +26,7 @@ from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import US_PER_S, stream
 from flotta_sim.muted_logs import muted_logs
 from flotta_sim.rpc import sim_dial
-from flotta_storage.cluster.clock_filter import LEAP_MS
+from flotta_storage.replicas.clock_filter import LEAP_MS
 
 from tests.harness.sim.result import RunResult
 from tests.simulation.calm_cluster import calm

@@ -9,7 +9,7 @@ from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation, OperationFra
 from flotta_replica.machine import Machine
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
-from flotta_storage.requests.fast_path_lanes import MergedIds
+from flotta_storage.serving.fast_path_lanes import MergedIds
 
 from tests.harness.sim.process import SimProcess
 from tests.simulation.worlds.shards.model import Answer

@@ -16,14 +16,14 @@ from flotta_replica.keys import table_prefix
 from flotta_replica.machine import Machine
 from flotta_sim.node import SimNode
 from flotta_sim.observed import ObservedMachine
-from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteResult
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.reads.read_gate import Closed, open_view
 from flotta_storage.reads.row_reads import Miss, read_many
+from flotta_storage.replicas.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import Stamps, SteadyClock
 
 from tests.harness.sim.history import Verdict
 from tests.harness.sim.process import SimProcess

@@ -30,27 +30,21 @@ from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge
+from flotta_storage.core.open_splits import Child
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import ShardState, Stage
 from flotta_storage.core.unsafe_recovery import recovery_payloads
 from flotta_storage.history.files import FileLimits, HistoryFiles
-from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.merge import merge_source
-from flotta_storage.merge.merge_source import CopyPhase, SourcePage
-from flotta_storage.merge.merge_target import (
-    MergeSource,
-    OpenMerge,
-    cancel_merge_payload,
-    copy_payload,
-    merge_payload,
-    start_merge_payload,
-)
+from flotta_storage.merge.merge_source import SourcePage
+from flotta_storage.merge.merge_target import cancel_merge_payload, copy_payload, merge_payload, start_merge_payload
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
-from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
+from flotta_storage.upkeep.history_upkeep import record_to_files
 from flotta_storage.watches.watch_requests import ShardWatches
 
 from tests.harness.storage.shard_entries import NAMES, OF_MIRROR, draw_entry, write_entry

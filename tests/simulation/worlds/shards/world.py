@@ -22,11 +22,11 @@ from flotta_sim.network import Network
 from flotta_sim.observed import InvariantChecker, ObservedMachine
 from flotta_sim.transcript import Transcript
 from flotta_sim.world import World
-from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import Stamps
 
 from tests.harness.sim.history import History, Verdict
 from tests.harness.sim.nemesis import Nemesis

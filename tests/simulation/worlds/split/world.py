@@ -34,19 +34,19 @@ from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.open_splits import Child, decode_open_split
 from flotta_storage.core.replica_decisions import AskMembership, MembershipAnswer
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload, held_sweep_payload
 from flotta_storage.replicas.records import NodeRecords
-from flotta_storage.replicas.replica_manager import ReplicaManager, open_machines
 from flotta_storage.replicas.replica_spaces import group_of_space
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.split.child_copies import ChildCopies
 from flotta_storage.split.early_copy import EarlyCopy
-from flotta_storage.split.open_splits import Child, decode_open_split
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
+from flotta_storage.upkeep.replica_manager import ReplicaManager, open_machines
 
 from tests.harness.sim.result import RunResult, run_to_result
 from tests.harness.storage.split_oracle import child_rows, difference

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from flotta_cluster.indexes.definitions import SECOND_EXTRACTION
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_storage.cluster.stamps import NO_STAMP
+from flotta_storage.core.index_catalog import IndexPhase, IndexSpec
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.indexes.catalog import IndexPhase, IndexSpec
+from flotta_storage.replicas.stamps import NO_STAMP
 
 from tests.simulation.worlds.commits.queries.model import BY_GUEST, BY_ROOM, BY_TAG
 from tests.simulation.worlds.commits.shards import TABLE_IDS, PlacedShard, ReshapedShards

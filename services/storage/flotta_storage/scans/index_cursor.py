@@ -14,9 +14,9 @@ from flotta_replica.merged_keys import KeyRanges
 from flotta_replica.view import Row
 
 from flotta_storage.core import keys
+from flotta_storage.core.index_catalog import FIRST_VALID, POSITION_AT, POSITIONS_END, entry_prefix
 from flotta_storage.core.rows import READ_AT_ONCE
-from flotta_storage.indexes.catalog import FIRST_VALID, POSITION_AT, POSITIONS_END, entry_prefix
-from flotta_storage.reads.read_gate import OpenIndex, ShardView
+from flotta_storage.replicas.read_gate import OpenIndex, ShardView
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
 
 

@@ -4,7 +4,7 @@ Invariants:
 - A view has all entries up to the read's barrier, and the epoch by which the read was routed.
 - Its fields and its rows are of one state. A live view is valid until the replica applies another entry, so a read that
   takes longer continues in a frozen copy.
-- An open part does not close the gate. A read waits only for the locks that it covers (`read_locks.py`).
+- An open part does not close the gate. A read waits only for the locks that it covers (`scans/read_locks.py`).
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from typing import Final, NamedTuple
 from flotta_native import BlockCounts, IndexEncoder
 from flotta_replica.api import FrozenView, LiveView
 
-from flotta_storage.cluster.stamps import StampSource
+from flotta_storage.core.index_catalog import IndexCatalog, IndexPhase, IndexSpec, encoder_of
+from flotta_storage.core.invalid_rows import count_invalid_rows, has_queue_entries
 from flotta_storage.core.key_locks import writers_of
 from flotta_storage.core.ledger import Ledger
 from flotta_storage.core.shard_state import ShardState, Stage
-from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, IndexSpec, encoder_of
-from flotta_storage.indexes.invalid_rows import count_invalid_rows, has_queue_entries
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import StampSource
 
 _SEALED: Final = Stage.SEALED
 _SERVES: Final = Stage.SERVES

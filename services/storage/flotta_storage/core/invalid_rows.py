@@ -10,7 +10,7 @@ from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.ranges import after_prefix
 from flotta_replica.api import View
 
-from flotta_storage.indexes.catalog import FIRST_VALID, INVALID, IndexSpec, entry_prefix
+from flotta_storage.core.index_catalog import FIRST_VALID, INVALID, IndexSpec, entry_prefix
 
 
 def has_queue_entries(spec: IndexSpec, table_id: str) -> bool:

@@ -12,11 +12,11 @@ from flotta_runtime.metrics import SIZE_BUCKETS, BeforeScrape, Metrics
 from prometheus_client.registry import Collector
 
 from flotta_storage.backend import Backend
-from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.metrics.armada_metrics import ArmadaMetrics
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.metrics.table_metrics import TableMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.requests.budget import Budget
 
 _OK = Status.OK

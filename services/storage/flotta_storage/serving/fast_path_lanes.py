@@ -3,8 +3,8 @@ Python. The Raft host answers puts, and transactions of a few puts, whose result
 *undecided*: Python answers them once it has applied them.
 
 The host also does the read barriers of most plain gets, whose rows Python then reads
-(`reads/fast_path_reads.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
-after a second at the latest, unless Python renews it because it is in use. The shard's write gate decides
+(`serving/fast_path_reads.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane
+closes after a second at the latest, unless Python renews it because it is in use. The shard's write gate decides
 whether it opens, and what it takes (`core/write_gate.py`).
 
 Invariant: the host answers no write whose request id the shard may have seen. It knows the newest ids in its log.
@@ -21,11 +21,11 @@ from flotta_native import FastPathLanes
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
 from flotta_replica.machine import Machine
 
-from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.dedup import SKEW_MS
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_gate import LaneRule, WriteGate
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import FrameStamps
 from flotta_storage.requests.shard_access import ShardAccess
 
 RENEWAL_MS: Final = 700  # well before the lanes close

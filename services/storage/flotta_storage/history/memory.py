@@ -10,7 +10,7 @@ Invariants:
 - The history of a sealed shard outlives its replica, until `forget_sealed`: an archive needs the last writes of a table
   that is dropped.
 
-Writes are kept as they were applied, and decoded only when they are read (`change_messages.py`). Each batch
+Writes are kept as they were applied, and decoded only when they are read (`watches/change_messages.py`). Each batch
 of writes comes here, with or without readers, so `applied_in_bulk` does as little as possible.
 """
 

@@ -1,4 +1,5 @@
-"""The wait queue of each shard: requests that wait for locks, and reservations (`reservations.py`), in arrival order.
+"""The wait queue of each shard: requests that wait for locks, and reservations (`cross_shard/reservations.py`), in
+arrival order.
 
 A waiter can *claim* its keys. New prepares and decides yield to claims, a reservation waits for all earlier claims, and
 a write waits for earlier reservations. So none of them starves.
@@ -21,10 +22,10 @@ from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN
 
 from flotta_storage.core.entry_ranges import EntryRanges, IndexFootprint
 from flotta_storage.core.key_locks import Footprint, blocker
-from flotta_storage.cross_shard.index_compares import query_blocker
-from flotta_storage.cross_shard.query_locks import blocking_query, read_query_locks
-from flotta_storage.cross_shard.waiters import Blocked, Done, Waiter, WaitState
+from flotta_storage.core.queried_entries import query_blocker
+from flotta_storage.core.query_locks import blocking_query, read_query_locks
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from flotta_storage.waiting.waiters import Blocked, Done, Waiter, WaitState
 
 WAITERS_MAX: Final = 2_000  # of one shard
 RESERVATIONS_MAX: Final = 1_000  # of those

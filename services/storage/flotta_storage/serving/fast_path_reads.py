@@ -15,8 +15,8 @@ from flotta_consensus.api import StateCorrupt
 from flotta_native import GetRun
 
 from flotta_storage.core.keys import DATA_PREFIX
-from flotta_storage.reads.read_gate import Closed, ShardView, open_view
 from flotta_storage.reads.turn_reads import Later
+from flotta_storage.replicas.read_gate import Closed, ShardView, open_view
 from flotta_storage.requests.connection import Connection, FrameObserver
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_requests import ShardScanner

@@ -21,9 +21,9 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner, Links, metadata_of
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access
 
-from flotta_storage.reads.fast_path_reads import FastPathReads
-from flotta_storage.requests.closed_tables import Handler, checks_credentials
 from flotta_storage.requests.connection import STOPPING, Connections
+from flotta_storage.serving.closed_tables import Handler, checks_credentials
+from flotta_storage.serving.fast_path_reads import FastPathReads
 
 PURPOSE: Final = "requests"
 UNCOUNTED_BYTES: Final = 256 << 10  # unsent bytes of a link that do not count, because they are about to be written

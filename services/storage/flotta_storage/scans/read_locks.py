@@ -12,11 +12,11 @@ from typing import Final
 
 from flotta_proto.flotta.storage_pb2 import ScanRange
 
+from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.core.key_locks import Range
 from flotta_storage.core.keys import PENDING_ENTRY_PREFIX
-from flotta_storage.indexes.catalog import IndexSpec
-from flotta_storage.indexes.index_cursor import entry_ranges, position_in
-from flotta_storage.reads.read_gate import ShardView
+from flotta_storage.replicas.read_gate import ShardView
+from flotta_storage.scans.index_cursor import entry_ranges, position_in
 
 PENDING_MAX: Final = 128  # after a wait for these, the chunk is read again
 

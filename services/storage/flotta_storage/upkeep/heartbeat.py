@@ -32,8 +32,8 @@ from flotta_storage.core.keys import SHARD_KEY
 from flotta_storage.core.moves import LearnerProgress
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 
 def report_of(

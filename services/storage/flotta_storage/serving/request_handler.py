@@ -6,7 +6,7 @@ Requests of another kind go to the part of the node that `request_kinds.py` name
 are refused.
 
 Many writes and plain gets never come here. While the lane of their shard is open (`fast_path_lanes.py`), the Raft host
-takes most puts, deletes and simple transactions by itself, and `reads/fast_path_reads.py` answers most reads. A
+takes most puts, deletes and simple transactions by itself, and `serving/fast_path_reads.py` answers most reads. A
 check or a count that is only here or in `txns/txn_requests.py` misses them.
 
 Invariant: each request gets exactly one reply.
@@ -36,7 +36,6 @@ from flotta_proto.flotta.storage_pb2 import (
     ReplyFrame,
 )
 
-from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_runs import WriteResults
@@ -44,17 +43,18 @@ from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.cross_shard.reservations import Reservations
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import FrameStamps
 from flotta_storage.requests import replies
-from flotta_storage.requests.admission import Admission, AdmissionResult, Proposal
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer, FrameObserver
-from flotta_storage.requests.early_answers import check_early_answer, plan_of
-from flotta_storage.requests.fast_path_lanes import FastPathControl
 from flotta_storage.requests.locked_requests import LockedRequests
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.requests.tracing import RequestTracer
 from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.serving.admission import Admission, AdmissionResult, Proposal
+from flotta_storage.serving.early_answers import check_early_answer, plan_of
+from flotta_storage.serving.fast_path_lanes import FastPathControl
+from flotta_storage.serving.tracing import RequestTracer
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_replies import txn_reply
 from flotta_storage.views.write_pauses import WritePauses

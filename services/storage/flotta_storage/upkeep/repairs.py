@@ -37,9 +37,9 @@ from flotta_runtime.logging import get_logger
 from flotta_storage.core.moves import next_leader
 from flotta_storage.disk.corruption_limits import Corruption, is_failing, others_suffice, recent, with_corruption
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.replica_spaces import group_of_space
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 LOOK_S: Final = 0.1
 ASK_AGAIN_S: Final = 1.0

@@ -41,7 +41,6 @@ from flotta_storage.core.moves import (
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
 from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX, expire_payload, held_sweep_payload, sweep_payload
-from flotta_storage.deletion.sweep_schedule import SweepSchedule
 from flotta_storage.merge.merge_leader import MergeLeader
 from flotta_storage.merge.merged_terms import AskPage
 from flotta_storage.mirrors.term_requests import due_term_payload
@@ -49,6 +48,7 @@ from flotta_storage.node_parts import NodeParts
 from flotta_storage.queues.older_nodes import promotion_obstacle
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.split_leader import SplitLeader
+from flotta_storage.upkeep.sweep_schedule import SweepSchedule
 
 CHANGE_TIMEOUT_MS = 10_000
 EXPIRE_TIMEOUT_MS = 5_000

@@ -9,9 +9,9 @@ from typing import Final
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.stats.counter_deltas import Rate
 
-from flotta_storage.cluster.stamps import Stamps
-from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.replicas.stamps import Stamps
+from flotta_storage.serving.node_metrics import NodeMetrics
 
 FAILED: Final = frozenset((Status.RATE_LIMITED, Status.UNAVAILABLE, Status.TIMEOUT, Status.INTERNAL))
 """Requests that the node could not serve. Gateways retry many of them."""

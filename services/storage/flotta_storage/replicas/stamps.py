@@ -21,7 +21,7 @@ from flotta_proto.kvdb.coordinator_pb2 import NodeRecord
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.cluster.clock_filter import LEAP_MS, SteadyTime
+from flotta_storage.replicas.clock_filter import LEAP_MS, SteadyTime
 from flotta_storage.replicas.replica_table import Replica
 
 StampSource = Callable[[Replica], int]

@@ -38,8 +38,8 @@ from flotta_proto.kvdb.replication_pb2_grpc import ReplicationServiceServicer
 
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.requests.budget import Budget
-from flotta_storage.requests.closed_tables import Handler, checks_credentials
 from flotta_storage.requests.connection import FrameObserver
+from flotta_storage.serving.closed_tables import Handler, checks_credentials
 
 NO_MAP = "Shard map not initialized"
 NO_TEXT = "the value of key {} is not UTF-8, which this API cannot carry: read it through a Flotta gateway"

@@ -10,7 +10,7 @@ from itertools import islice
 from flotta_replica.api import FrozenView, View
 
 from flotta_storage.core.keys import DATA_PREFIX, LOCK_PREFIX
-from flotta_storage.reads.read_gate import ShardView
+from flotta_storage.replicas.read_gate import ShardView
 from flotta_storage.replicas.replica_table import Replica
 
 

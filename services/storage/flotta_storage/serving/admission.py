@@ -11,13 +11,13 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYT
 from flotta_consensus.api import AnswerPlan
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
 
-from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core import limits as checks
 from flotta_storage.core.limits import CONSISTENCIES, READ_MODES, Limits, Refusal
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.replicas.stamps import FrameStamps
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted
 from flotta_storage.requests.shard_access import ShardAccess

@@ -21,15 +21,15 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import ShardsServicer
 
 from flotta_storage.backend import Backend
-from flotta_storage.cluster.stamps import Stamps
-from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge.source_pages import page_response
 from flotta_storage.replicas.digest import digest
+from flotta_storage.replicas.holds import RESHAPING
 from flotta_storage.replicas.replica_table import ReplicaTable
-from flotta_storage.requests.closed_tables import Handler, checks_credentials
+from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.requests.connection import STOPPING, UNSENT_BYTES_MAX, Connections
 from flotta_storage.requests.replies import NOT_SERVING
+from flotta_storage.serving.closed_tables import Handler, checks_credentials
 
 BARRIER_TIMEOUT_MS: Final = 3_000
 FENCE_TIMEOUT_MS: Final = 800  # time for an entry after the read barrier; the node that asks waits for both

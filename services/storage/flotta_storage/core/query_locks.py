@@ -20,10 +20,10 @@ from flotta_replica.api import Overlay, View
 from flotta_replica.codec import decode_value, encode_value
 
 from flotta_storage.core.entry_ranges import EntryRange, EntryRanges
+from flotta_storage.core.index_catalog import IndexCatalog, Rows, entry_bounds
 from flotta_storage.core.key_locks import query_lock_key
 from flotta_storage.core.ledger import Ledger
 from flotta_storage.core.rows import READ_AT_ONCE
-from flotta_storage.indexes.catalog import IndexCatalog, Rows, entry_bounds
 
 
 class QueryLock(NamedTuple):

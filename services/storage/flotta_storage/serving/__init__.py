@@ -1,0 +1,1 @@
+"""Takes requests from links and gRPC, and hands each to its feature."""

@@ -1,0 +1,1 @@
+"""Each shard's queue of requests that wait for locks and reservations."""
