@@ -81,7 +81,7 @@ class StartGuard:
         self._addresses = addresses
         self._identify = identify
         self._raise_every_ms = raise_every_ms
-        self._turns: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._peer_locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._newcomers: dict[int, tuple[str, float]] = {}  # by node number: the new start that asks, and since when
         self._silent: set[int] = set()  # peers that did not answer the last question
         self._doubted = asyncio.Event()
@@ -99,7 +99,7 @@ class StartGuard:
         number = peer.node_num
         if judge(peers.start_of(number), shown) is Judgement.KNOWN:
             return
-        async with self._turns[number]:
+        async with self._peer_locks[number]:
             known = peers.start_of(number)
             judgement = judge(known, shown)
             if judgement is Judgement.OUTDATED:

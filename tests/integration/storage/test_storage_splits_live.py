@@ -124,7 +124,7 @@ async def test_voters_stay_while_the_shard_splits_and_move_afterwards(cluster: C
 
 
 async def test_wrong_split_in_the_map_changes_nothing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flotta_storage.split.split_leader.TURN_MS", 500)  # the other shard waits for the misfit
+    monkeypatch.setattr("flotta_storage.split.split_leader.PERMIT_MS", 500)  # the other shard waits for the misfit
     await cluster.open(1)
     await cluster.create_shards(2, ["node-1"])
     written = await fill(cluster)

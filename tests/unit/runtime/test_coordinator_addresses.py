@@ -23,7 +23,7 @@ def test_clients_follow_the_newest_roster():
     addresses.hear("b:1", answer("b:1", 4, "b:1"))
     addresses.hear("a:1", answer("a:1", 2, "a:1", "b:1", "c:1"))
     addresses.choose({"a:1", "b:1"})
-    choice.turn_from("a:1")
+    choice.switch_from("a:1")
     assert choice.in_order() == ["b:1"]
     addresses.choose(())
     assert choice.in_order() == ["b:1", "a:1"]

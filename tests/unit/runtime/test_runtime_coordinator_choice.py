@@ -16,13 +16,13 @@ def test_the_coordinator_that_answered_last_is_asked_first() -> None:
 
 def test_failover_picks_the_hinted_leader_or_the_next_coordinator() -> None:
     choice = CoordinatorChoice(THREE)
-    choice.turn_from("a:1", "leader:1")
+    choice.switch_from("a:1", "leader:1")
     assert choice.in_order() == ["leader:1", "a:1", "b:1", "c:1"]
-    choice.turn_from("leader:1")
+    choice.switch_from("leader:1")
     assert choice.preferred == "a:1"
-    choice.turn_from("a:1")
+    choice.switch_from("a:1")
     assert choice.preferred == "b:1"
-    choice.turn_from("a:1")  # a request that failed later than the first one at the same coordinator
+    choice.switch_from("a:1")  # a request that failed later than the first one at the same coordinator
     assert choice.preferred == "b:1"
 
 
@@ -38,7 +38,7 @@ def test_foreign_coordinator_is_skipped_unless_no_other_remains() -> None:
     choice = CoordinatorChoice(THREE, foreign.__contains__)
     assert choice.in_order() == ["a:1", "c:1"]
     assert choice.after("a:1") == "c:1"
-    choice.turn_from("a:1")
+    choice.switch_from("a:1")
     assert choice.preferred == "c:1"
     foreign.update(THREE)
     assert choice.in_order() == ["c:1", "a:1", "b:1"]
@@ -52,7 +52,7 @@ def test_each_new_leader_is_tried_once() -> None:
     assert choice.preferred == first
     choice.try_leader(second)
     assert choice.preferred == second
-    choice.turn_from(second)
+    choice.switch_from(second)
     choice.try_leader(second)
     assert choice.preferred == third, "it reaches that leader only through the others"
     choice.try_leader(first)

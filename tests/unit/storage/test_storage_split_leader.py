@@ -16,7 +16,7 @@ from flotta_storage.core.writes import Write
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.split import split_leader
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
-from flotta_storage.split.split_leader import CAMPAIGN_PAUSE_MS, TURN_MS, SplitLeader
+from flotta_storage.split.split_leader import CAMPAIGN_PAUSE_MS, PERMIT_MS, SplitLeader
 
 from tests.harness.manual_clock import ManualClock
 from tests.harness.storage.log_commands import decode_command
@@ -159,7 +159,7 @@ async def test_stuck_shard_delays_the_others_only_temporarily() -> None:
     cluster = SplitHarness()
     cluster.order(4)
     await cluster.round()
-    cluster.clock.advance(TURN_MS - 1)
+    cluster.clock.advance(PERMIT_MS - 1)
     await cluster.round()
     assert cluster.host.proposed == ["kv.split@1 10"]
     cluster.clock.advance(1)
@@ -224,7 +224,7 @@ async def test_shard_waits_briefly_for_an_early_copy_with_pending_rows() -> None
     for index in range(COUNT):
         EarlyCopy(cluster.replica(index).machine, ChildPlan("default", 4, {}), {})
     await cluster.round()
-    cluster.clock.advance(TURN_MS - 1)
+    cluster.clock.advance(PERMIT_MS - 1)
     await cluster.round()
     assert cluster.host.proposed == []
     cluster.clock.advance(1)

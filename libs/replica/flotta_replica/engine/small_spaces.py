@@ -105,8 +105,8 @@ class SmallSpaces:
 
     def _shared_for(self, number: int) -> int:
         """The shared family for a new space, if possible one without corrupt files."""
-        turns = [(number + turn) % SHARED for turn in range(SHARED)]
-        return next((one for one in turns if _shared(one) not in self.left_out), turns[0])
+        candidates = [(number + offset) % SHARED for offset in range(SHARED)]
+        return next((one for one in candidates if _shared(one) not in self.left_out), candidates[0])
 
     def take_found(self) -> dict[str, SmallSpace]:
         """The spaces that were there at the start. They are not kept here, because the rows of a dropped space stay on

@@ -32,9 +32,9 @@ class CoordinatorChoice:
         following = (*addresses[start:], *addresses[:start])
         return next((one for one in following if not self.is_foreign(one)), following[0])
 
-    def turn_from(self, address: str, leader: str = "") -> None:
+    def switch_from(self, address: str, leader: str = "") -> None:
         """Prefer `leader`, or else the next coordinator. Nothing changes if `address` is no longer the preferred one:
-        another request has turned away from it already."""
+        another request has switched away from it already."""
         if address == self.preferred:
             self.preferred = leader or self.after(address)
 

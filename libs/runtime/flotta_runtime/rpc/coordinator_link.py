@@ -1,6 +1,6 @@
 """The client by which every service calls the coordinators, with failover, hedging and retries.
 
-A *round* asks the coordinators in turn, beginning with the one that answered last, and follows leader hints.
+A *round* asks the coordinators one by one, beginning with the one that answered last, and follows leader hints.
 
 Invariants: each attempt has a timeout, and the number of attempts in a round is bounded. A call that may have been
 carried out is retried only if the caller allows it.
@@ -182,7 +182,7 @@ class CoordinatorLink(CoordinatorChoice):
                         raise answer
                     failures.add(answer)
                     leader = (answer.leader_hint or "") if isinstance(answer, NotLeader) else ""
-                    self.turn_from(address, leader)
+                    self.switch_from(address, leader)
                     if not may_retry():
                         queue = []
                     elif leader:

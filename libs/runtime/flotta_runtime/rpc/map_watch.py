@@ -95,7 +95,7 @@ class MapWatch:
             version = self.current.version
             await self.fetch()
             if self.current.version == version:
-                self._link.turn_from(self._link.preferred)  # the coordinator that answered may lag behind
+                self._link.switch_from(self._link.preferred)  # the coordinator that answered may lag behind
             await asyncio.sleep(self._refresh_ms_min / 1000)
 
     async def watch(self) -> None:
@@ -129,7 +129,7 @@ class MapWatch:
             if answer.HasField("state"):
                 self._set(self.current.with_state(answer.state))
         except (ServiceError, OtherClusterMapError) as error:
-            self._link.turn_from(self._link.preferred)
+            self._link.switch_from(self._link.preferred)
             log = self._log.error if isinstance(error, OtherClusterMapError) else self._log.debug
             log("shard map not fetched", reason=str(error))
             return

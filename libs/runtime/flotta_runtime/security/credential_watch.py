@@ -31,7 +31,7 @@ async def follow_credentials(credentials: Credentials, coordinators: Sequence[st
     channels = Channels(dial)
     log = get_logger("credentials")
     last_logged = ""
-    turn = 0
+    rotation = 0
     retries = 0
     address = coordinators[0]
     try:
@@ -61,9 +61,9 @@ async def follow_credentials(credentials: Credentials, coordinators: Sequence[st
             elif not hint and reason != last_logged:
                 log.info("the credential stream ended; reopening it", at=address, reason=reason)
                 last_logged = reason
-            turn += 1
+            rotation += 1
             retries = 0 if heard or hint else retries + 1
-            address = hint or coordinators[turn % len(coordinators)]
+            address = hint or coordinators[rotation % len(coordinators)]
             await asyncio.sleep(OLD_RELEASE_S if is_old else backoff(retries, RETRY_S, RETRY_S_MAX))
     finally:
         await channels.close()

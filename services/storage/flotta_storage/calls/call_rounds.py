@@ -98,12 +98,12 @@ class Rounds:
             return None, []
         self._refuse_misplaced(calls, replica, state, role.term)
         known = before.guarded if before is not None else ()
-        turn, retries = separate_retries([call for call in calls if not call.is_answered], known)
-        if not turn or self._functions is None:
+        runnable, retries = separate_retries([call for call in calls if not call.is_answered], known)
+        if not runnable or self._functions is None:
             return None, retries
         gate = self._shards.gate(replica, state)
         if not gate.knows(Feature.CALLS):  # a node has joined since the calls arrived
-            for call in [*turn, *retries]:
+            for call in [*runnable, *retries]:
                 call.answer(
                     replies.unavailable(call.as_request(), "a new node of the shard has not reported its release yet")
                 )
@@ -115,14 +115,14 @@ class Rounds:
             earlier = before.joint if before is not None and before.replica is replica and not before.is_done else None
             self._begun += 1
             if is_single := bool(replica.indexes().checking):  # an index checks whole log entries
-                turn, retries = turn[:1], [*turn[1:], *retries]
+                runnable, retries = runnable[:1], [*runnable[1:], *retries]
             name = round_name(role.term, self._begun, is_single=is_single)
             joint = Round(view, state, stamp_ms, gate.limits.value_bytes_max, name, earlier)
             self._out.send()
-            self._running[shard_id] = turn
+            self._running[shard_id] = runnable
             run = self._functions.run
             ran = await self._offload(
-                partial(run, joint, [call.prepared for call in turn], lambda place: not turn[place].is_answered)
+                partial(run, joint, [call.prepared for call in runnable], lambda place: not runnable[place].is_answered)
             )
         finally:
             self._running.pop(shard_id, None)
@@ -130,8 +130,8 @@ class Rounds:
             view.close()
         if replica.holds.pause is not None:
             await replica.holds.pause.over.wait()
-        left = [*turn[len(ran) :], *retries]
-        done = [(call, found) for call, found in zip(turn, ran, strict=False) if found is not None]
+        left = [*runnable[len(ran) :], *retries]
+        done = [(call, found) for call, found in zip(runnable, ran, strict=False) if found is not None]
         if not done:
             return None, left
         refusal = self._shards.gate(replica, state).read_only

@@ -1,4 +1,4 @@
-"""Calls that wait for their turn. Each gets its reply alone, or together with the other calls of its request.
+"""Calls that wait to run. Each gets its reply alone, or together with the other calls of its request.
 
 Invariant: a call is answered once.
 """
@@ -239,7 +239,7 @@ def separate_retries(
     """The calls that may run in one round, and those that have to wait because they retry one of them or of `others`.
     In a later round, retries get the first answer, or run if the first call was not done."""
     seen = {(call.key, call.request_id) for call in others}
-    turn: list[WaitingCall] = []
+    runnable: list[WaitingCall] = []
     retries: list[WaitingCall] = []
     for call in calls:
         if call.request_id:
@@ -248,5 +248,5 @@ def separate_retries(
                 retries.append(call)
                 continue
             seen.add(known)
-        turn.append(call)
-    return turn, retries
+        runnable.append(call)
+    return runnable, retries

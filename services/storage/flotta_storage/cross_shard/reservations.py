@@ -1,4 +1,4 @@
-"""Reservations give a contended transaction its turn: other writers of its keys wait until it has committed.
+"""Reservations let a contended transaction go first: other writers of its keys wait until it has committed.
 
 A reservation is a short lease in the leader's memory, and serves progress only. Every commit still checks its compares
 and the locks, so one that expires or is lost in a failover costs only a retry. `waiting/parking.py` has the queue.

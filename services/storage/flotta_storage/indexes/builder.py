@@ -1,7 +1,7 @@
 """Brings the indexes of the shards that this node leads in line with the shard map, and reports their state.
 
-Shards take turns, one log entry at a time, so the load does not grow with their number. All progress is replicated:
-a new leader continues where the last one stopped.
+Shards are served round-robin, one log entry at a time, so the load does not grow with their number. All progress is
+replicated: a new leader continues where the last one stopped.
 """
 
 from __future__ import annotations

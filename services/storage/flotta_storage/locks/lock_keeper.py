@@ -66,9 +66,9 @@ class OpenLockRequest:
 
 
 @dataclass(slots=True)
-class _Turn:
-    """Requests that are handled together. Turns are answered in the order of the log. `entry`: the number of the turn's
-    last entry. A turn without changes has the number of the last entry before it."""
+class _Batch:
+    """Requests that are handled together. Batches are answered in the order of the log. `entry`: the number of the
+    batch's last entry. A batch without changes has the number of the last entry before it."""
 
     entry: int = 0
     answers: list[tuple[OpenLockRequest, LockAnswer]] = field(default_factory=list)
@@ -92,7 +92,7 @@ class LockKeeper:
         self._gateways = LockGateways()
         # By gateway: when its request is answered at the latest, and the request.
         self._listening: dict[LockGateway, tuple[int, OpenLockRequest]] = {}
-        self._turns: deque[_Turn] = deque()
+        self._batches: deque[_Batch] = deque()
         # Requests before the rows are read; None: they are.
         self._early: list[tuple[OpenLockRequest, LockRequest]] | None = []
         self._wakes_ms = 0  # when the next check is due; 0: none is planned
@@ -147,9 +147,9 @@ class LockKeeper:
 
     def _cannot_read(self, requests: Sequence[OpenLockRequest] = ()) -> None:
         """The rows of the locks are corrupt here, so another node should lead. Refuse all open requests; gateways send
-        them again. `requests`: of the turn that has found the corruption."""
-        waiting = [caller for turn in self._turns for caller, _ in turn.answers]
-        self._turns.clear()
+        them again. `requests`: of the batch that has found the corruption."""
+        waiting = [caller for batch in self._batches for caller, _ in batch.answers]
+        self._batches.clear()
         self._fail([*waiting, *requests], ())
 
     # --- requests
@@ -162,18 +162,18 @@ class LockKeeper:
             self._early += requests
             return
         now_ms, time_ms = self._times()
-        turn = _Turn()
+        batch = _Batch()
         try:
             for caller, request in requests:
                 gateway = self._gateways.heard(request.gateway, now_ms)
                 if request.WhichOneof("what") == "listen":
-                    self._listen(caller, request, gateway, turn)
+                    self._listen(caller, request, gateway, batch)
                 else:
-                    turn.answers.append((caller, self._do(request, gateway, now_ms, time_ms)))
+                    batch.answers.append((caller, self._do(request, gateway, now_ms, time_ms)))
         except StateCorrupt:
             self._cannot_read([caller for caller, _ in requests])
             return
-        self._log(turn)
+        self._log(batch)
 
     def _times(self) -> tuple[int, int]:
         """The monotonic time of this node, and the shard's time."""
@@ -241,7 +241,7 @@ class LockKeeper:
 
     # --- what gateways hear
 
-    def _listen(self, caller: OpenLockRequest, request: LockRequest, gateway: LockGateway, turn: _Turn) -> None:
+    def _listen(self, caller: OpenLockRequest, request: LockRequest, gateway: LockGateway, batch: _Batch) -> None:
         listen = request.listen
         table = self._table
         (now_ms, time_ms) = self._times()
@@ -261,28 +261,28 @@ class LockKeeper:
                 else:
                     lost.append(claim_id)
             for one in listen.waiting:
-                self._wait_again(one, gateway, turn, now_ms, time_ms)
+                self._wait_again(one, gateway, batch, now_ms, time_ms)
         before = self._listening.pop(gateway, None)
         if before is not None:
             self._reply_with_grants(before[1], gateway)
         if lost:  # answered once it is durable, like all else
-            turn.answers.append((caller, LockAnswer(keeper=self._name, lost=lost)))
+            batch.answers.append((caller, LockAnswer(keeper=self._name, lost=lost)))
         elif gateway.grants:
             self._reply_with_grants(caller, gateway)
         else:
             # Well before the gateway asks again.
             self._listening[gateway] = (now_ms + min(LISTEN_MS, caller.request.deadline_ms // 2 or LISTEN_MS), caller)
 
-    def _wait_again(self, request: LockRequest, gateway: LockGateway, turn: _Turn, now_ms: int, time_ms: int) -> None:
+    def _wait_again(self, request: LockRequest, gateway: LockGateway, batch: _Batch, now_ms: int, time_ms: int) -> None:
         """Renew a claim that has waited at another leader, or that has its lock and was not notified."""
         lock = self._lock_of(request)
         code = LockAnswer.NO_LOCK
         if lock is not None:
             code = self._acquire(lock, request, gateway, now_ms, time_ms).code
         if code == LockAnswer.DONE:
-            turn.granted.append(self._table.claims[request.claim])
+            batch.granted.append(self._table.claims[request.claim])
         elif code != LockAnswer.WAITS:
-            turn.refused.append((gateway, request.claim))
+            batch.refused.append((gateway, request.claim))
 
     def _reply_with_grants(self, caller: OpenLockRequest, gateway: LockGateway) -> None:
         answer = LockAnswer(keeper=self._name, grants=gateway.grants)
@@ -290,25 +290,25 @@ class LockKeeper:
 
     # --- the log
 
-    def _log(self, turn: _Turn) -> None:
-        """Log the changes of a turn; its answers follow once they are durable."""
+    def _log(self, batch: _Batch) -> None:
+        """Log the changes of a batch; its answers follow once they are durable."""
         table = self._table
         changes, table.changes = table.changes, {}
-        turn.granted += table.granted
+        batch.granted += table.granted
         table.granted = []
         if table.ended:
             self._gateways.forget(table.ended)
             table.ended = []
         if changes:
-            self._turns.append(turn)
+            self._batches.append(batch)
             txns = [self._txn(rows) for rows in in_chunks(changes, ROWS_A_TXN)]
-            turn.entry = self._entries
-            self._propose(txns, lambda outcomes: self._settle(turn, outcomes))
-        elif turn.answers or turn.granted or turn.refused:
-            turn.entry = self._entries
-            self._turns.append(turn)
+            batch.entry = self._entries
+            self._propose(txns, lambda outcomes: self._settle(batch, outcomes))
+        elif batch.answers or batch.granted or batch.refused:
+            batch.entry = self._entries
+            self._batches.append(batch)
             self._shards.groups.read_barrier_with(
-                self._replica.group, lambda outcome: self._settle(turn, [outcome]), LOG_MS
+                self._replica.group, lambda outcome: self._settle(batch, [outcome]), LOG_MS
             )
         self._plan_check()
 
@@ -338,29 +338,29 @@ class LockKeeper:
         ]
         self._shards.groups.propose_many_with(replica.group, payloads, done, LOG_MS)
 
-    def _settle(self, turn: _Turn, outcomes: Sequence[Outcome | ReadOutcome]) -> None:
+    def _settle(self, batch: _Batch, outcomes: Sequence[Outcome | ReadOutcome]) -> None:
         if _all_succeeded(outcomes):
-            turn.is_done = True
+            batch.is_done = True
         else:
-            self._give_up(turn, outcomes)
-        self._answer_turns()
+            self._give_up(batch, outcomes)
+        self._answer_batches()
 
-    def _answer_turns(self) -> None:
-        """Answer turns, up to the first one that is not durable."""
-        while self._turns and self._turns[0].is_done:
-            turn = self._turns[0]
+    def _answer_batches(self) -> None:
+        """Answer batches, up to the first one that is not durable."""
+        while self._batches and self._batches[0].is_done:
+            batch = self._batches[0]
             try:
                 applied = self._applied()
             except StateCorrupt:
                 self._cannot_read()
                 return
-            if applied < turn.entry:
-                self._give_up(turn, ())
+            if applied < batch.entry:
+                self._give_up(batch, ())
                 continue
-            self._turns.popleft()
-            for caller, answer in turn.answers:
+            self._batches.popleft()
+            for caller, answer in batch.answers:
                 caller.answer(replies.done(caller.request, answer.SerializeToString()))
-            self._deliver_outcomes(turn)
+            self._deliver_outcomes(batch)
 
     def _applied(self) -> int:
         """The number of this keeper's last entry in the rows, which has all earlier ones before it. 0: another keeper
@@ -372,17 +372,17 @@ class LockKeeper:
         row = self._replica.machine.view().get(keys.data_key(key))
         return None if row is None else value_of(row)
 
-    def _give_up(self, turn: _Turn, outcomes: Sequence[Outcome | ReadOutcome]) -> None:
-        self._turns.remove(turn)
-        self._fail([caller for caller, _ in turn.answers], outcomes)
+    def _give_up(self, batch: _Batch, outcomes: Sequence[Outcome | ReadOutcome]) -> None:
+        self._batches.remove(batch)
+        self._fail([caller for caller, _ in batch.answers], outcomes)
 
-    def _deliver_outcomes(self, turn: _Turn) -> None:
+    def _deliver_outcomes(self, batch: _Batch) -> None:
         to_notify: dict[LockGateway, None] = {}
-        for claim in turn.granted:
+        for claim in batch.granted:
             for gateway in self._gateways.of(claim.claim_id):
                 self._gateways.queue_grant(gateway, claim.claim_id, claim.token, claim.ttl_ms)
                 to_notify[gateway] = None
-        for gateway, claim_id in turn.refused:
+        for gateway, claim_id in batch.refused:
             self._gateways.queue_grant(gateway, claim_id, 0, 0)
             to_notify[gateway] = None
         for gateway in to_notify:
@@ -428,12 +428,12 @@ class LockKeeper:
         try:
             self._drop(self._gateways.silent(now_ms), now_ms, time_ms)
             self._table.expire(now_ms, time_ms)
-            if not self._turns and not self._table.changes:
+            if not self._batches and not self._table.changes:
                 self._table.trim()
         except StateCorrupt:
             self._cannot_read()
             return
-        self._log(_Turn())
+        self._log(_Batch())
 
 
 def _all_succeeded(outcomes: Sequence[Outcome | ReadOutcome]) -> bool:

@@ -1,8 +1,8 @@
 """The locks of a namespace, in the memory of its shard's leader. Pure.
 
 Claims get a lock in the order in which they came. Only a claim that a new leader learns of too late (`RESTS_MS`) may
-lose its turn. Later claims wait behind a waiting one, even if they could share the lock now. A read-write lock may have
-any number of readers at once.
+lose its place. Later claims wait behind a waiting one, even if they could share the lock now. A read-write lock may
+have any number of readers at once.
 
 Each grant has a fencing token: the shard's time in milliseconds, or the last token plus one if that is greater. So
 tokens rise even when a backup brings back a lock with an older token. A resource that refuses tokens below the highest
@@ -35,7 +35,7 @@ RESTS_MS: Final = 1_000
 """After a change of the leader, a lock that is held goes to no other claim for this time, so that waiting claims can
 return to the queue first."""
 RELEASES_STORED: Final = 16  # ids of the newest releases in the row of a lock
-RELEASES_STORED_MAX: Final = 128  # the same, if a turn has more releases
+RELEASES_STORED_MAX: Final = 128  # the same, if a batch has more releases
 RELEASE_KEPT_MS: Final = 60_000  # how long this leader recognises a repeated release at least
 RELEASES_KEPT_MAX: Final = 100_000  # if there are more, the oldest are forgotten earlier
 CLAIMS_MAX: Final = 200_000
@@ -238,7 +238,7 @@ class LockTable:
         return (name, release_id) in self._releases or release_id in self._retired.releases
 
     def _note_release(self, lock: Lock, release_id: str, now_ms: int, holders: int = 1) -> None:
-        """Remember a release for its retries. The next leader knows only the stored ones: those of this turn, which
+        """Remember a release for its retries. The next leader knows only the stored ones: those of this batch, which
         have not been acknowledged yet, and some before them. A release that found no holder is not stored."""
         while self._releases:
             oldest = next(iter(self._releases))
@@ -249,7 +249,7 @@ class LockTable:
         self._releases[lock.name, release_id] = _Release(now_ms, holders)
         if not holders:
             return
-        if _lock_row(lock) not in self.changes:  # the first change of this turn
+        if _lock_row(lock) not in self.changes:  # the first change of this batch
             while len(lock.releases) >= RELEASES_STORED:
                 lock.releases.popleft()
         lock.releases.append(release_id)

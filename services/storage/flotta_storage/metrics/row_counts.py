@@ -108,7 +108,7 @@ class CountPass:
 
 
 class RowCounter:
-    """`run()` is its one task. New counts and longer ones take turns, so that neither a huge shard nor many small ones
+    """`run()` is its one task. New counts and longer ones alternate, so that neither a huge shard nor many small ones
     delay the others for long."""
 
     def __init__(

@@ -79,11 +79,11 @@ class SizeReporter:
     async def run(self) -> None:
         period_s = min(self._parts.settings.report_ms, PERIOD_MS_MAX) / 1000
         self._measure()
-        for turn in count():
+        for period in count():
             await asyncio.sleep(period_s * 0.8)
             self.counter.plan()  # small shards are counted in time for this report
             await asyncio.sleep(period_s * 0.2)
-            if self._stats is not None and turn % DISK_EVERY == 0:
+            if self._stats is not None and period % DISK_EVERY == 0:
                 spaces = await asyncio.to_thread(self._stats.bytes_of_spaces)
                 self.counter.disk_bytes.clear()
                 for space, size in spaces.items():

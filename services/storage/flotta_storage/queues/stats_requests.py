@@ -1,8 +1,8 @@
 """Requests for the statistics of queues. Each counts until shortly before its deadline, and then returns lower bounds.
 
 Invariants:
-- The requests take turns. Together they take one step in each pass of an idle event loop, and a small part of each pass
-  of a busy one.
+- The requests are served round-robin. Together they take one step in each pass of an idle event loop, and a small part
+  of each pass of a busy one.
 - At most `LONG_COUNTS_MAX` requests last longer than `LONG_MS`, because a frozen view keeps memory from being freed.
 """
 

@@ -2,8 +2,9 @@
 prunes their rows when every child is complete.
 
 A node splits the shards that it leads one after the other. The next one splits when all children of the last one have
-leaders, or after `TURN_MS`. So keys that move to a child hardly wait for the rows of other shards. For the same reason
-a shard splits only while the coordinators respond, and waits up to `TURN_MS` if its early copy has pending rows again.
+leaders, or after `PERMIT_MS`. So keys that move to a child hardly wait for the rows of other shards. For the same
+reason a shard splits only while the coordinators respond, and waits up to `PERMIT_MS` if its early copy has pending
+rows again.
 
 Invariants: from when a split may be in the log until the shard is released, it keeps its voters (`holds_members`). So
 the nodes that make the children are those that have the rows. Pruning begins only when the map says that every voter of
@@ -45,7 +46,7 @@ PRUNE_POLL_MS: Final = 20
 PRUNE_ROUND_MS: Final = 1_000
 PRUNE_ENTRIES_MAX: Final = 20  # in one round; sweeps and moves of the shard take their steps between rounds
 CAMPAIGN_PAUSE_MS: Final = 300
-TURN_MS: Final = 10_000  # how long the next shard waits for the children of the last one
+PERMIT_MS: Final = 10_000  # how long the next shard waits for the children of the last one
 
 
 class SplitLeader:
@@ -69,8 +70,8 @@ class SplitLeader:
         self._leader_view = leader_view
         self._on_change = on_change
         self._has_space = has_space  # for its children
-        self._turn = 0  # the group whose turn it is to split
-        self._turn_since_ms = 0
+        self._permit_holder = 0  # the group that may split now
+        self._permit_since_ms = 0
         self._campaigned_ms: dict[int, int] = {}
         self._copying_since_ms: dict[int, int] = {}
         self._pruning_since_ms: dict[int, tuple[int, int]] = {}  # by group: the split's revision, and the time
@@ -99,7 +100,7 @@ class SplitLeader:
         open_split = replica.open_split()
         if open_split is not None:
             await self._finish_split(replica, open_split)
-        elif self._wanted_count(replica) and self._is_ready(replica) and self._takes_turn(replica):
+        elif self._wanted_count(replica) and self._is_ready(replica) and self._takes_permit(replica):
             await self._split(replica)
         shard = self._model.shard(replica.shard_id)
         if shard is not None and shard.parent:
@@ -123,23 +124,26 @@ class SplitLeader:
         if not self._has_space(replica):
             return False
         now_ms = self._clock.monotonic_ms()
-        if is_copying(replica.machine) and now_ms - self._copying_since_ms.setdefault(replica.group, now_ms) < TURN_MS:
+        if (
+            is_copying(replica.machine)
+            and now_ms - self._copying_since_ms.setdefault(replica.group, now_ms) < PERMIT_MS
+        ):
             return False
         return now_ms <= self._model.connected_until_ms
 
-    def _takes_turn(self, replica: Replica) -> bool:
+    def _takes_permit(self, replica: Replica) -> bool:
         """Whether the shard may split now: shards that are led here do so one after the other."""
         now_ms = self._clock.monotonic_ms()
-        other = self._replicas.of_group(self._turn)
+        other = self._replicas.of_group(self._permit_holder)
         if other is replica:
             return True
-        if other is not None and self._groups.is_leader(other.group) and now_ms - self._turn_since_ms < TURN_MS:
+        if other is not None and self._groups.is_leader(other.group) and now_ms - self._permit_since_ms < PERMIT_MS:
             open_split = other.open_split()
             has_leaders = open_split is None or all(map(self._is_led, open_split.children))
             if self._wanted_count(other) or not has_leaders:
                 return False
-        self._turn = replica.group
-        self._turn_since_ms = now_ms
+        self._permit_holder = replica.group
+        self._permit_since_ms = now_ms
         return True
 
     def _is_led(self, child: Child) -> bool:
