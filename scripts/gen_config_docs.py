@@ -43,6 +43,7 @@ of each and without secrets.
 | 0 | stopped on request |
 | 1 | could not start, or lost its files; one sentence on stderr says why |
 | 2 | unknown key or invalid value; one sentence names it and the limit |
+| 3 | a coordinator with `auto_grow`: the cluster has given up its data directory, so restart it with an empty one |
 | 70 | an invariant or a critical part failed. Nothing was flushed: the next start replays the log |
 | 75 | the stop took more than twice `stop_timeout_ms` and was aborted. Give supervisors a longer kill timeout |
 """

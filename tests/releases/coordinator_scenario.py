@@ -506,6 +506,10 @@ def set_replication_factor(cluster: Cluster) -> Fields:
     return {"replication_factor": cluster.random.choice((2, 3, 3, 4))}
 
 
+def set_all_replication_factors(cluster: Cluster) -> Fields:
+    return set_replication_factor(cluster)
+
+
 def set_shard_count(cluster: Cluster) -> Fields:
     prepare = {"prepare": True} if cluster.random.random() < 0.7 else {}
     return {"table": "default", "num_shards": cluster.random.choice((2, 3, 4, 6)), **prepare}
@@ -768,6 +772,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
     mirror_indexes, expect_archive, mark_archive_stopped, end_archives, begin_roster_change, end_roster_change,
+    set_all_replication_factors,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

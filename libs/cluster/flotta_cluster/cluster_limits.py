@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 SHARDS_MAX: Final = 4096  # of one table
+FAULT_TOLERANT_MACHINES: Final = 3  # the fewest that keep a quorum when one fails
 REPLICATION_FACTOR_MAX: Final = 16
 TABLE_NUMBER_MIN: Final = 10_000  # a table's number is the sum of this and the number of its first Raft group
 OUTCOME_CHARS_MAX: Final = 1024  # of the text that describes how an operation ended

@@ -73,6 +73,7 @@ class Feature(enum.Enum):
     TABLE_ORIGINS = 28, "origins of restored tables"  # `saved_ms` of restore_tables
     # begin_roster_change, end_roster_change; `roster` of recover_coordinators
     ROSTER_CHANGES = 29, "changes of the coordinators"
+    ALL_FACTORS = 30, "setting the replication factor of all tables"  # set_all_replication_factors
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

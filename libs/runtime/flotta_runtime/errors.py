@@ -5,6 +5,9 @@ Invariant: `InvariantError` is not an `Exception`, so that no `except Exception`
 
 from __future__ import annotations
 
+EXIT_START = 1
+EXIT_GIVEN_UP = 3
+
 
 class OperatorError(Exception):
     """Its text is a sentence for operators, which `flotta status` may show to anybody. It has no secret and no user
@@ -12,7 +15,15 @@ class OperatorError(Exception):
 
 
 class StartupError(OperatorError):
-    """The process cannot start. `run.py` prints the text, one sentence for the operator, and exits with code 1."""
+    """The process cannot start. `run.py` prints the text, one sentence for the operator, and exits."""
+
+    exit_code = EXIT_START
+
+
+class DirectoryGivenUp(StartupError):
+    """The cluster no longer uses the data directory. A supervisor may restart the process with an empty one."""
+
+    exit_code = EXIT_GIVEN_UP
 
 
 class RestartNeeded(OSError):

@@ -163,7 +163,8 @@ class AdminService:
         self._supervisor.spawn("figures", self.context.figures.run(), critical=False)
         self._supervisor.spawn("readiness", self._watch_readiness())
         archive = "" if self._archiver is None else self._archiver.report.place
-        self._presence = AdminPresence(self._coordinators, self._http.listen, archive, self._notices)
+        address = self.settings.advertise or self._http.listen
+        self._presence = AdminPresence(self._coordinators, address, archive, self._notices)
         self._supervisor.spawn("presence", self._presence.run(self._list.roster_version))
         self._supervisor.spawn("backup times", self._backup_times.run(self.context.known_map), critical=False)
         if self._archiver is not None:

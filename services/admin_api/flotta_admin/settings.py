@@ -14,6 +14,7 @@ from flotta_cluster.text_format import duration
 from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import (
+    Address,
     AddressList,
     DurationMs,
     ListenAddress,
@@ -77,6 +78,11 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         default="",
         description="Path prefix under which a reverse proxy serves this API, such as /flotta. Set it only if the "
         "proxy does not strip the prefix.",
+    )
+    advertise: Address | None = Field(
+        default=None,
+        description="host:port under which `flotta status` lists this service.",
+        json_schema_extra={"chosen": "`listen`, with the `hostname` in place of a wildcard"},
     )
     coordinators: AddressList = COORDINATORS
     api_key: SecretStr | None = Field(
@@ -164,7 +170,7 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
     def process_identity(self) -> ProcessIdentity | None:
         if "coordinators" not in self.model_fields_set or not split_address(self.listen)[1]:
             return None
-        return ProcessIdentity("admin service", named(self.listen), self.listen, self.coordinators)
+        return ProcessIdentity("admin service", self.advertise or named(self.listen), self.listen, self.coordinators)
 
     def archive_keep_warning(self) -> str:
         """Why `archive_keep` is not applied; empty if it is."""

@@ -38,6 +38,7 @@ from flotta_coordinator.api import (
     cluster_service,
     gateways_service,
     indexes_service,
+    machines_service,
     mirrors_service,
     namespaces_service,
     operator_service,
@@ -69,6 +70,8 @@ from flotta_coordinator.planner_loop import PlannerLoop
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import coordinator_kind
 from flotta_coordinator.recovery.member_changes import wanted
+from flotta_coordinator.recovery.spare import wait_as_spare
+from flotta_coordinator.roster.auto_grow import AutoGrow
 from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.roster.roster_changes import RosterChanges
 from flotta_coordinator.self_check.checker import SelfChecker
@@ -94,7 +97,9 @@ class CoordinatorApp:
             self._log.warning(
                 "transport is for gateways only; this service is always native", transport=settings.transport
             )
-        self._coordinators = KnownRoster(settings.coordinators(), settings.data_dir)
+        self._coordinators = KnownRoster(
+            settings.coordinators(), settings.data_dir, checks_peers=not (settings.auto_grow or settings.join)
+        )
         self._tls = settings.tls()
         self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(self._tls, self.metrics)
@@ -112,7 +117,7 @@ class CoordinatorApp:
         self.node = GroupNode(settings.coordinators(), kind, options, clock, self._coordinators)
         self._role = self.node.role
         self.store = MetadataStore()
-        messages = wire.StateMessages()
+        messages = wire.StateMessages(auto_grow=settings.auto_grow)
         self._watchers = Watchers(
             self.store, messages, heartbeat_ms=settings.watch_heartbeat_ms, watchers_max=settings.watchers_max
         )
@@ -128,6 +133,7 @@ class CoordinatorApp:
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.node.directory.identity.cluster_id,
             level=self._level,
+            auto_grow=settings.auto_grow,
         )
         self._planner_loop = PlannerLoop(
             self.store,
@@ -259,6 +265,7 @@ class CoordinatorApp:
             raft_service.KvdbRaftService(member),
             recovery_service.RecoveryService(member, self._recovery),
             roster_service.RosterService(member, self._roster_changes),
+            machines_service.MachinesService(member),
             self._recorder,
         )
         return [service_of(one) for one in servicers]
@@ -273,6 +280,9 @@ class CoordinatorApp:
 
     async def _form(self) -> None:
         try:
+            if self.settings.join and not self.node.directory.identity.cluster_id:
+                self.node.waits_for = "it is a spare"
+                await wait_as_spare(self.node.directory, self._coordinators, self.settings.join, self.node.dial)
             machine = await self.node.join(self.store.registry, is_founder=is_founder)
             self.store.attach(machine.view)
             if self.node.directory.formed:
@@ -319,6 +329,8 @@ class CoordinatorApp:
         changes = MemberChanges(host, GROUP, partial(wanted, self.member), self._coordinators, "coordinator")
         tasks.spawn("member changes", changes.run())
         tasks.spawn("roster changes", self._roster_changes.run())
+        if self.settings.auto_grow:
+            tasks.spawn("auto grow", AutoGrow(self.member, self._recovery, self._roster_changes).run())
         tasks.spawn("objections", self._watch_objections())
         self.node.formed.set()
         identity = directory.identity

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flotta_cluster.health.findings import ClusterFinding
 
+from flotta_coordinator.core.machines.machine_findings import machine_findings, without_retired
 from flotta_coordinator.core.operations.failed_backups import failed_backups
 from flotta_coordinator.core.roster.change_steps import stuck_change
 from flotta_coordinator.core.state import ClusterState, NodeStatus
@@ -22,10 +23,15 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
         *(gateway.address for gateway in session.gateways.there(now_ms)),
         *(admin.address for admin in session.admins.there(now_ms)),
     }
-    return [
+    findings = [
         *session.links.findings(now_ms, member.runs.origins()),
         *member.runs.findings(running - down.keys(), down, now_ms),
         *session.findings(state, now_ms),
         *stuck_change(state.recoveries.roster, session.roster_wait, member.pipeline.now_ms()),
         *failed_backups(state.operations.values(), member.pipeline.now_ms()),
     ]
+    if not member.leadership.auto_grow:
+        return findings
+    machines = member.machines(state)
+    wait = session.roster_wait or session.growth_wait
+    return [*without_retired(findings, machines), *machine_findings(state, machines, wait)]

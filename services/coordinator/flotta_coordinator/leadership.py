@@ -32,6 +32,7 @@ from flotta_coordinator.core.failure_detector import FailureDetector, ReportedNo
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_coordinator.core.known_gateways import KnownGateways
 from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
+from flotta_coordinator.core.machines.standby import avoid_standby
 from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
 from flotta_coordinator.core.operations.copy_reservations import CopyReservations
 from flotta_coordinator.core.operations.split_readiness import NodeReadiness
@@ -72,6 +73,7 @@ class LeaderSession:
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
         self.roster_versions: dict[str, int | None] = {}  # likewise; None: its release does not learn the roster
         self.roster_wait = ""  # why the roster change in progress waits
+        self.growth_wait = ""  # why a roster change that `auto_grow` needs cannot begin
         self.advice: dict[str, tuple[ReportedNotice, ...]] = {}  # of each storage node, from its heartbeats
         self.disks: dict[str, DiskReport] = {}  # of the nodes that have reserved space, or lack it
         self.all_disks: dict[str, DiskReport] = {}  # the last report of each node
@@ -172,7 +174,9 @@ class Leadership:
         check_ms: int,
         cluster_id: Callable[[], str],
         level: Callable[[], int],
+        auto_grow: bool = False,
     ) -> None:
+        self.auto_grow = auto_grow
         self._store = store
         self._pipeline = pipeline
         self._role = role
@@ -266,6 +270,12 @@ class Leadership:
         return self._session
 
     def _prepare(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
+        prepared = self._prepare_with_reports(state, command)
+        if self.auto_grow and isinstance(prepared, ClusterCommand):
+            return avoid_standby(state, prepared)
+        return prepared
+
+    def _prepare_with_reports(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session = self._session
         level = self._level()
         command = with_coded_decisions(with_known_author(command, level), level)

@@ -37,9 +37,10 @@ from google.protobuf.message_factory import GetMessageClass
 from flotta_coordinator.api import wire
 from flotta_coordinator.api.watch import Watchers
 from flotta_coordinator.core.failure_detector import ReportedNotice
+from flotta_coordinator.core.machines.inventory import ServerMachine, machines_of
 from flotta_coordinator.core.process_runs import ProcessRuns
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode, Reply, Result
-from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.state import ClusterState, Roster
 from flotta_coordinator.leadership import LeaderSession, Leadership
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.planner_loop import PlannerLoop
@@ -151,6 +152,15 @@ class CoordinatorMember:
         if isinstance(outcome, Rejected):
             raise NotLeader(None if self.role.is_leader else self.role.leader_address)
         return self.store.state()
+
+    def roster(self, state: ClusterState) -> Roster:
+        """The logged roster, or the configured one before the first change."""
+        logged = state.recoveries.roster
+        return logged if logged.version else self.coordinators.roster
+
+    def machines(self, state: ClusterState) -> list[ServerMachine]:
+        """Empty for a cluster that was set up by hand."""
+        return machines_of(state, self.roster(state)) if self.leadership.auto_grow else []
 
     async def wait_until(self, is_reached: Callable[[ClusterState], bool], timeout_ms: int) -> bool:
         """Wait for a state that `is_reached` accepts. False if the time is up first."""

@@ -22,9 +22,11 @@ from flotta_coordinator.core.capacity_advice import limit_warnings, merge_advice
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.copy_space import bytes_by_node
 from flotta_coordinator.core.decisions.sentences import sentence_of
+from flotta_coordinator.core.machines.standby import has_grown, standby_nodes
 from flotta_coordinator.core.operations.operation_ends import ended
 from flotta_coordinator.core.operations.waiting import is_running, waits
 from flotta_coordinator.core.planner.explain import ShardExplanation, explain
+from flotta_coordinator.core.planner.node_restrictions import STANDBY
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.results import CommandRejection
@@ -121,15 +123,18 @@ class PlannerLoop:
     def _view(self, session: LeaderSession, state: ClusterState) -> ClusterView:
         now_ms = self._clock.monotonic_ms()
         ready = session.failure_detector.has_heard_all_nodes(state.nodes.values(), now_ms)
+        awaits_machines = self._leadership.auto_grow and not has_grown(state)
+        standby = standby_nodes(state) if awaits_machines else []
         view = session.memory.view(
             state,
             self._policy,
             now_ms=now_ms,
             wall_ms=self._pipeline.now_ms(),
             ready=ready,
-            restrictions=lambda node: session.restrictions(node, now_ms),
+            restrictions=lambda node: STANDBY if node.node_id in standby else session.restrictions(node, now_ms),
             sizes=session.sizes,
         )
+        view = replace(view, awaits_machines=awaits_machines)
         if reserved := session.reserved_space(state, now_ms):
             return replace(view, loads=view.loads.with_reserved(bytes_by_node(reserved)))
         return view

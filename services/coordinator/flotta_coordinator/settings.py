@@ -8,7 +8,16 @@ from typing import Annotated, Any, ClassVar, Self
 
 from flotta_cluster.cluster_limits import SHARDS_MAX
 from flotta_runtime.config.addresses import all_interfaces
-from flotta_runtime.config.setting_types import DURATION, DurationMs, ListenAddress, NodeId, PeerList, SizeBytes, env
+from flotta_runtime.config.setting_types import (
+    DURATION,
+    DurationMs,
+    ListenAddress,
+    NodeId,
+    OptionalAddressList,
+    PeerList,
+    SizeBytes,
+    env,
+)
 from flotta_runtime.config.settings import GrpcSettings, ProcessIdentity
 from pydantic import Field, model_validator
 
@@ -41,8 +50,18 @@ class CoordinatorSettings(GrpcSettings):
     peers: PeerList = Field(
         default=_ALONE,
         description="All coordinators as id=host:port, this one included, in the same order everywhere; 1, 3 or 5. "
-        "Ids and order are fixed at the first start, until `flotta coordinator change` (preview) replaces this list. "
+        "Ids and order are fixed at the first start, until `flotta coordinator change` replaces this list. "
         "A new coordinator refuses to start if the others belong to different clusters.",
+    )
+    join: OptionalAddressList = Field(
+        default=(),
+        description="Addresses of a running cluster's coordinators. With an empty data directory, this coordinator "
+        "then waits as a spare until it is added, and never founds a cluster. Set by `flotta server`.",
+    )
+    auto_grow: bool = Field(
+        default=False,
+        description="Add two spare coordinators when the third machine joins, keep all replicas on the first machine "
+        "until then, and replace the coordinators of retired machines. Set by `flotta server`.",
     )
     listen: ListenAddress = Field(
         default="0.0.0.0:0",
@@ -180,6 +199,8 @@ class CoordinatorSettings(GrpcSettings):
             raise ValueError(f"peers names {len(names)} coordinators; there must be 1, 3 or 5")
         if self.node_id not in names:
             raise ValueError(f"node_id {self.node_id} is not among the peers ({', '.join(names)})")
+        if (self.auto_grow or self.join) and len(names) > 1:
+            raise ValueError(f"with auto_grow or join, peers must name only this coordinator, not {len(names)}")
         if self.suspect_after_ms >= self.dead_after_ms:
             raise ValueError(
                 f"suspect_after_ms {self.suspect_after_ms} must be less than dead_after_ms {self.dead_after_ms}"
@@ -202,7 +223,9 @@ class CoordinatorSettings(GrpcSettings):
         if "peers" not in self.model_fields_set:
             return None
         addresses = dict(self.peers)
-        return ProcessIdentity("coordinator", addresses[self.node_id], self.listen, tuple(addresses.values()))
+        return ProcessIdentity(
+            "coordinator", addresses[self.node_id], self.listen, self.join or tuple(addresses.values())
+        )
 
     def coordinators(self) -> Coordinators:
         return Coordinators(self.peers, self.node_id)

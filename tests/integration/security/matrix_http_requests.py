@@ -59,7 +59,7 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
         body = None
     else:
         values, body = await _change(cluster, method, path.removeprefix("/admin/"))
-    values = {"node_id": "node-1", "shard_id": cluster.shard("default"), "table": TABLE, **values}
+    values = {"node_id": "node-1", "machine": "db1", "shard_id": cluster.shard("default"), "table": TABLE, **values}
     if "<number>" in path:
         values["number"] = str(await cluster.idle_operation())
     options = {} if body is None else {"content" if isinstance(body, str) else "json": body}
@@ -110,6 +110,7 @@ async def _change(cluster: MatrixCluster, method: str, path: str) -> tuple[dict[
         "ops/trigger": {"operation": "REBALANCE"},
         "config": {"num_shards": 1, **one_replica},
         "config/shard-init": {"num_shards": 1, **one_replica},
+        "replication-factors": one_replica,
         "cluster/replication-factor": one_replica,
         "tables/<table>/replication-factor": one_replica,
         "shards/<shard_id>/replicas": ["node-1"],

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
-from flotta_cluster.hashing import table_of
-from flotta_cluster.health.map_survey import quorum_of
+from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.health.map_survey import expected_replicas, quorum_of
 
 STATUSES: Final = (pb.ALIVE, pb.SUSPECT, pb.DEAD)
 
@@ -25,13 +25,13 @@ def count_cluster(state: pb.ClusterState) -> ClusterCounts:
     """Leaves out a child shard that is AWAITED: its keys still belong to its parent."""
     found = Counter(node.status for node in state.nodes.values())
     alive = {name for name, node in state.nodes.items() if node.status != pb.DEAD}
-    factors = {table.table_id: min(table.replication_factor, len(state.nodes)) for table in state.tables}
+    factors = expected_replicas(state)
     shards = without_leader = lacking = 0
     for shard in state.shards.values():
         if shard.detail.phase == pb.ShardDetail.AWAITED:
             continue
         shards += 1
         without_leader += shard.leader not in alive or quorum_of(state, shard).is_lost
-        wanted = factors.get(table_of(shard.shard_id), state.partitioning.replication_factor)
+        wanted = factors.get(table_of(shard.shard_id), factors[DEFAULT_TABLE])
         lacking += len(alive.intersection(shard.replicas)) < wanted
     return ClusterCounts({pb.NodeStatus.Name(one): found[one] for one in STATUSES}, shards, without_leader, lacking)

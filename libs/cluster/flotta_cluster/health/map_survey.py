@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
+from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.machines import shared_machines
 
@@ -91,9 +92,9 @@ class _Problems(NamedTuple):
 def survey(state: pb.ClusterState) -> MapSurvey:
     """Looks closely only at shards of kinds that may have a problem, because the map may have many shards."""
     statuses = {name: node.status for name, node in state.nodes.items()}
-    factors = _factors(state)
-    default_factor = state.partitioning.replication_factor
-    factor_max = max((default_factor, *factors.values()))
+    factors = expected_replicas(state)
+    default_factor = factors[DEFAULT_TABLE]
+    factor_max = max(factors.values())
     records = list(state.shards.values())
     kinds = list(
         zip(
@@ -178,13 +179,18 @@ def shard_condition(shard: pb.ShardRecord, *, is_lost: bool) -> str:
 
 
 def replicas_wanted(state: pb.ClusterState, shard: pb.ShardRecord) -> int:
-    """The replication factor of a shard's table. For tables other than `default`, at most the number of nodes."""
-    return _factors(state).get(table_of(shard.shard_id), state.partitioning.replication_factor)
+    factors = expected_replicas(state)
+    return factors.get(table_of(shard.shard_id), factors[DEFAULT_TABLE])
 
 
-def _factors(state: pb.ClusterState) -> dict[str, int]:
+def expected_replicas(state: pb.ClusterState) -> dict[str, int]:
+    """By table id, the replicas of a healthy shard. For tables other than `default`, at most the number of nodes."""
     nodes = len(state.nodes)
-    return {table.table_id: min(table.replication_factor, nodes) for table in state.tables}
+    factors = {table.table_id: min(table.replication_factor, nodes) for table in state.tables}
+    factors[DEFAULT_TABLE] = state.partitioning.replication_factor
+    if state.auto_grow and nodes < FAULT_TOLERANT_MACHINES:
+        return dict.fromkeys(factors, 1)
+    return factors
 
 
 def _quorum(statuses: Mapping[str, int], replicas: Sequence[str]) -> Quorum:

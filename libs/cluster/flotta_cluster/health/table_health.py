@@ -11,7 +11,8 @@ from typing import Final
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
-from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.hashing import table_of
+from flotta_cluster.health.map_survey import expected_replicas
 
 QUORUM_LOST: Final = "QUORUM_LOST"
 NO_LEADER: Final = "NO_LEADER"
@@ -48,10 +49,7 @@ class ShardJudge:
         self._known = set(state.nodes)
         # Thousands of shards have the same few sets of nodes.
         self._placements: dict[tuple[str, ...], tuple[bool, bool]] = {}
-        # A table may ask for more replicas than there are nodes. For `default` that is a problem.
-        nodes = len(state.nodes)
-        self._wanted = {table.table_id: min(table.replication_factor, nodes) for table in state.tables}
-        self._wanted[DEFAULT_TABLE] = state.partitioning.replication_factor
+        self._wanted = expected_replicas(state)
 
     def state_of(self, shard: pb.ShardRecord) -> str:
         replicas = tuple(shard.replicas)

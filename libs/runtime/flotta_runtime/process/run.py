@@ -4,7 +4,8 @@ Exit codes: 0 stopped on request; 1 could not start, was refused by its cluster 
 stderr), or failed while it stopped; 2 invalid settings; 70 an invariant broke or a critical task failed (memory can no
 longer be trusted, so nothing is flushed); 75 the stop took more than twice `stop_timeout_ms` and was cut off; 128 + N a
 second signal, with number N, ended the process at once. If a task fails with a RestartNeeded, the process runs the
-program again at once, without a stop. If it has done so within the last 10 seconds, it exits with 70.
+program again at once, without a stop. If it has done so within the last 10 seconds, it exits with 70. A coordinator
+of `flotta server` exits with 3 if the cluster has given up its data directory.
 
 The start and every exit are reported to the coordinators (`reporter.py`).
 """
@@ -23,7 +24,7 @@ import uvloop
 
 from flotta_runtime.config.settings import Settings, TokenSettings
 from flotta_runtime.config.settings_load import parse_args
-from flotta_runtime.errors import InvariantError, RestartNeeded, StartupError
+from flotta_runtime.errors import EXIT_START, InvariantError, RestartNeeded, StartupError
 from flotta_runtime.logging import buffer_stderr, configure, get_logger
 from flotta_runtime.process import descriptors, fatal
 from flotta_runtime.release import release
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
     from flotta_runtime.process.reporter import ProcessReporter
 
 EXIT_OK = 0
-EXIT_START = 1
 EXIT_STOP_TIMEOUT = 75
 # Objects allocated before a garbage collection. Under load thousands of requests are open, so few would be freed.
 GC_YOUNG_MAX = 25_000
@@ -134,7 +134,7 @@ async def _run(settings: S, start: Callable[[S], Awaitable[RunningService]]) -> 
     except StartupError as error:
         sys.stderr.write(f"flotta-{settings.service}: {error}\n")
         fatal.run_hooks(error)
-        return EXIT_START
+        return error.exit_code
     except InvariantError as error:
         fatal.end_process(error)
     except Exception as error:
@@ -162,7 +162,7 @@ async def _serve(settings: Settings, service: RunningService, stop_asked: asynci
         refusal = next((one for one in (reason, reason and reason.__cause__) if isinstance(one, StartupError)), None)
         if refusal is not None:  # the process was refused or has lost its files, so there is nothing to save
             sys.stderr.write(f"flotta-{settings.service}: {refusal}\n")
-            fatal.exit_at_once(EXIT_START, refusal)
+            fatal.exit_at_once(refusal.exit_code, refusal)
         if reason is not None and isinstance(reason.__cause__, RestartNeeded):
             fatal.restart_process(reason)
         if reason is not None:

@@ -25,6 +25,7 @@ from flotta_admin.api.routes import (
     backups,
     cluster,
     credentials,
+    machines,
     mirrors,
     nodes,
     operations,
@@ -68,8 +69,8 @@ def make_app(context: Context, codes: SignInCodes) -> FastAPI:
     responses.install(app)
     # `guard.Guard` checks the key. It is declared here only for the description and its "Authorize" button.
     key = Depends(APIKeyHeader(name="X-Admin-Api-Key", auto_error=False, description="The admin API key."))
-    subjects = cluster, roster, nodes, shards, tables, sizes, queues, mirrors, credentials, operations, backups, archive
-    for subject in subjects:
+    topology = cluster, roster, machines, nodes, shards
+    for subject in (*topology, tables, sizes, queues, mirrors, credentials, operations, backups, archive):
         app.include_router(subject.router(context), dependencies=[key], responses=GUARDED)
     app.include_router(console_codes.router(codes), dependencies=[key], responses=GUARDED)
     app.include_router(actuator.router(context))

@@ -40,6 +40,8 @@ from flotta_proto.flotta import (
     cluster_pb2_grpc,
     gateways_pb2,
     gateways_pb2_grpc,
+    machines_pb2,
+    machines_pb2_grpc,
     mirror_pb2,
     mirror_pb2_grpc,
     operator_pb2,
@@ -205,6 +207,15 @@ class CoordinatorClient:
     async def change_roster(self, method: str, request: Any) -> Any:
         """`method` is the name of a method of the service `RosterChanges`."""
         return await self._write(roster_pb2_grpc.RosterChangesStub, method, request)
+
+    async def machines(self) -> machines_pb2.MachineList:
+        return await self._send(
+            machines_pb2_grpc.MachinesStub, lambda stub: stub.List, machines_pb2.ListMachinesRequest()
+        )
+
+    async def retire_machine(self, machine: str) -> machines_pb2.Machine:
+        request = machines_pb2.RetireMachineRequest(machine=machine)
+        return await self._send(machines_pb2_grpc.MachinesStub, lambda stub: stub.Retire, request)
 
     async def add_console_code(self, code_id: str) -> None:
         """Have the leading coordinator keep the id of a new code. If this raises, do not use the id: it is not retried,

@@ -21,7 +21,7 @@ class RosterMember(Answer):
 
 
 class Roster(Answer):
-    """The coordinators of the cluster. Preview."""
+    """The coordinators of the cluster."""
 
     version: int = Field(description="Increases when a change begins or ends; 0 before the first change.")
     leader_id: str = Field(description="The coordinator leader.")

@@ -99,6 +99,12 @@ class ReplicationFactorRequest(Request):
     replication_factor: CountOfShards = Field(description=f"From 1 to {REPLICATION_FACTOR_MAX}.")
 
 
+class ReplicationProgress(Answer):
+    """How far the shards of all tables are from their replication factors."""
+
+    shards_left: int = Field(description="Shards with more or fewer replicas than their table's replication factor.")
+
+
 class ShardCountRequest(Request):
     """Changes how many shards a table has."""
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from flotta_cluster.hashing import table_of
 from flotta_cluster.health.findings import STALLED_KINDS
+from flotta_cluster.health.map_survey import expected_replicas
 from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import PLANNER, name_some
 from flotta_proto.flotta import operator_pb2
@@ -71,8 +72,9 @@ def of_node(
     lack nothing has an empty entry; one without an entry counts as away."""
     verdict = Verdict(_start_obstacles(state.nodes[node_id].detail.notices))
     verdict.reasons += [f"{other}: {lacking['']}" for other, lacking in sorted(behind.items()) if "" in lacking]
+    expected = expected_replicas(state)
     able = sum(node.status == pb.ALIVE and node.detail.placeable for node in state.nodes.values())
-    wanted = {table.table_id: min(table.replication_factor, able) for table in tables_of(state)}
+    wanted = {table.table_id: min(expected[table.table_id], able) for table in tables_of(state)}
     full = {name for name, node in state.nodes.items() if _is_nearly_full(node)}
     sentences: dict[str, list[str]] = {}
     alone: list[str] = []

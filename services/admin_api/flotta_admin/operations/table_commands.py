@@ -17,7 +17,7 @@ from flotta_proto.flotta import operator_pb2, tables_pb2
 from flotta_admin.cluster import convert
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.operations import Order
-from flotta_admin.models.tables import CreateTableRequest, DroppedTable
+from flotta_admin.models.tables import CreateTableRequest, DroppedTable, ReplicationProgress
 
 
 async def create_table(coordinators: CoordinatorClient, wanted: CreateTableRequest) -> tables_pb2.CreateTableResponse:
@@ -57,3 +57,15 @@ async def set_replication_factor(coordinators: CoordinatorClient, name: str, rep
         return convert.order(await coordinators.order("SetReplicationFactor", order))
     request = operator_pb2.SetTableReplicationFactorRequest(table=name, replication_factor=replicas)
     return convert.order(await coordinators.order("SetTableReplicationFactor", request))
+
+
+async def set_all_replication_factors(coordinators: CoordinatorClient, replicas: int) -> Order:
+    request = operator_pb2.SetReplicationFactorRequest(replication_factor=replicas)
+    return convert.order(await coordinators.order("SetAllReplicationFactors", request))
+
+
+async def replication_progress(coordinators: CoordinatorClient) -> ReplicationProgress:
+    state = await coordinators.state(all_tables=True)
+    factors = {table.table_id: table.replication_factor for table in tables_of(state)}
+    shards = (shard for shard in state.shards.values() if shard.detail.table in factors)
+    return ReplicationProgress(shards_left=sum(len(shard.replicas) != factors[shard.detail.table] for shard in shards))

@@ -12,6 +12,7 @@ from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta import gateways_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.notice_limits import NOTICE_CHARS_MAX, NOTICES_MAX
+from flotta_runtime.security.loopback import host_of
 from google.protobuf.message import Message
 
 from flotta_coordinator.api import wire
@@ -20,6 +21,7 @@ from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.checks import TABLES_MAX
 from flotta_coordinator.core.commands.archive_commands import EndArchives
 from flotta_coordinator.core.known_gateways import HEARD_MS, KnownGateways, T
+from flotta_coordinator.core.machines.inventory import retired_hosts
 from flotta_coordinator.member import Context, MemberService, at_leader, reply_of, require_text
 
 TEXT_CHARS_MAX = 1_000
@@ -105,8 +107,11 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         admins = session.admins.there(now_ms)
         # A process that was started again has another id and the same address.
         heard = {one.address for one in gateways} | {one.address for one in admins}
-        silent = [(one.address, silent_ms) for one, silent_ms in session.gateways.silent(now_ms)]
-        silent_admins = {one.address for one, _ in session.admins.silent(now_ms)}
+        retired = retired_hosts(self._member.machines(self._member.store.state()))
+        silent = [
+            (one.address, ms) for one, ms in session.gateways.silent(now_ms) if host_of(one.address) not in retired
+        ]
+        silent_admins = {one.address for one, _ in session.admins.silent(now_ms) if host_of(one.address) not in retired}
         # Silent gateways matter only because they may accept credentials that were dropped since.
         matters = bool(self._member.store.state().credentials)
         return pb.GatewayList(

@@ -138,6 +138,13 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         return await self._submit(table_commands.SetReplicationFactor(request.replication_factor, table))
 
     @at_leader()
+    async def SetAllReplicationFactors(
+        self, request: pb.SetReplicationFactorRequest, context: Context
+    ) -> pb.OrderResponse:
+        check_coordinators(self._member, Feature.ALL_FACTORS)
+        return await self._submit(table_commands.SetAllReplicationFactors(request.replication_factor))
+
+    @at_leader()
     async def RecoverShard(self, request: pb.RecoverShardRequest, context: Context) -> pb.OrderResponse:
         return await self._submit_unsafe(shard_commands.RecoverShard, request, context)
 

@@ -40,7 +40,7 @@ class RosterService(roster_pb2_grpc.RosterChangesServicer):
 
     def _status(self, session: LeaderSession) -> pb.RosterStatus:
         state = self._member.store.state()
-        roster = self._changes.roster_of(state)
+        roster = self._member.roster(state)
         voting = set(map(node_of, self._changes.members().voters))
         voters = (peer for peer in roster.everyone if holder_of(state.recoveries, peer.node_id, peer.place) in voting)
         return pb.RosterStatus(

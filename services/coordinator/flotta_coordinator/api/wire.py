@@ -265,13 +265,15 @@ def _changed(delta: Delta) -> pb.ShardMapDelta:
 class StateMessages:
     """The whole map as a message, made once for each state and scope."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, auto_grow: bool = False) -> None:
+        self._auto_grow = auto_grow
         self._made: dict[MapScope, tuple[int, pb.ClusterState]] = {}
 
     def of(self, state: ClusterState, scope: MapScope = MapScope.DEFAULT) -> pb.ClusterState:
         sequence, message = self._made.get(scope, (-1, pb.ClusterState()))
         if sequence != state.sequence:
             message = cluster_state(state, scope)
+            message.auto_grow = self._auto_grow
             self._made[scope] = (state.sequence, message)
         return message
 

@@ -35,6 +35,7 @@ from flotta_coordinator.core.results import Applied, CommandRejection, RejectCod
 from flotta_coordinator.core.state import ClusterState, NodeStatus
 from flotta_coordinator.core.transitions import apply
 
+CreatesTables = CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror | DropLostTable
 Doubt = Callable[[str], str]
 """Why the address of the node with this id is in doubt; empty if it is not."""
 IsUnfit = Callable[[str], bool]
@@ -46,7 +47,7 @@ def prepare_for_log(
 ) -> ClusterCommand | CommandRejection:
     """The command to log, or why it is refused. Commands for new shards get the nodes to avoid, unless `level`
     is too low; others that may need a node in doubt are refused. `level`: see `CoordinatorMember`."""
-    if isinstance(command, CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror | DropLostTable):
+    if isinstance(command, CreatesTables):
         avoid = _avoided(state, doubt, is_unfit)
         return replace(command, avoid=avoid) if avoid and level >= Feature.PLACEMENT_FIELDS.level else command
     for field, node_id in _receivers(state, command):

@@ -105,6 +105,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "drain_node.1": (node_commands.DrainNode, operator_transitions.drain_node),
     "remove_node.1": (node_commands.RemoveNode, operator_transitions.remove_node),
     "set_replication_factor.1": (table_commands.SetReplicationFactor, operator_transitions.set_replication_factor),
+    "set_all_replication_factors.1": (table_commands.SetAllReplicationFactors, operator_transitions.set_all_factors),
     "set_shard_count.1": (table_commands.SetShardCount, split_transitions.set_shard_count),
     "switch_split.1": (operation_commands.SwitchSplit, split_transitions.switch_split),
     "rebalance.1": (shard_commands.Rebalance, operator_transitions.rebalance),

@@ -22,7 +22,7 @@ from flotta_consensus.levels import LEVEL
 from flotta_native import GroupStatus
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta import roster_pb2_grpc
-from flotta_runtime.errors import StartupError
+from flotta_runtime.errors import DirectoryGivenUp, StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channel, Channels, Dial
 from flotta_runtime.security.requested_by import REQUESTED_BY
@@ -59,7 +59,7 @@ class QuorumRecovery:
         self._identity = identity
         self._host: Groups | None = None
         self._channels = Channels(dial)
-        self._reported = ReportedAddresses()
+        self.reported = ReportedAddresses()
         self._recovering = asyncio.Lock()
         self._log = get_logger("coordinator", node=member.coordinators.node_id)
 
@@ -78,7 +78,7 @@ class QuorumRecovery:
         identity = self._self()
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
         answer = pb.RosterSurvey(identity=identity, peers=peers, roster=member.coordinators.message(), level=LEVEL)
-        self._reported.record(asker.node_id, asker.address)
+        self.reported.record(asker.node_id, asker.address)
         answer.reported_addresses.extend(self.reported_addresses())
         for notice in member.notices():
             answer.notices.add(kind=notice.kind, text=notice.text)
@@ -104,7 +104,7 @@ class QuorumRecovery:
 
     def reported_addresses(self) -> list[str]:
         """This coordinator's address, and those that others have reported to it as their own."""
-        return [self._member.coordinators.own_address, *self._reported.addresses()]
+        return [self._member.coordinators.own_address, *self.reported.addresses()]
 
     async def status(self) -> GroupStatus | None:
         """The group's state here; None while the log is not open, or has no group yet."""
@@ -113,12 +113,13 @@ class QuorumRecovery:
     async def check_objections(self) -> None:
         """StartupError if this data directory was given up, as this coordinator knows or another one answers."""
         mine = self._identity().node_id
+        refusal = DirectoryGivenUp if self._member.leadership.auto_grow else StartupError
         if self._is_given_up():
             roster = self._member.store.state().recoveries.roster
-            raise _ended(mine, mine, roster)
+            raise refusal(_why_given_up(mine, mine, roster))
         for name, answer in (await self.ask_others()).items():
             if isinstance(answer, pb.RosterSurvey) and answer.given_up:
-                raise _ended(mine, name, roster_in(answer.roster))
+                raise refusal(_why_given_up(mine, name, roster_in(answer.roster)))
 
     async def watch_objections(self) -> None:
         """Ends only with StartupError. A follower need not ask: its leader does, and informs it through the log. But a
@@ -253,13 +254,13 @@ async def ask(target: Channel, said: pb.CoordinatorIdentity, *, reconnects: bool
     return answer
 
 
-def _ended(mine: str, source: str, roster: Roster) -> StartupError:
+def _why_given_up(mine: str, source: str, roster: Roster) -> str:
     if roster.version and not any(member.node_id == mine for member in roster.everyone):
-        return StartupError(
+        return (
             f"{mine} was removed from the coordinators, as {source} reports: disable this service, and delete its "
             "data directory"
         )
-    return StartupError(
+    return (
         f"the coordinators continued without the data directory of {mine}, as {source} reports: "
         f"move it away and start {mine} with an empty one, which will be accepted"
     )

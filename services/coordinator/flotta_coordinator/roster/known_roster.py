@@ -32,7 +32,10 @@ _ROSTER_FORMAT = 2
 class KnownRoster:
     """Implements `flotta_replica.node.group.Addresses`. Call `load` once the data directory is locked."""
 
-    def __init__(self, configured: Coordinators, data_dir: Path, files: SmallFiles = DISK) -> None:
+    def __init__(
+        self, configured: Coordinators, data_dir: Path, files: SmallFiles = DISK, *, checks_peers: bool = True
+    ) -> None:
+        self._checks_peers = checks_peers
         self.node_id = configured.node_id
         places = enumerate(configured.members, start=1)
         self.roster = Roster(members=tuple(RosterMember(name, address, place) for place, (name, address) in places))
@@ -107,7 +110,7 @@ class KnownRoster:
     def peers_warning(self) -> str:
         """Empty if `peers` matches the roster, or a change is in progress."""
         addresses = {member.node_id: member.address for member in self.roster.members}
-        if self.roster.target or addresses == self._configured:
+        if not self._checks_peers or self.roster.target or addresses == self._configured:
             return ""
         risk = "found a second cluster" if len(self._configured) == 1 else "fail to rejoin"
         return (

@@ -22,7 +22,7 @@ from flotta_coordinator.core.recovery.coordinator_transitions import CHANGE_IN_P
 from flotta_coordinator.core.recovery.recovery_rules import Answer
 from flotta_coordinator.core.roster import change_steps as steps
 from flotta_coordinator.core.roster.change_requests import begin_command, target_of
-from flotta_coordinator.core.state import ClusterState, Roster, RosterMember
+from flotta_coordinator.core.state import Roster, RosterMember
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.member import CoordinatorMember, reply_of
@@ -42,11 +42,6 @@ class RosterChanges:
     def attach(self, host: Groups) -> None:
         self._host = host
 
-    def roster_of(self, state: ClusterState) -> Roster:
-        """The logged roster, or the configured one before the first change."""
-        logged = state.recoveries.roster
-        return logged if logged.version else self._member.coordinators.roster
-
     def members(self) -> Members:
         return self._host.machine(GROUP).members()
 
@@ -54,16 +49,21 @@ class RosterChanges:
         """A request for the present roster, or for the change in progress, changes nothing."""
         member = self._member
         state = member.store.state()
-        roster = self.roster_of(state)
+        roster = member.roster(state)
         target = target_of(roster.members, add, remove)
         if target == (roster.target or roster.members):
             return
         if roster.target:
             raise PreconditionFailed(CHANGE_IN_PROGRESS)
+        if member.leadership.auto_grow and len(target) == 1 < len(roster.members):
+            raise PreconditionFailed("remove: a cluster that `flotta server` runs keeps at least 3 coordinators")
         answers = await self._survey_target(roster, target)
         async with member.pipeline.exclusive() as submit:
             if member.store.state().recoveries != state.recoveries:
                 raise PreconditionFailed("the coordinators have just changed: retry the request")
+            for machine in member.machines(member.store.state()):
+                if machine.is_leaving and machine.coordinator_id in add:
+                    raise PreconditionFailed(f"add: machine {machine.name} is leaving the cluster")
             level = member.level()
             if level < Feature.ROSTER_CHANGES.level:
                 raise PreconditionFailed(

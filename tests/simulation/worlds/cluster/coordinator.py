@@ -156,6 +156,7 @@ class CoordinatorNode(ClusterNode):
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.cluster.cluster_id,
             level=lambda: LEVEL,
+            auto_grow=settings.auto_grow,
         )
         planner_loop = PlannerLoop(
             store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from flotta_consensus.identity import Identity
+from flotta_coordinator.api.machines_service import MachinesService
 from flotta_coordinator.api.recovery_service import RecoveryService
 from flotta_coordinator.api.roster_service import RosterService
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
@@ -16,8 +18,11 @@ from flotta_coordinator.member import CoordinatorMember
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import coordinator_kind
 from flotta_coordinator.recovery.member_changes import wanted
+from flotta_coordinator.recovery.spare import wait_as_spare
+from flotta_coordinator.roster.auto_grow import AutoGrow
 from flotta_coordinator.roster.roster_changes import RosterChanges
-from flotta_proto.flotta import roster_pb2_grpc
+from flotta_coordinator.settings import CoordinatorSettings
+from flotta_proto.flotta import machines_pb2_grpc, roster_pb2_grpc
 from flotta_replica.node import formation
 from flotta_replica.node.member_changes import MemberChanges
 from flotta_runtime.errors import StartupError
@@ -27,18 +32,17 @@ from flotta_sim.failpoints import ProcessKilled
 from flotta_sim.groups import SimGroups
 
 from tests.simulation.worlds.cluster.coordinator import CoordinatorNode
-from tests.simulation.worlds.cluster.settings import coordinator_settings, peers_named
 
 if TYPE_CHECKING:
-    from tests.simulation.worlds.roster.world import RosterWorld
+    from tests.simulation.worlds.roster.coordinator_world import CoordinatorWorld
 
 
 class RosterNode(CoordinatorNode):
-    """One data directory, which is empty at first. `name` is c1, c2 and so on."""
+    """One data directory, which is empty at first. Its name ends in its number in the network."""
 
-    def __init__(self, world: RosterWorld, name: str, peers: list[str], store_id: str) -> None:
-        super().__init__(world, int(name[1:]), coordinator_settings(name, peers_named(peers), slowdown=8))
-        self.stored = replace(self.stored, identity=Identity(name, store_id))
+    def __init__(self, world: CoordinatorWorld, settings: CoordinatorSettings, store_id: str) -> None:
+        super().__init__(world, int(re.sub(r"\D", "", settings.node_id)), settings)
+        self.stored = replace(self.stored, identity=Identity(settings.node_id, store_id))
 
     @property
     def node_num(self) -> int:
@@ -74,6 +78,9 @@ class RosterNode(CoordinatorNode):
         self._changes = RosterChanges(member, self._recovery)
         roster_pb2_grpc.add_RosterServicer_to_server(RecoveryService(member, self._recovery), self.server)
         roster_pb2_grpc.add_RosterChangesServicer_to_server(RosterService(member, self._changes), self.server)
+        machines_pb2_grpc.add_MachinesServicer_to_server(MachinesService(member), self.server)
+        if self.settings.join and not directory.identity.cluster_id:
+            await wait_as_spare(directory, self.known, self.settings.join, self.dial())
         kind = coordinator_kind(self.known)
         await formation.join(directory, self.members, kind, self.dial(), lambda: self.cluster.cluster_id)
 
@@ -83,6 +90,8 @@ class RosterNode(CoordinatorNode):
         replacements = MemberChanges(groups, GROUP, partial(wanted, member), self.known, "coordinator")
         supervisor.spawn("member changes", replacements.run())
         supervisor.spawn("roster changes", self._changes.run())
+        if self.settings.auto_grow:
+            supervisor.spawn("auto grow", AutoGrow(member, self._recovery, self._changes).run())
         supervisor.spawn("states", self._report_states(member))
         await self._recovery.check_objections()
         await self._recovery.watch_objections()

@@ -22,7 +22,7 @@ Roster = dict[str, Any]
 group = typer.Typer(
     cls=GroupWithHelp,
     no_args_is_help=True,
-    help="""Add and remove coordinators (preview).
+    help="""Add and remove coordinators.
 
     A cluster has 1, 3 or 5 coordinators, and keeps serving while they change.
 

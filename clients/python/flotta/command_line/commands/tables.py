@@ -22,7 +22,15 @@ from flotta._core.plain_text import printable
 from flotta._sync import table_admin
 from flotta._sync.calls import Calls
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
-from flotta.command_line.commands.operations import Admin, KeyFile, Service, Wait, admin_command, report_started
+from flotta.command_line.commands.operations import (
+    Admin,
+    KeyFile,
+    Service,
+    Wait,
+    admin_command,
+    answers,
+    report_started,
+)
 from flotta.command_line.commands.undo import undo
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.help_pages import GroupWithHelp
@@ -171,19 +179,48 @@ def set_(
 @admin_command("10s")
 def set_replicas(
     service: Service,
-    name: Name,
-    replicas: Annotated[int, Argument(metavar="REPLICAS", min=1, help="The new number of replicas per shard.")],
+    name: Annotated[str | None, Argument(metavar="[NAME]", help="The table's name.")] = None,
+    replicas: Annotated[
+        int | None, Argument(metavar="[REPLICAS]", min=1, help="The new number of replicas per shard.")
+    ] = None,
     wait: Wait = False,
+    all_: Annotated[
+        int | None,
+        Option("--all", metavar="REPLICAS", min=1, help="Set it for all tables, including queues and locks."),
+    ] = None,
 ) -> None:
-    """Change the replication factor of a table.
+    """Change the replication factor of a table, or of all.
 
-    The table stays online. With too few nodes, the operation waits for more. Cancelling it restores the old value.
+    Tables stay online. With too few nodes, the change waits for more. That of one table is an operation: cancelling it
+    restores the old value.
 
     Examples:
         flotta table replicas orders 3 --wait
+        flotta table replicas --all 3
     """
-    body = {"replication_factor": replicas}
-    report_started(service, service.ask("post", "tables", name, "replication-factor", body=body), wait)
+    if all_ is not None and name is None:
+        _set_all_replicas(service, all_, wait)
+    elif all_ is None and name is not None and replicas is not None:
+        body = {"replication_factor": replicas}
+        report_started(service, service.ask("post", "tables", name, "replication-factor", body=body), wait)
+    else:
+        fail("give either NAME and REPLICAS, or --all REPLICAS", Exit.USAGE)
+
+
+def _set_all_replicas(service: Service, replicas: int, wait: bool) -> None:
+    service.unknown = "it may have been applied, and can safely be retried"
+    order = service.ask("post", "replication-factors", body={"replication_factor": replicas})
+    service.report(order, order["message"])
+    if not wait:
+        return
+    polls = answers(service, "replication-factors")
+    shown = 0
+    while left := next(polls)["shards_left"]:
+        if left != shown:
+            print(f"waiting for {count(left, 'shard')}; `flotta status` shows if nodes are missing", file=sys.stderr)
+            shown = left
+    if not service.prints_json:
+        print(f"every shard has {count(replicas, 'replica')}")
 
 
 @group.command()

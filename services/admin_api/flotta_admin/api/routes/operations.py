@@ -38,7 +38,7 @@ from flotta_admin.models.recovery import (
     ReplaceCoordinatorRequest,
 )
 from flotta_admin.models.shards import MoveRequest
-from flotta_admin.models.tables import ReplicationFactorRequest, ShardCountRequest
+from flotta_admin.models.tables import ReplicationFactorRequest, ReplicationProgress, ShardCountRequest
 from flotta_admin.operations import shard_recovery, table_commands
 
 REPLICAS_HEADER = "X-Replicas"
@@ -162,6 +162,17 @@ def router(context: Context) -> APIRouter:
     async def table_replication_factor(table: TablePath, body: ReplicationFactorRequest) -> Order:
         """Change how many replicas each shard of a table has, without downtime."""
         return await table_commands.set_replication_factor(context.coordinators, table, body.replication_factor)
+
+    @routes.post("/replication-factors", responses={**BAD_REQUEST, **CONFLICT})
+    async def all_replication_factors(body: ReplicationFactorRequest) -> Order:
+        """Set the replication factor of all existing tables, including those of queues and locks, without downtime.
+        This starts no operation."""
+        return await table_commands.set_all_replication_factors(context.coordinators, body.replication_factor)
+
+    @routes.get("/replication-factors")
+    async def replication_progress() -> ReplicationProgress:
+        """Count the shards that have yet to reach their table's replication factor."""
+        return await table_commands.replication_progress(context.coordinators)
 
     @routes.post("/shards/{shard_id}/move", responses=REFUSALS)
     async def move(shard_id: ShardIdPath, body: MoveRequest) -> Order:

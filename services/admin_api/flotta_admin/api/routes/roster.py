@@ -15,19 +15,19 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/coordinators")
     async def list_coordinators() -> Roster:
-        """List the coordinators, and the change in progress. Preview."""
+        """List the coordinators, and the change in progress."""
         return _roster(await context.coordinators.roster())
 
     @routes.post("/coordinators/change", responses=BAD_REQUEST)
     async def change_coordinators(body: ChangeRosterRequest) -> Roster:
-        """Start adding and removing coordinators. Preview. Every coordinator of the new roster must be running, the new
+        """Start adding and removing coordinators. Every coordinator of the new roster must be running, the new
         ones with empty data directories. The cluster then cannot be rolled back to a release without this route."""
         request = pb.BeginRosterChangeRequest(add=body.add, remove=body.remove)
         return _roster(await context.coordinators.change_roster("Begin", request))
 
     @routes.post("/coordinators/cancel")
     async def cancel_coordinator_change() -> Roster:
-        """Cancel the change of the coordinators. Preview. Rejected once the new coordinators vote."""
+        """Cancel the change of the coordinators. Rejected once the new coordinators vote."""
         return _roster(await context.coordinators.change_roster("Cancel", pb.CancelRosterChangeRequest()))
 
     return routes

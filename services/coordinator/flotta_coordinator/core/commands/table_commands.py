@@ -100,6 +100,11 @@ class SetReplicationFactor(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
+class SetAllReplicationFactors(ClusterCommand):
+    replication_factor: int
+
+
+@dataclass(frozen=True, slots=True)
 class SetShardCount(ClusterCommand):
     table: str
     num_shards: int

@@ -96,13 +96,14 @@ SENTENCES: Final = {
     "operation-done": "operation {operation}, {request:reworded}, is done: {outcome:reworded}",
     "operation-failed": "operation {operation}, {request:reworded}, has failed: {outcome:reworded}",
     "rebalance": "an operator lets {shards:count shard} placed by hand be balanced",
+    "replication-factor/all": "an operator set the replication factor of all tables to {factor}",
     "replication-factor": (
         "an operator changed the replication factor from {before} to {factor}[; only {nodes} nodes can take "
         "replicas, so shards get {nodes} until there are more]"
     ),
     "restore-begun": "an operator began operation {operation}, the restore from {subject}",
-    "roster-change-begun": "by operator request: the coordinators are changing to {target}",
-    "roster-change-cancelled": "by operator request: the change is cancelled, and the coordinators remain {members}",
+    "roster-change-begun": "the coordinators are changing to {target}",
+    "roster-change-cancelled": "the change is cancelled, and the coordinators remain {members}",
     "roster-changed": "the roster of coordinators is now {members}",
     "shard-count": (
         "an operator wants {shards} shards of {name} instead of {before}: [each splits into "

@@ -16,7 +16,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.node_commands import DrainNode, RemoveNode
 from flotta_coordinator.core.commands.shard_commands import CancelMove, MoveReplica, Rebalance
-from flotta_coordinator.core.commands.table_commands import SetReplicationFactor
+from flotta_coordinator.core.commands.table_commands import SetAllReplicationFactors, SetReplicationFactor
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operations import holdings, running, uneven
@@ -133,6 +133,24 @@ def set_replication_factor(draft: Draft, command: SetReplicationFactor) -> Appli
     text = f"the change of the replication factor{of_table} from {was} to {wanted}"
     operation = draft.begin_operation(OperationKind.REPLICATION_FACTOR, table.table_id, text, shards, before=was)
     return draft.finish(f"the replication factor is {wanted} now, it was {was}{capped}", operation=operation.number)
+
+
+def set_all_factors(draft: Draft, command: SetAllReplicationFactors) -> Applied:
+    """Includes the tables that the system names. It begins no operations: there may be more tables than their limit."""
+    wanted = command.replication_factor
+    checks.check_range("replication_factor", wanted, 1, REPLICATION_FACTOR_MAX)
+    tables = {table_id: table for table_id, table in draft.base.tables.items() if not table.dropping}
+    changed = {table_id for table_id, table in tables.items() if table.replication_factor != wanted}
+    for table_id in sorted(changed):
+        draft.put_table(replace(tables[table_id], replication_factor=wanted))
+        if operation := running(draft.base, (OperationKind.REPLICATION_FACTOR,), table_id):
+            outcome = f"an operator changed the replication factor of all tables to {wanted} instead"
+            draft.end_operation(operation, OperationStatus.CANCELLED, outcome)
+    shards = (shard for shard in draft.base.shards.values() if shard.table in tables)
+    unpinned = _unpin(draft, (shard for shard in shards if len(shard.targets or shard.members) != wanted))
+    if changed or unpinned:
+        draft.decide("replication-factor/all", draft.cluster_id, factor=wanted)
+    return draft.finish(f"the replication factor of {count(len(tables), 'table')} is {wanted} now")
 
 
 def change_factor(draft: Draft, table: Table, wanted: int, too_few_nodes: int | None = None) -> None:

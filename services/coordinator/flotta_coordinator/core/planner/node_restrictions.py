@@ -27,6 +27,7 @@ class NodeRestrictions(NamedTuple):
 
 
 NONE = NodeRestrictions()
+STANDBY = NodeRestrictions("is on standby until the cluster has three machines")
 
 
 def restrictions_of(address_problem: str, notices: Iterable[ReportedNotice]) -> NodeRestrictions:

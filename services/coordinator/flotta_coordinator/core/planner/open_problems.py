@@ -36,7 +36,7 @@ def unresolved_problems(draft: PlanDraft, without_node: Mapping[Purpose, list[Sh
     return [
         *_quorum_lost(draft),
         *_dead_kept(draft, without_node.get(Purpose.DEAD, [])),
-        *_too_few(without_node.get(Purpose.MISSING, [])),
+        *_too_few([] if draft.view.awaits_machines else without_node.get(Purpose.MISSING, [])),
         *_drains(draft, without_node.get(Purpose.DRAIN, [])),
         *_flapping(draft),
         *unmet_leader_zones(draft),

@@ -151,6 +151,7 @@ class ClusterView:
     unfinished: tuple[UnfinishedRestore, ...] = ()
     resharded: Mapping[int, int] = field(default_factory=dict)  # reshard without steps left -> ms since the last one
     loads: Loads = field(default_factory=Loads)
+    awaits_machines: bool = False  # shards are meant to lack replicas until the cluster has grown
     # Caches: thousands of shards have the same few sets of nodes, and each is looked at several times.
     _living: dict[tuple[str, ...], int] = field(default_factory=dict, init=False, repr=False, compare=False)
     _alive: dict[tuple[str, ...], int] = field(default_factory=dict, init=False, repr=False, compare=False)

@@ -5,6 +5,7 @@ A request carries the internal token, so an address that only an operator has na
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 NAMES_MAX: Final = 32
@@ -26,3 +27,6 @@ class ReportedAddresses:
 
     def addresses(self) -> list[str]:
         return list(self._by_name.values())
+
+    def addresses_of(self, names: Iterable[str]) -> dict[str, str]:
+        return {name: self._by_name[name] for name in names if name in self._by_name}

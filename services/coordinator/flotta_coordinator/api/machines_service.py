@@ -1,0 +1,105 @@
+"""`flotta.cluster.v1.Machines`: list and retire the machines that `flotta server` runs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_proto.flotta import machines_pb2 as pb
+from flotta_proto.flotta import machines_pb2_grpc
+from flotta_runtime.config.addresses import check_address, split_address
+
+from flotta_coordinator.core.commands.node_commands import DrainNode
+from flotta_coordinator.core.machines.inventory import ServerMachine
+from flotta_coordinator.core.machines.retirement import check_retirement, find_machine, join_advice, missing_machines
+from flotta_coordinator.core.machines.standby import standby_nodes
+from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.member import Context, MemberService, at_leader, reply_of, require_text
+
+PROBE_TIMEOUT_S = 2
+
+
+def _check_probe(request: pb.ProbeAddressRequest) -> None:
+    try:
+        check_address(request.address)
+    except ValueError as error:
+        raise InvalidArgument(f"address: {error}") from error
+
+
+class MachinesService(MemberService, machines_pb2_grpc.MachinesServicer):
+    @at_leader(reads=True)
+    async def List(self, request: pb.ListMachinesRequest, context: Context) -> pb.MachineList:
+        await self._check_enabled()
+        return self._list(await self._member.fresh(context))
+
+    @at_leader(check=lambda request: require_text("machine", request.machine))
+    async def Retire(self, request: pb.RetireMachineRequest, context: Context) -> pb.Machine:
+        member = self._member
+        await self._check_enabled()
+        async with member.pipeline.exclusive() as submit:  # two requests must not count on each other's machine
+            state = member.store.state()
+            machines = member.machines(state)
+            machine = find_machine(machines, request.machine)
+            check_retirement(state, member.roster(state), machines, machine)
+            if not machine.is_leaving:
+                reply_of(await submit(DrainNode(machine.node.node_id, draining=True, remove=True)))
+        return next(listed for listed in self._list(member.store.state()).machines if listed.name == machine.name)
+
+    @at_leader(reads=True, check=_check_probe)
+    async def Probe(self, request: pb.ProbeAddressRequest, context: Context) -> pb.ProbeAddressResponse:
+        await self._check_enabled()
+        try:
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                _, writer = await asyncio.open_connection(*split_address(request.address))
+        except TimeoutError:
+            return pb.ProbeAddressResponse(error=f"no connection within {PROBE_TIMEOUT_S} s")
+        except (OSError, UnicodeError) as error:  # the latter for a name that is no valid DNS name
+            return pb.ProbeAddressResponse(error=str(error))
+        writer.close()
+        return pb.ProbeAddressResponse()
+
+    async def _check_enabled(self) -> None:
+        if not self._member.leadership.auto_grow:
+            raise PreconditionFailed(
+                "this cluster is not run by `flotta server`: use `flotta nodes`, `flotta drain` and "
+                "`flotta coordinator`"
+            )
+        await self._member.ready_session()
+
+    def _list(self, state: ClusterState) -> pb.MachineList:
+        addresses = dict.fromkeys(peer.address for peer in self._member.roster(state).everyone)
+        listed = pb.MachineList(cluster_id=state.cluster_id, coordinators=list(addresses))
+        replicas = Counter(replica.node_id for shard in state.shards.values() for replica in shard.members)
+        standby = standby_nodes(state)
+        machines = self._member.machines(state)
+        for machine in machines:
+            message = listed.machines.add(
+                name=machine.name,
+                host=machine.host,
+                state=_state_of(machine, standby),
+                alive=machine.is_alive,
+                coordinator=machine.is_in_roster,
+                replicas=replicas[machine.node.node_id],
+            )
+            if message.state == pb.Machine.RETIRING:
+                message.waiting_for = self._why_retiring(state, machines, machine)
+        return listed
+
+    def _why_retiring(self, state: ClusterState, machines: Sequence[ServerMachine], machine: ServerMachine) -> str:
+        member = self._member
+        if missing := missing_machines(state, member.roster(state), machines, machine):
+            return f"no machine can take over its roles: {join_advice(missing)}"
+        if machine.decommission is not None:
+            return member.planner_loop.waits_for(state).get(machine.decommission, "its storage node is being drained")
+        session = member.leadership.require()
+        return session.roster_wait or session.growth_wait or "its coordinator is being replaced"
+
+
+def _state_of(machine: ServerMachine, standby: Sequence[str]) -> pb.Machine.State.ValueType:
+    if machine.is_retired:
+        return pb.Machine.RETIRED
+    if machine.is_leaving:
+        return pb.Machine.RETIRING
+    return pb.Machine.STANDBY if machine.node.node_id in standby else pb.Machine.ACTIVE

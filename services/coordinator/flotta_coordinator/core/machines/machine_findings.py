@@ -1,0 +1,60 @@
+"""Status notes about what a cluster of `flotta server` machines still lacks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
+from flotta_cluster.health.findings import ClusterFinding
+from flotta_runtime.security.loopback import host_of
+
+from flotta_coordinator.core.machines.inventory import ServerMachine, retired_hosts
+from flotta_coordinator.core.machines.retirement import join_advice
+from flotta_coordinator.core.machines.standby import has_grown
+from flotta_coordinator.core.messages import name_some
+from flotta_coordinator.core.state import ClusterState
+
+NOT_FAULT_TOLERANT: Final = "not-fault-tolerant"
+NO_ARCHIVE: Final = "no-archive"
+MACHINE_DOWN: Final = "machine-down"
+MACHINE_RETIRING: Final = "machine-retiring"
+
+
+def machine_findings(state: ClusterState, machines: Sequence[ServerMachine], wait: str) -> Iterator[ClusterFinding]:
+    """`wait`: why a roster change has not begun or finished, if that is known."""
+    if text := _why_not_fault_tolerant(state, machines, wait):
+        yield ClusterFinding(NOT_FAULT_TOLERANT, "", text, is_problem=False)
+    if not state.archives:
+        text = "there is no archive, so changes are not backed up continuously: run `flotta server` with --archive"
+        yield ClusterFinding(NO_ARCHIVE, "", text, is_problem=False)
+    for machine in machines:
+        name = machine.name
+        if machine.is_leaving and not machine.is_retired:
+            text = f"machine {name} is being retired: `flotta server list` shows what it waits for"
+            yield ClusterFinding(MACHINE_RETIRING, name, text, is_problem=False)
+        elif not (machine.is_alive or machine.is_leaving):
+            text = f"if machine {name} is permanently lost, run `flotta server retire {name}`"
+            yield ClusterFinding(MACHINE_DOWN, name, text, is_problem=False)
+
+
+def without_retired(findings: Sequence[ClusterFinding], machines: Sequence[ServerMachine]) -> list[ClusterFinding]:
+    """Drops the findings about processes of retired machines. Their subject is a node id or an address."""
+    hosts = retired_hosts(machines)
+    nodes = {machine.node.node_id for machine in machines if machine.is_retired}
+    return [finding for finding in findings if finding.subject not in nodes and host_of(finding.subject) not in hosts]
+
+
+def _why_not_fault_tolerant(state: ClusterState, machines: Sequence[ServerMachine], wait: str) -> str:
+    if not has_grown(state):
+        missing = FAULT_TOLERANT_MACHINES - sum(machine.is_alive and not machine.is_leaving for machine in machines)
+        if missing > 0:
+            return f"the cluster is not fault tolerant yet: {join_advice(missing)} with `flotta server --join`"
+        return f"the cluster is not fault tolerant yet: {wait or 'it is adding two coordinators'}"
+    tables = (table for table in state.tables.values() if not table.dropping)
+    if names := sorted(table.name for table in tables if table.replication_factor < FAULT_TOLERANT_MACHINES):
+        return (
+            f"the replication factor of {name_some(names)} is too low to survive the loss of a machine: unless that "
+            f"is intended, run `flotta table replicas --all {FAULT_TOLERANT_MACHINES}`"
+        )
+    return ""

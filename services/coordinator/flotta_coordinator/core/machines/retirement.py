@@ -1,0 +1,73 @@
+"""Validates a request to retire a machine, and finds the archives that end with one. Refusals are ServiceErrors."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
+from flotta_cluster.errors import NotFound, PreconditionFailed
+from flotta_proto.flotta.gateways_pb2 import AdminService
+from flotta_runtime.security.loopback import host_of
+
+from flotta_coordinator.core import checks
+from flotta_coordinator.core.archives.archive_writers import Archives, without_writer
+from flotta_coordinator.core.machines.inventory import ServerMachine
+from flotta_coordinator.core.messages import count, name_some
+from flotta_coordinator.core.state import ClusterState, Roster
+
+
+def find_machine(machines: Sequence[ServerMachine], host_or_name: str) -> ServerMachine:
+    """A name comes before a host, so that a retried request never retires the replacement on the same host."""
+    for machine in machines:
+        if machine.name == host_or_name:
+            return machine
+    on_host = [machine for machine in machines if machine.host == host_or_name]
+    if len(on_host) > 1:
+        names = name_some([machine.name for machine in on_host])
+        raise PreconditionFailed(f"machine: {host_or_name} is the host of {names}: give one of these names")
+    if not on_host:
+        names = name_some([machine.name for machine in machines if not machine.is_retired])
+        raise NotFound(f"machine: there is no machine {checks.shown(host_or_name)}; the cluster has {names or 'none'}")
+    return on_host[0]
+
+
+def check_retirement(
+    state: ClusterState, roster: Roster, machines: Sequence[ServerMachine], machine: ServerMachine
+) -> None:
+    """A running machine keeps its roles until others can take them. A lost one may wait for its replacement."""
+    successors = [other.name for other in machines if other.host == machine.host and not other.is_leaving]
+    if machine.is_retired and machine.name == machine.host and successors:
+        raise PreconditionFailed(
+            f"machine: {machine.name} is already retired; to retire the machine that has its host now, name "
+            f"{successors[0]}"
+        )
+    if machine.is_alive and not machine.is_leaving and (missing := missing_machines(state, roster, machines, machine)):
+        raise PreconditionFailed(
+            f"machine: too few running machines would remain to take over from {machine.name}: "
+            f"{join_advice(missing)} first"
+        )
+
+
+def missing_machines(
+    state: ClusterState, roster: Roster, machines: Sequence[ServerMachine], machine: ServerMachine
+) -> int:
+    """How many more must run, so that every group of this machine keeps its size without it."""
+    sizes = [len(shard.members) for shard in state.shards.values() if shard.member_on(machine.node.node_id)]
+    if machine.is_in_roster:
+        sizes.append(len(roster.members))
+    if not sizes:
+        return 0
+    others = sum(other.is_alive and not other.node.draining for other in machines if other is not machine)
+    return max(0, max(FAULT_TOLERANT_MACHINES, *sizes) - others)
+
+
+def join_advice(missing: int) -> str:
+    return "join another machine" if missing == 1 else f"join {count(missing, 'more machine')}"
+
+
+def retired_archives(expected: Archives, admins: Sequence[AdminService], hosts: Collection[str]) -> tuple[str, ...]:
+    """The stopped archives of these retired hosts. The cluster's last archive stays expected, and so is reported."""
+    if not any(admin.archive for admin in admins):
+        return ()
+    stopped = (expected[place] for place in without_writer(expected, admins))
+    return tuple(archive.place for archive in stopped if host_of(archive.writer) in hosts)

@@ -1,0 +1,155 @@
+"""Real services grow from one machine to three under load, and replace machines. The world `machines` adds faults."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+import typer
+from flotta import AsyncClient
+from flotta.command_line.commands import machines as machine_commands
+from flotta.command_line.commands import tables
+from flotta_proto.flotta.machines_pb2 import ProbeAddressRequest
+from flotta_proto.flotta.machines_pb2_grpc import MachinesStub
+from flotta_runtime.errors import DirectoryGivenUp
+from grpc.aio import AioRpcError
+from typer.testing import CliRunner
+
+from scripts.free_ports import free_address
+from tests.harness.cluster.whole_cluster import KEY
+from tests.harness.waiting import TIMEOUT_S, until
+from tests.integration.coordinator.coordinator_harness import Coordinators
+from tests.integration.coordinator.server_machines import LocalMachine, lose
+
+SHORT_PERIODS = {
+    "flotta_coordinator.recovery.coordinator_recovery.OBJECTIONS_MS": 500,
+    "flotta_coordinator.recovery.spare.POLL_MS": 200,
+    "flotta_coordinator.roster.auto_grow.PERIOD_MS": 200,
+    "flotta_coordinator.roster.roster_changes.LOOK_MS": 100,
+    "flotta_coordinator.roster.service_reports.HEARD_MS": 0,
+    "flotta_coordinator.core.known_gateways.HEARD_MS": 3_000,
+    "flotta_runtime.rpc.coordinator_list.LOOK_S": 0.5,
+    "flotta_admin.cluster.presence.PERIOD_S": 0.5,
+    "flotta_gateway.other_gateways.PERIOD_MS": 500,
+}
+
+
+@pytest.fixture
+async def machines(tmp_path, monkeypatch):
+    for name, period in SHORT_PERIODS.items():
+        monkeypatch.setattr(name, period)
+    made = [LocalMachine(tmp_path, f"db{number}", f"127.0.0.{number + 1}") for number in range(1, 5)]
+    reinstalled = LocalMachine(tmp_path, "db3-2", made[2].host)
+    reinstalled.addresses = made[2].addresses
+    yield [*made, reinstalled]
+    await lose(*made, reinstalled)
+
+
+async def run(machine, command, *words):
+    app = typer.Typer()
+    app.command()(command)
+    words = [*words, "--admin", f"http://127.0.0.1:{machine.admin.port}"]
+    return await asyncio.to_thread(CliRunner().invoke, app, words, env={"FLOTTA_ADMIN_API_KEY": KEY})
+
+
+async def until_findings(machine, *kinds):
+    async def findings():
+        return (await machine.web.get("/admin/cluster/findings")).json().get("findings", [])
+
+    await until(findings, accept=lambda listed: {finding["kind"] for finding in listed} == set(kinds))
+
+
+async def until_states(machine, **wanted):
+    async def listed():
+        return (await machine.web.get("/admin/machines")).json().get("machines", [])
+
+    await until(listed, accept=lambda rows: wanted.items() <= {row["name"]: row["state"] for row in rows}.items())
+
+
+def replicas(machine):
+    state = machine.coordinator.store.state()
+    return {state.tables[shard.table].name: len(shard.members) for shard in state.shards.values()}
+
+
+@asynccontextmanager
+async def writing(client):
+    """Writes keys for as long as the block runs. No call may fail, and no key be lost."""
+    done = asyncio.Event()
+
+    async def write():
+        number = 0
+        while not done.is_set():
+            number += 1
+            await client.put(f"key-{number}", b"")
+            await asyncio.sleep(0.05)
+        assert await client.count(prefix="key-") == number
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(write())
+        yield
+        done.set()
+
+
+async def test_grow_under_load_then_retire_a_running_and_a_lost_machine(machines):
+    db1, db2, db3, db4, reinstalled = machines
+    await db1.start(join=())
+    founder = (db1.addresses["coordinator"],)
+    await db2.start(founder)
+    await until_states(db2, db1="ACTIVE", db2="STANDBY")
+    sizes = {"num_shards": 1, "replication_factor": 3}
+    await until(lambda: db2.web.post("/admin/config/shard-init", json=sizes), accept=lambda reply: reply.is_success)
+
+    async with AsyncClient(db2.addresses["gateway"], timeout_ms=20_000) as client, writing(client):
+        await client.create_table("scratch", replicas=1)
+        await client.queue("mail").put(b"job")
+        async with client.lock("report"):
+            assert replicas(db1) == {"default": 1, "scratch": 1, "queues": 1, "ns/flotta-locks": 1}
+        await until_findings(db2, "not-fault-tolerant", "no-archive")
+
+        await db3.start(founder)
+        grown = {"default": 3, "scratch": 1, "queues": 3, "ns/flotta-locks": 3}
+        await until(lambda: replicas(db1), accept=grown.__eq__)
+        raised = await run(db2, tables.set_replicas, "--all", "3", "--wait")
+        assert raised.stdout == "the replication factor of 4 tables is 3 now\nevery shard has 3 replicas\n"
+        await until_findings(db2, "no-archive")
+
+        refused = await run(db2, machine_commands.retire, "db1")
+        assert "join another machine first" in refused.stderr
+        await db4.start(founder)
+        await until_states(db2, db4="ACTIVE")
+        assert (await run(db2, machine_commands.retire, db1.host, "--wait")).stdout == "db1 is retired\n"
+        with pytest.raises(DirectoryGivenUp):
+            await asyncio.wait_for(db1.coordinator.wait(), TIMEOUT_S)
+
+        await lose(db1, db3)
+        await until(lambda: db2.web.post("/admin/machines/db3/retire"), accept=lambda reply: reply.is_success)
+        assert "db3 is being retired: no machine can take" in (await run(db2, machine_commands.list_)).stdout
+        await client.create_table("meanwhile")
+        await reinstalled.start((db2.addresses["coordinator"], db3.addresses["coordinator"]))
+        await until_states(db2, db3="RETIRED")
+        await until_findings(db2, "no-archive")
+        await until(lambda: set(replicas(db2).values()) == {3})
+
+
+@pytest.mark.parametrize("auto_grow", [True, False])
+async def test_probe_reports_whether_an_address_accepts_connections(tmp_path, auto_grow):
+    async with AsyncExitStack() as stack:
+        group = Coordinators(tmp_path, 1, auto_grow=auto_grow)
+        stack.push_async_callback(group.close)
+        await group.start()
+        client = group.client("c1")
+
+        async def probe(address):
+            request = ProbeAddressRequest(address=address)
+            return (await MachinesStub(client.grpc).Probe(request, metadata=client.metadata, timeout=TIMEOUT_S)).error
+
+        own_address = dict(group.peers)["c1"]
+        with pytest.raises(AioRpcError, match="address: "):
+            await probe("")
+        if auto_grow:
+            assert await probe(own_address) == ""
+            assert await probe(free_address())
+        else:
+            with pytest.raises(AioRpcError, match="not run by `flotta server`"):
+                await probe(own_address)
