@@ -1,8 +1,9 @@
-"""The report of an exit does not wait for a disk."""
+"""The report of an exit does not wait for a disk, and reaches the current coordinators."""
 
 import threading
 from unittest import mock
 
+import grpc
 import pytest
 from flotta_runtime.config.settings import ProcessIdentity
 from flotta_runtime.process import reporter
@@ -37,3 +38,20 @@ def test_exit_does_not_wait_for_tls_files(monkeypatch, has_started):
     finally:
         thawed.set()
     assert [call.args[0] for call in opened.call_args_list] == [settings.tls.return_value] * (2 if has_started else 0)
+
+
+def test_exit_is_reported_to_added_coordinators(monkeypatch):
+    opened = mock.MagicMock()
+    monkeypatch.setattr(reporter, "open_blocking_channel", opened)
+    stub = mock.Mock()
+    call = stub.ReportProcess.future.return_value
+    call.code.return_value = grpc.StatusCode.OK
+    call.result.return_value.coordinators = ["added:1"]
+    monkeypatch.setattr(reporter, "GatewaysStub", lambda _: stub)
+    monkeypatch.setattr(reporter, "DELAY_S_MAX", 60)
+    settings = mock.Mock()
+    settings.token.return_value = "token"
+    process = reporter.ProcessReporter(settings, ProcessIdentity("node", "n", "n:1", ("c:1",)))
+    process.starting()
+    process.stopped()
+    assert [call.args[1] for call in opened.call_args_list] == ["c:1", "added:1", "c:1"]

@@ -45,7 +45,8 @@ class ProcessReporter:
 
     def __init__(self, settings: TokenSettings, identity: ProcessIdentity) -> None:
         self._settings = settings
-        self._coordinators = identity.coordinators
+        self._configured = identity.coordinators
+        self._coordinators = identity.coordinators  # with the roster that the last answers named
         self._token = settings.token()
         self._run = ProcessReport(
             role=identity.role,
@@ -108,8 +109,12 @@ class ProcessReporter:
                     if not stubs:
                         self._read_tls()
                         stubs = self._connect(channels)
+                    asked = self._coordinators
                     self._send(stubs, _running_report(findings), TIMEOUT_S)
                     refresh_s = time.monotonic() + REFRESH_S
+                    if self._coordinators != asked:
+                        channels.close()
+                        stubs = []
                 if not findings:  # otherwise keep them: the process may lack the CPU or descriptors for new ones
                     channels.close()
                     stubs = []
@@ -156,9 +161,14 @@ class ProcessReporter:
             self._log.debug("cannot report to the coordinators", reason=str(error))
             return
         self._calls = calls
+        roster: set[str] = set()
         for call in calls:
-            if call.code() is not grpc.StatusCode.OK:
+            if call.code() is grpc.StatusCode.OK:
+                roster.update(call.result().coordinators)
+            else:
                 self._log.debug("a coordinator did not take a report", reason=call.details())
+        if roster:
+            self._coordinators = tuple(sorted(roster.union(self._configured)))
 
 
 def _running_report(findings: Sequence[LimitFinding]) -> ProcessReport:

@@ -56,7 +56,8 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         request.DiscardUnknownFields()
         _, _, origin = context.peer().rpartition(":")[0].partition(":")  # of ipv4:HOST:PORT
         self._member.runs.take(request, unquote(origin).strip("[]"), self._member.clock.monotonic_ms())
-        return pb.ReportProcessResponse()
+        roster = self._member.coordinators.roster
+        return pb.ReportProcessResponse(coordinators=[peer.address for peer in roster.everyone if roster.version])
 
     @at_leader()
     async def EndArchives(self, request: pb.EndArchivesRequest, context: Context) -> pb.EndArchivesResponse:
