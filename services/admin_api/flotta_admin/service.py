@@ -68,6 +68,7 @@ class AdminService:
         self._certificates = CertificateTimes(self._tls, self.metrics)
         own = OwnCluster()
         dial = dialer(settings.token(), self._tls, own)
+        self._advertise = settings.advertise
         self._list = CoordinatorList(own, settings.coordinators, dial, follows=True)
         self._coordinators = CoordinatorClient(
             self._list.addresses,
@@ -163,7 +164,7 @@ class AdminService:
         self._supervisor.spawn("figures", self.context.figures.run(), critical=False)
         self._supervisor.spawn("readiness", self._watch_readiness())
         archive = "" if self._archiver is None else self._archiver.report.place
-        address = self.settings.advertise or self._http.listen
+        address = self._advertise or self._http.listen
         self._presence = AdminPresence(self._coordinators, address, archive, self._notices)
         self._supervisor.spawn("presence", self._presence.run(self._list.roster_version))
         self._supervisor.spawn("backup times", self._backup_times.run(self.context.known_map), critical=False)

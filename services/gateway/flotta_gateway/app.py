@@ -95,7 +95,7 @@ class Gateway:
         greeting = (*token_metadata(settings.token()), CHECKS_CREDENTIALS, MTU_PROBE)
         self.own = OwnCluster()
         dial = dialer(settings.token(), self._tls, self.own)
-        self._coordinators = CoordinatorList(self.own, settings.coordinators, dial)
+        self._coordinators = CoordinatorList(self.own, settings.coordinators, dial, store=self._report_coordinators)
         router = open_router(settings)
         self._source_tls = settings.source_tls()
         self._certificates.add(self._source_tls, "mirror_")
@@ -231,7 +231,7 @@ class Gateway:
             cross_shard_transactions=self._settings.cross_shard_transactions,
         )
         self._server.report(ADDRESS, own_record.address)
-        self._server.report(COORDINATORS, ",".join(self._settings.coordinators))
+        self._server.report(COORDINATORS, ",".join(self._coordinators.addresses))
         following = self.core.other_gateways.follow(
             own_record,
             self._notices,
@@ -241,6 +241,10 @@ class Gateway:
             self._coordinators.roster_version,
         )
         self._supervisor.spawn("other gateways", following, critical=False)  # no request depends on it
+
+    async def _report_coordinators(self, _: object) -> None:
+        """`flotta status` finds the coordinators through a gateway, also after they have changed."""
+        self._server.report(COORDINATORS, ",".join(self._coordinators.addresses))
 
     def _unreachable(self) -> list[str]:
         return [*self._native.unreachable(), *self._coordinators.unreachable]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
 from unittest import mock
 
 import httpx
@@ -33,7 +33,7 @@ class LocalMachine:
         roles = ("coordinator", "node", "gateway", "admin")
         self.addresses = {role: free_address().replace("127.0.0.1", host) for role in roles}
         self._folder = root / name
-        self._services: list[Any] = []
+        self._running = AsyncExitStack()
 
     async def start(self, join: tuple[str, ...]) -> None:
         name = coordinator_id_of(self.name)
@@ -41,26 +41,25 @@ class LocalMachine:
         own = {"node_id": name, "peers": ((name, address),), "listen": address, "data_dir": self._folder / name}
         settings = CoordinatorSettings(**own, http_listen=ANY, auto_grow=True, join=join, **TIMES, **SHARED)
         self.coordinator = await launch(settings)
-        self._services.append(self.coordinator)
+        self._running.push_async_callback(self.coordinator.stop)
         shared = {"coordinators": join or (address,), **SHARED}
         node = {"node_id": node_id_of(self.name), "machine": self.host, "data_dir": self._folder / "node"}
         storage = StorageSettings(**node, **self._listening("node"), heartbeat_ms=200, **shared)
-        self._services.append(await start_storage(storage))
-        self._services.append(await start_gateway(GatewaySettings(**self._listening("gateway"), **shared)))
+        self._running.push_async_callback((await start_storage(storage)).stop)
+        gateway = await start_gateway(GatewaySettings(**self._listening("gateway"), **shared))
+        self._running.push_async_callback(gateway.stop)
         self.admin = await start_admin(
             AdminSettings(listen=ANY, advertise=self.addresses["admin"], api_key=KEY, **shared)
         )
-        self._services.append(self.admin)
+        self._running.push_async_callback(self.admin.stop)
         self.web = http_client(self.admin.port, {"X-Admin-Api-Key": KEY})
+        self._running.push_async_callback(self.web.aclose)
 
     def _listening(self, role: str) -> dict[str, str]:
         return {"listen": self.addresses[role], "advertise": self.addresses[role], "http_listen": ANY}
 
     async def stop(self) -> None:
-        if self._services:
-            await self.web.aclose()
-        while self._services:
-            await self._services.pop().stop()
+        await self._running.aclose()
 
 
 async def lose(*machines: LocalMachine) -> None:

@@ -10,6 +10,7 @@ import typer
 from flotta import AsyncClient
 from flotta.command_line.commands import machines as machine_commands
 from flotta.command_line.commands import tables
+from flotta.command_line.overview import Guesses, gather
 from flotta_proto.flotta.machines_pb2 import ProbeAddressRequest
 from flotta_proto.flotta.machines_pb2_grpc import MachinesStub
 from flotta_runtime.errors import DirectoryGivenUp
@@ -130,6 +131,9 @@ async def test_grow_under_load_then_retire_a_running_and_a_lost_machine(machines
         await until_states(db2, db3="RETIRED")
         await until_findings(db2, "no-archive")
         await until(lambda: set(replicas(db2).values()) == {3})
+        status = await gather([db2.addresses["gateway"]], founder, 20_000, guesses=Guesses(coordinators=True))
+        assert {finding.kind for finding in status.findings if finding.is_problem} == set()
+        assert status.fault_tolerance.machines == 1
 
 
 @pytest.mark.parametrize("auto_grow", [True, False])

@@ -95,7 +95,7 @@ def test_archive_of_a_retired_machine_ends_unless_it_is_the_last():
 
 @pytest.mark.parametrize(
     "command",
-    [CreateTable("t", 2, 3), RestoreTables(1, "id", "nightly", (RestoredTable("t", 2, 3, "t", "", None),), 0)],
+    [CreateTable("t", 2, 3, ""), RestoreTables(1, "id", "nightly", (RestoredTable("t", 2, 3, "t", "", None),), 0)],
 )
 def test_new_and_restored_tables_never_fall_back_to_the_standby(command):
     world = cluster("ba")
