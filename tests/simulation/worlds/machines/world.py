@@ -30,7 +30,7 @@ from tests.simulation.worlds.roster.coordinator_world import CoordinatorWorld, r
 
 MACHINES_MAX = 10
 JOINS_UNDER_FAULTS_MAX = 6
-STEPS = 7
+STEPS = 10
 
 
 class MachinesWorld(CoordinatorWorld):
