@@ -60,13 +60,13 @@ class InlineWorker:
         run_start_hooks(self._run_on_loop)
         with ExitStack() as stack:
             stack.callback(run_stop_hooks, self._run_on_loop)
-            turns = deque((handler, self._open_consumer(handler, stack)) for handler in self._handlers)
+            consumers = deque((handler, self._open_consumer(handler, stack)) for handler in self._handlers)
             clocks = [stack.enter_context(closing(QueueClock(handler.queue))) for handler in self._handlers]
             if self._tick is not None:
                 _tick_schedules(clocks, self._tick)
-            self._run_ready_jobs(turns)
+            self._run_ready_jobs(consumers)
             while self._left_ms and self._may_continue():
-                self._run_to_next_timer(clocks, turns)
+                self._run_to_next_timer(clocks, consumers)
             return self._count
 
     def cancel(self) -> None:
@@ -78,11 +78,11 @@ class InlineWorker:
     def _may_continue(self) -> bool:
         return self._count < self._limit and not self._is_cancelled
 
-    def _run_ready_jobs(self, turns: deque[tuple[JobHandler, Any]]) -> None:
+    def _run_ready_jobs(self, consumers: deque[tuple[JobHandler, Any]]) -> None:
         empty_takes = 0  # in a row; any job may add jobs to any queue
-        while empty_takes < len(turns) and self._may_continue():
-            handler, consumer = turns[0]
-            turns.rotate(-1)
+        while empty_takes < len(consumers) and self._may_continue():
+            handler, consumer = consumers[0]
+            consumers.rotate(-1)
             empty_takes += 1
             for job in self._request(handler, partial(consumer.take, timeout_ms=0)):
                 if self._is_capped and self._count == JOBS_MAX:
@@ -92,10 +92,10 @@ class InlineWorker:
                 self._count += 1
                 empty_takes = 0
 
-    def _run_to_next_timer(self, clocks: list[QueueClock], turns: deque[tuple[JobHandler, Any]]) -> None:
+    def _run_to_next_timer(self, clocks: list[QueueClock], consumers: deque[tuple[JobHandler, Any]]) -> None:
         timers = {clock: clock.read_timers() for clock in clocks}
         count_before = self._count
-        self._run_ready_jobs(turns)  # real time may have ended a timer just before the read
+        self._run_ready_jobs(consumers)  # real time may have ended a timer just before the read
         if self._count > count_before:
             return
         delays_ms = {timer.left_ms for clock in clocks for timer in timers[clock]}
@@ -104,7 +104,7 @@ class InlineWorker:
             clock.advance(timers[clock], step_ms)
         self._left_ms -= step_ms
         if step_ms in delays_ms:  # otherwise, a job with a moment left could run early
-            self._run_ready_jobs(turns)
+            self._run_ready_jobs(consumers)
 
     def _open_consumer(self, handler: JobHandler, stack: ExitStack) -> Any:
         """The consumer yields bytes, because a typed one would only log a DecodeError."""

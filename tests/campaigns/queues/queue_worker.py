@@ -24,19 +24,19 @@ def report(event):
 def complete(job, t):
     table = t.table(job.value["table"])
     if job.group:
-        append_turn(table, job.value["key"], job.value["turn"])
+        append_step(table, job.value["key"], job.value["step"])
     else:
         table.increment(job.value["key"])
     t.ack(job)
 
 
-def append_turn(table, key, turn):
+def append_step(table, key, step):
     """The row lists the jobs of a group in the order of their effects."""
     row = table.get(key)
-    turns = row.value.split() if row else []
-    if len(turns) < turn:
+    steps = row.value.split() if row else []
+    if len(steps) < step:
         report("overlap")
-    table.put(key, b" ".join([*turns, b"%d" % turn]))
+    table.put(key, b" ".join([*steps, b"%d" % step]))
 
 
 def work(client, name):

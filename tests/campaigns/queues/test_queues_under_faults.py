@@ -182,9 +182,9 @@ def grouped_jobs(random):
     jobs = []
     for first in range(0, GROUP_JOBS // JOBS_PER_GROUP, JOBS_PER_ORDER):
         groups = [(random.choice(QUEUES), random.choice(("queues", "default"))) for _ in range(JOBS_PER_ORDER)]
-        for turn in range(JOBS_PER_GROUP):
+        for step in range(JOBS_PER_GROUP):
             for number, (name, table) in enumerate(groups, first):
-                value = {"table": table, "key": f"effect/{{{name}}}{number}", "turn": turn}
+                value = {"table": table, "key": f"effect/{{{name}}}{number}", "step": step}
                 jobs.append((name, value, {"group": f"customer-{number}"}))
     return jobs
 
@@ -211,10 +211,10 @@ async def test_groups_keep_their_order_through_kills_and_splits(tmp_path, monkey
         for table in ("queues", "default"):
             effects |= {row.key.decode(): row.value.split() async for row in client.table(table).scan("effect/")}
         await check_agrees(cluster)
-    in_order = [b"%d" % turn for turn in range(JOBS_PER_GROUP)]
+    in_order = [b"%d" % step for step in range(JOBS_PER_GROUP)]
     events = workers.events()
     assert effects.keys() == {value["key"] for _, value, _ in jobs}
-    assert not {key: turns for key, turns in effects.items() if turns != in_order}
+    assert not {key: steps for key, steps in effects.items() if steps != in_order}
     assert not events["overlap"]
     redelivered = events["redelivery"]
     print(f"{len(jobs)} jobs in {len(effects)} groups ran in order: {len(faults)} faults, {redelivered} redeliveries")

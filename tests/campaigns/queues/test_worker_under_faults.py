@@ -106,7 +106,7 @@ def list_run_pids(site):
 
 
 @pytest.mark.parametrize("rate", [None, "13/h"])
-def test_jobs_of_a_crashed_process_take_turns_and_waste_no_grant(site, rate):
+def test_jobs_of_a_crashed_process_run_one_at_a_time_and_waste_no_grant(site, rate):
     (site.folder / "jobs.py").write_text(CROWDED_MODULE)
     queue = site.queue()
     queue.limit(rate=rate)

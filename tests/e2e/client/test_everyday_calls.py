@@ -23,7 +23,7 @@ from flotta import (
     outside_transaction,
 )
 from flotta._sync.commits import transactions
-from flotta._sync.turn_queues import Turn, TurnQueue
+from flotta._sync.permit_queues import Permit, PermitQueue
 from flotta_gateway.faces.flotta import scans
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
@@ -205,7 +205,7 @@ def test_failed_if_value_reads_a_key_that_keeps_changing(client, name, monkeypat
     assert (outcome.succeeded, outcome.results[0], outcome.results[1].value) == (False, None, Order(totals[-1]))
 
 
-def test_if_value_gets_its_turn_at_a_hot_key(client, name, monkeypatch):
+def test_if_value_succeeds_at_a_hot_key(client, name, monkeypatch):
     table, commit, puts = client.table(name, Order), transactions.commit, []
 
     def write_first(calls, txn, *rest):
@@ -270,7 +270,7 @@ def test_update_keeps_the_ttl_and_needs_a_default_to_create(client, name):
     assert counts.get("n").expire_time_ms == 0
 
 
-def test_threads_and_tasks_take_turns_at_a_hot_key(client, address, name):
+def test_threads_and_tasks_queue_at_a_hot_key(client, address, name):
     counts, runs = client.table(name, int), []
 
     def add(old):
@@ -292,11 +292,11 @@ def test_threads_and_tasks_take_turns_at_a_hot_key(client, address, name):
     at_once(32, work)
     asyncio.run(tasks())
     assert counts.get("n").value == 320
-    assert len(runs) <= 2 * 320 + 32, "without turns, nearly every run conflicts with all others"
-    assert not client._calls.cluster.turn_queues
+    assert len(runs) <= 2 * 320 + 32, "without permits, nearly every run conflicts with all others"
+    assert not client._calls.cluster.permit_queues
 
 
-def test_value_passed_between_turns_is_checked_against_other_processes(address, name):
+def test_value_passed_between_permit_holders_is_checked_against_other_processes(address, name):
     clients = [Client(address, timeout_ms=60_000) for _ in range(2)]
     at_once(8, lambda at: [clients[at % 2].table(name, int).update("n", lambda n: n + 1, default=0) for _ in range(10)])
     assert clients[0].table(name, int).get("n").value == 80
@@ -357,21 +357,21 @@ def test_several_callers_create_one_table(client):
         client.create_table(name, tags=True, exist_ok=True)
 
 
-def test_a_caller_that_never_leaves_its_turn_loses_it(client, name, monkeypatch):
+def test_a_caller_that_never_releases_its_permit_loses_it(client, name, monkeypatch):
     def write(t):
         t.put("n", str(t.get("n")))
 
-    monkeypatch.setattr("flotta._sync.turn_queues.TURN_S_MAX", 0.01)
-    queues = client._calls.cluster.turn_queues
-    abandoned = Turn(queues, (name, b"n"), TurnQueue(1, 0))
+    monkeypatch.setattr("flotta._sync.permit_queues.PERMIT_S_MAX", 0.01)
+    queues = client._calls.cluster.permit_queues
+    abandoned = Permit(queues, (name, b"n"), PermitQueue(1, 0))
     abandoned.queue.writers.add(write.__code__)
     at_once(1, lambda _: abandoned.wait(math.inf))
     client.table(name).transact(write)
     assert not queues
 
 
-def test_only_writers_of_the_conflicting_key_take_turns(client, name):
-    table, queues, seen = client.table(name, int), client._calls.cluster.turn_queues, []
+def test_only_writers_of_the_conflicting_key_need_a_permit(client, name):
+    table, queues, seen = client.table(name, int), client._calls.cluster.permit_queues, []
     table.put_many({"config": 0, "own": 0, "hot": 0})
 
     def work(t):
@@ -382,7 +382,7 @@ def test_only_writers_of_the_conflicting_key_take_turns(client, name):
                 table.increment("config" if len(seen) == 1 else "hot")
         else:
             at_once(1, lambda _: table.transact(lambda reader: reader.get("hot")))
-            assert len(queues[name, b"hot"].callers) == 1, "a reader has waited, and taken the turn away"
+            assert len(queues[name, b"hot"].callers) == 1, "a reader has waited, and taken the permit away"
 
     table.transact(work)
     assert seen == [[], [], [], [(name, b"hot")]] and not queues

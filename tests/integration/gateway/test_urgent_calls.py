@@ -3,7 +3,7 @@
 import flotta
 import pytest
 from flotta._sync.channels import Channels
-from flotta.transport.calls import URGENT_LANE
+from flotta.transport.calls import URGENT_FLOW
 
 from tests.harness.cluster.whole_cluster import running_in_thread
 
@@ -22,46 +22,46 @@ def client(address):
 
 
 @pytest.fixture
-def lanes(monkeypatch):
-    """The lane of each request."""
+def flows(monkeypatch):
+    """The flow of each request."""
     seen = []
     call = Channels.call
 
     def record(channels, address, rpc, *rest):
-        seen.append(rpc.lane)
+        seen.append(rpc.flow)
         return call(channels, address, rpc, *rest)
 
     monkeypatch.setattr(Channels, "call", record)
     return seen
 
 
-def test_consumer_renews_and_acknowledges(client, lanes):
+def test_consumer_renews_and_acknowledges(client, flows):
     queue = client.queue("held")
     queue.put(b"job")
-    assert URGENT_LANE not in lanes
+    assert URGENT_FLOW not in flows
     with queue.consume() as consumer:
         (job,) = consumer.take()
-        lanes.clear()
+        flows.clear()
         job._keeper._renew(job._keeper.lease, None)
         job.ack()
-        assert len(lanes) >= 2 and set(lanes) == {URGENT_LANE}
+        assert len(flows) >= 2 and set(flows) == {URGENT_FLOW}
 
 
-def test_lock_is_renewed_and_released(client, lanes):
+def test_lock_is_renewed_and_released(client, flows):
     with client.lock("job") as held:
-        lanes.clear()
+        flows.clear()
         assert held._held._locks._keep_alive([held._held._lease]) == []
-    assert len(lanes) >= 2 and set(lanes) == {URGENT_LANE}
+    assert len(flows) >= 2 and set(flows) == {URGENT_FLOW}
 
 
-def test_reservation_is_released(client, lanes):
+def test_reservation_is_released(client, flows):
     def lose_twice_then_read(t):
         if (number := t.get("hot")) is None or number.value == b"1":
             t.put("hot", "0")
             with flotta.outside_transaction():
                 client.increment("hot")
         else:
-            lanes.clear()
+            flows.clear()
 
     client.transact(lose_twice_then_read)
-    assert lanes[-1] == URGENT_LANE
+    assert flows[-1] == URGENT_FLOW

@@ -1,4 +1,4 @@
-"""`transact` against a real cluster: turns at hot keys, scans of several shards, and request ids."""
+"""`transact` against a real cluster: contention at hot keys, scans of several shards, and request ids."""
 
 import itertools
 import threading
@@ -26,7 +26,7 @@ def table(connect):
         yield client.table(name, int)
 
 
-def test_clients_take_turns_at_a_hot_account(connect, table):
+def test_clients_queue_at_a_hot_account(connect, table):
     runs = []
 
     def work(number):

@@ -230,7 +230,7 @@ def test_one_of_32_clients_books_the_room_and_none_fails(address, bookings, acro
     assert bookings.count() == 1
 
 
-def test_clients_take_turns_when_every_call_changes_the_range(address, bookings):
+def test_clients_queue_when_every_call_changes_the_range(address, bookings):
     def work(number):
         def book_next_day(t):
             day = count_blue(t)

@@ -1,4 +1,4 @@
-"""Contended transactions: locks are not conflicts, reservations give turns, and a stuck key delays no other."""
+"""Contended transactions: locks are not conflicts, reservations order them, and a stuck key delays no other."""
 
 import pytest
 from flotta_cluster.requests.row_digest import digest_of_rows
@@ -157,7 +157,7 @@ def test_gets_wait_briefly_for_the_write_that_handed_their_key_over(node, stall_
 
 
 @pytest.mark.parametrize("reason", ["prepare", "scan", "pause"])
-def test_no_hand_over_if_the_next_turn_could_miss_the_write(node, stall_log, reason):
+def test_no_hand_over_if_the_next_holder_could_miss_the_write(node, stall_log, reason):
     key, attempt = new_key(), node.attempt()
     scan = Txn(compares=[Compare(key=key, range_end=key + b"z", target=Compare.ROWS)])
     (ticket, _), (last, following) = reserve(node, puts(key)), reserve(node, scan if reason == "scan" else puts(key))

@@ -61,7 +61,7 @@ def race(world, function):
             table = client.table(STOCK)
             calls = [table.transact(lambda t, key=f"{{{number}}}": function(t, key)) for number in range(RACERS)]
             results.update(await asyncio.gather(*calls))
-            assert not table._calls.cluster.turn_queues
+            assert not table._calls.cluster.permit_queues
 
     world.run_phase(run_all(), 10)
     return results

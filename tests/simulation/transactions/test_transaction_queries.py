@@ -285,7 +285,7 @@ def test_losers_of_a_race_give_up_at_the_first_shard(monkeypatch):
         assert not node.process.handler._shards.parking.reservations
 
 
-def test_a_stuck_part_outside_the_range_delays_no_turn(node):
+def test_a_stuck_part_outside_the_range_delays_no_reservation(node):
     query = blue_query(node)
     node.prepare(node.attempt(), puts(new_key(), value=b'{"room": "red"}'))
     node.cluster.wait(2_500)

@@ -109,10 +109,10 @@ def test_an_endless_reply_fails_only_its_call(wired):
     assert not other.is_done()
 
 
-def test_open_calls_respect_gateway_limit_and_lanes_take_turns():
+def test_open_calls_respect_gateway_limit_and_flows_alternate():
     wired = pipelined(Peer(requests_max=2))
-    busy = [wired.submit(lane="busy") for _ in range(5)]
-    other = wired.submit(lane="other")
+    busy = [wired.submit(flow="busy") for _ in range(5)]
+    other = wired.submit(flow="other")
     wired.settle()
     assert list(wired.peer.requests) == [busy[0].number, other.number]
     wired.peer.echo(other.number)
@@ -121,8 +121,8 @@ def test_open_calls_respect_gateway_limit_and_lanes_take_turns():
 
 
 @given(st.lists(st.sampled_from("abc") | st.integers(0, 20), max_size=40))
-def test_queue_keeps_each_call_until_it_is_removed_and_serves_lanes_in_rounds(steps):
-    """A letter adds a call to that lane. A number removes a call, which may have left already."""
+def test_queue_keeps_each_call_until_it_is_removed_and_serves_flows_in_rounds(steps):
+    """A letter adds a call to that flow. A number removes a call, which may have left already."""
     queue, calls, removed = CallQueue(), [], set()
     for step in steps:
         if isinstance(step, str):
@@ -137,9 +137,9 @@ def test_queue_keeps_each_call_until_it_is_removed_and_serves_lanes_in_rounds(st
         served.append(call)
         queue.remove(call, 0)
     assert sorted(served, key=calls.index) == waiting
-    rounds = [[other for other in waiting if other.lane == call.lane].index(call) for call in served]
+    rounds = [[other for other in waiting if other.flow == call.flow].index(call) for call in served]
     assert rounds == sorted(rounds)
-    assert not queue._lanes
+    assert not queue._flows
 
 
 def test_abandoned_call_frees_its_slot_and_gets_no_reply():
@@ -332,7 +332,7 @@ def test_each_call_is_sent_once_with_matching_token_and_reply(seed, requests_max
     for number in range(60):
         token = chance.choice([token] * 6 + ["a", "b"])
         padding = bytes(chance.choice([0, 300, 60_000]))
-        calls.append(wired.submit(f"{token} {number} ".encode() + padding, token=token, lane=chance.choice("xy")))
+        calls.append(wired.submit(f"{token} {number} ".encode() + padding, token=token, flow=chance.choice("xy")))
         if chance.random() < 0.1 and not (call := chance.choice(calls)).is_done():
             call.is_abandoned = True
             wired.core.forget(call, wired.now_s)

@@ -5,7 +5,7 @@ from collections import Counter, deque
 import flotta
 import pytest
 from flotta._async.channels import AsyncChannels
-from flotta.transport.calls import SHORT, URGENT_LANE, CallQueue, Rpc
+from flotta.transport.calls import SHORT, URGENT_FLOW, CallQueue, Rpc
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, Status
 
@@ -16,7 +16,7 @@ WINDOW = 200  # the server answers one request each millisecond
 
 
 def simulate(arrivals, seconds):
-    """Counts the outcomes of the calls by their lane, and by the second in which they began. `arrivals` gives the lanes
+    """Counts the outcomes of the calls by their flow, and by the second in which they began. `arrivals` gives the flows
     and timeouts of the new calls of each millisecond."""
     queue = CallQueue()
     window = deque()
@@ -24,8 +24,8 @@ def simulate(arrivals, seconds):
     outcomes = Counter()
     for now_ms in range(seconds * 1000):
         now_s = now_ms / 1000
-        for lane, timeout_ms in arrivals(now_ms):
-            call = Rpc(SHORT, "Get", b"", (now_ms + timeout_ms) / 1000, lane=lane)
+        for flow, timeout_ms in arrivals(now_ms):
+            call = Rpc(SHORT, "Get", b"", (now_ms + timeout_ms) / 1000, flow=flow)
             call.submitted_s = now_s
             queue.add(call)
             due.setdefault(now_ms + timeout_ms, []).append(call)
@@ -33,20 +33,20 @@ def simulate(arrivals, seconds):
             window.popleft().reply = b""
         for call in due.pop(now_ms, ()):
             queue.remove(call, now_s)
-            outcomes[call.lane, int(call.submitted_s), call.is_done()] += 1
+            outcomes[call.flow, int(call.submitted_s), call.is_done()] += 1
         while queue.first is not None and len(window) < WINDOW:
             window.append(queue.first)
             queue.remove(queue.first, now_s)
     return outcomes
 
 
-def calls(count, lane="rows", timeout_ms=TIMEOUT_MS):
-    return [(lane, timeout_ms)] * count
+def calls(count, flow="rows", timeout_ms=TIMEOUT_MS):
+    return [(flow, timeout_ms)] * count
 
 
-def failures(outcomes, lane="rows", from_s=0):
+def failures(outcomes, flow="rows", from_s=0):
     return sum(
-        n for (name, second, is_done), n in outcomes.items() if name == lane and second >= from_s and not is_done
+        n for (name, second, is_done), n in outcomes.items() if name == flow and second >= from_s and not is_done
     )
 
 
@@ -64,13 +64,13 @@ def test_burst_that_fits_its_timeout_succeeds_beside_later_and_hasty_calls():
 
 def test_lasting_overload_keeps_the_rate_and_ends_at_once():
     def arrivals(now_ms):
-        others = calls(1, "other") + calls(1, URGENT_LANE) if now_ms % 100 == 0 else []
+        others = calls(1, "other") + calls(1, URGENT_FLOW) if now_ms % 100 == 0 else []
         return others + calls(3 if now_ms < 30_000 else now_ms % 2)
 
     outcomes = simulate(arrivals, 45)
     assert min(outcomes["rows", second, True] for second in range(8, 30)) > 900
     assert failures(outcomes) > 50_000
-    assert failures(outcomes, from_s=31) == failures(outcomes, "other") == failures(outcomes, URGENT_LANE) == 0
+    assert failures(outcomes, from_s=31) == failures(outcomes, "other") == failures(outcomes, URGENT_FLOW) == 0
 
 
 def test_request_is_not_sent_after_its_deadline():

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from flotta._async.batching import CallBatcher
+from flotta._async.permit_queues import PermitQueue
 from flotta._async.single_flight import SingleFlight
-from flotta._async.turn_queues import TurnQueue
 from flotta._core.queues.queue_state import RECENT_CHECK_S, SharedQueueState
 from flotta._core.transactions.extended_puts import OlderTables
 
@@ -17,7 +17,7 @@ class ClientState:
         self.position_reads: SingleFlight[int] = SingleFlight()
         self.table_checks: SingleFlight[bool] = SingleFlight(RECENT_CHECK_S)
         self.job_queues = SharedQueueState()
-        self.turn_queues: dict[Hashable, TurnQueue] = {}
+        self.permit_queues: dict[Hashable, PermitQueue] = {}
         self.hot_keys: dict[Hashable, int] = {}  # of `reservations`: how long to reserve each
         self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}  # of `update`

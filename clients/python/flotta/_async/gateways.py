@@ -46,7 +46,7 @@ from flotta.errors import (
     UnansweredReadError,
     UnavailableError,
 )
-from flotta.transport.calls import SHORT, URGENT_LANE, Kind, Metadata, Rpc
+from flotta.transport.calls import SHORT, URGENT_FLOW, Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta.transport.status import Code, RpcError
@@ -176,9 +176,9 @@ class AsyncGateways(ClientState):
         kind = SHORT if len(data) <= CALL_BYTES_MAX else Kind.ALONE
         if waits:
             kind = Kind.WAITING
-        lane = "" if table == DEFAULT_TABLE else table
+        flow = "" if table == DEFAULT_TABLE else table
         if attempts.is_urgent:
-            lane = URGENT_LANE
+            flow = URGENT_FLOW
         metadata += trace
         is_safe = safe
         writes = False
@@ -194,7 +194,7 @@ class AsyncGateways(ClientState):
             address = self._address
             body = data + retry_fields if attempts.in_doubt else data
             authorization = auth_metadata(self._token) if self._authorization is None else self._authorization
-            call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, lane)
+            call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, flow)
             call.may_fail_over = is_safe
             if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                 call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
@@ -278,7 +278,7 @@ class AsyncGateways(ClientState):
             self._failover_s = time.monotonic()
 
     def _reach_s(self, left_s: float) -> float:
-        """The time for connecting to one gateway, so that the last one has its turn."""
+        """The time for connecting to one gateway, so that the last one is tried too."""
         if len(self._addresses) == 1:
             return left_s
         is_urgent = time.monotonic() - self._failover_s < FAILOVER_LASTS_S

@@ -1,6 +1,6 @@
 """Inspects the code and the generators of the functions that `transact` runs, for two of its promises.
 
-Writers of a hot key take turns, and readers do not wait for them. So a function must be recognised at its next call.
+Writers of a hot key wait for a permit, and readers do not. So a function must be recognised at its next call.
 A closure is a new object each time, and all lambdas of one scope have the same name: only their code identifies them.
 
 A function whose body did not run is never reported as committed. `inspect.isgeneratorfunction` misses a generator

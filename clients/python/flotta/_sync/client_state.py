@@ -8,8 +8,8 @@ from collections.abc import Hashable
 from flotta._core.queues.queue_state import RECENT_CHECK_S, SharedQueueState
 from flotta._core.transactions.extended_puts import OlderTables
 from flotta._sync.batching import CallBatcher
+from flotta._sync.permit_queues import PermitQueue
 from flotta._sync.single_flight import SingleFlight
-from flotta._sync.turn_queues import TurnQueue
 
 
 class ClientState:
@@ -18,7 +18,7 @@ class ClientState:
         self.position_reads: SingleFlight[int] = SingleFlight()
         self.table_checks: SingleFlight[bool] = SingleFlight(RECENT_CHECK_S)
         self.job_queues = SharedQueueState()
-        self.turn_queues: dict[Hashable, TurnQueue] = {}
+        self.permit_queues: dict[Hashable, PermitQueue] = {}
         self.hot_keys: dict[Hashable, int] = {}  # of `reservations`: how long to reserve each
         self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}  # of `update`

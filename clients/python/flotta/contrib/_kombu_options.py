@@ -37,7 +37,7 @@ def check_options(options: Mapping[str, Any]) -> None:
     """Warn of ignored options. For one that would change which task a worker gets, say what happens instead."""
     effects = {}
     if options.get("queue_order_strategy", "round_robin") != "round_robin":
-        effects["queue_order_strategy"] = "queues take turns, so give urgent tasks a higher priority"
+        effects["queue_order_strategy"] = "queues are served round-robin, so give urgent tasks a higher priority"
     if options.get("priority_steps"):
         effects["priority_steps"] = "higher priorities go first, which is the opposite of Redis"
     if isinstance(options.get("fanout_prefix"), str):

@@ -238,7 +238,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         return None
 
     def deliver_one(self) -> bool:
-        """Passes a message to a consumer, if there is one. The queues take turns."""
+        """Passes a message to a consumer, if there is one. The queues are served round-robin."""
         for tag, (inbox, no_ack, callback) in list(self._receivers.items()):
             if inbox.error:
                 raise inbox.error
@@ -330,7 +330,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             client.hostname, client.password = re.sub(r"://[^?]*@", "://", client.hostname, count=1), token
         self.options = DEFAULTS | client.transport_options
         self._waiter = new_waiter()
-        self._turn = 0
+        self._first = 0
         self._loop_wakeup: LoopWakeup | None = None
         self._events: EventBatcher | None = None
         if "celery.worker.consumer" in sys.modules:
@@ -384,8 +384,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             wakeup.set()
 
     def _deliver_one(self) -> bool:
-        self._turn = (self._turn + 1) % (len(self.channels) or 1)
-        return any(channel.deliver_one() for channel in self.channels[self._turn :] + self.channels[: self._turn])
+        self._first = (self._first + 1) % (len(self.channels) or 1)
+        return any(channel.deliver_one() for channel in self.channels[self._first :] + self.channels[: self._first])
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
         deadline = time.monotonic() + (math.inf if timeout is None else timeout)

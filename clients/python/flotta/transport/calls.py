@@ -1,12 +1,12 @@
 """Calls, and the queue of those that cannot be sent yet. Pure.
 
 Invariants:
-- Each lane gets its turn, so a call does not wait until another lane is empty. Each table except `default` has one lane
-  for its single keys, batches and scans. Urgent calls have `URGENT_LANE`. All others have the lane of their method, so
-  transactions of all tables share one.
-- No call is refused. A lane sends its oldest call first, so a burst that fits in its timeout succeeds. Under lasting
+- Flows are served round-robin (fair queuing), so none waits for another to empty. Each table except `default` has one
+  flow for its single keys, batches and scans. Urgent calls have `URGENT_FLOW`. All others have the flow of their
+  method, so transactions of all tables share one.
+- No call is refused. A flow sends its oldest call first, so a burst that fits in its timeout succeeds. Under lasting
   overload, that order would send every call just before its deadline, and none would succeed. So while its oldest call
-  is late, a lane sends the newest first (adaptive LIFO), and the excess times out unsent.
+  is late, a flow sends the newest first (adaptive LIFO), and the excess times out unsent.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Kind(IntEnum):
 
 
 SHORT = Kind.SHORT  # for the path of each call: Python 3.11 is slow to look up a member of an enum
-URGENT_LANE = "/"  # the name of no table or method
+URGENT_FLOW = "/"  # the name of no table or method
 LATE_SHARE = 7 / 8  # a call is late once it has waited for this share of its time
 
 
@@ -54,7 +54,7 @@ class Rpc:
         deadline_s: float,
         authorization: Metadata = (),
         metadata: Metadata = (),
-        lane: str = "",
+        flow: str = "",
     ) -> None:
         self.kind = kind
         self.path = path
@@ -62,7 +62,7 @@ class Rpc:
         self.deadline_s = deadline_s
         self.authorization = authorization
         self.metadata = metadata
-        self.lane = lane or path
+        self.flow = flow or path
         self.number = 0  # unique on its connection
         self.stream: Stream | None = None  # set once a server may have the request
         self.is_abandoned = False
@@ -75,7 +75,7 @@ class Rpc:
 
     def again(self) -> Rpc:
         """The next attempt."""
-        call = Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
+        call = Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.flow)
         call.may_fail_over = self.may_fail_over
         call.failover_delay_s = self.failover_delay_s
         return call
@@ -85,34 +85,34 @@ class CallQueue:
     """Bounded by its callers: each waits for its call, and removes it at the deadline."""
 
     def __init__(self) -> None:
-        self.first: Rpc | None = None  # the call whose turn it is; a lone call needs no lane
-        self._lanes: OrderedDict[str, OrderedDict[Rpc, None]] = OrderedDict()  # all other calls; none is empty
+        self.first: Rpc | None = None  # the next call to send; a lone call needs no flow
+        self._flows: OrderedDict[str, OrderedDict[Rpc, None]] = OrderedDict()  # all other calls; none is empty
 
     def __iter__(self) -> Iterator[Rpc]:
-        return chain([self.first] if self.first else (), *self._lanes.values())
+        return chain([self.first] if self.first else (), *self._flows.values())
 
     def add(self, call: Rpc) -> None:
         if self.first is None:
             self.first = call
-        elif call.lane in self._lanes:
-            self._lanes[call.lane][call] = None
+        elif call.flow in self._flows:
+            self._flows[call.flow][call] = None
         else:
-            self._lanes[call.lane] = OrderedDict.fromkeys((call,))
+            self._flows[call.flow] = OrderedDict.fromkeys((call,))
 
     def remove(self, call: Rpc, now_s: float) -> None:
-        """If it was `first`, its lane goes to the back."""
-        lanes = self._lanes
-        name = call.lane
+        """If it was `first`, its flow goes to the back."""
+        flows = self._flows
+        name = call.flow
         if call is self.first:
             self.first = None
-            if name in lanes:
-                lanes.move_to_end(name)
-            if lanes:
-                name = next(iter(lanes))
-                oldest = next(iter(lanes[name]))
+            if name in flows:
+                flows.move_to_end(name)
+            if flows:
+                name = next(iter(flows))
+                oldest = next(iter(flows[name]))
                 is_late = now_s - oldest.submitted_s > (oldest.deadline_s - oldest.submitted_s) * LATE_SHARE
-                self.first = lanes[name].popitem(is_late)[0]
-        elif name in lanes:
-            lanes[name].pop(call, None)
-        if name in lanes and not lanes[name]:
-            del lanes[name]
+                self.first = flows[name].popitem(is_late)[0]
+        elif name in flows:
+            flows[name].pop(call, None)
+        if name in flows and not flows[name]:
+            del flows[name]

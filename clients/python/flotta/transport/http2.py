@@ -4,7 +4,7 @@ h2 handles headers, settings, pings and the states of streams. DATA frames and f
 needs 40 µs for the frames of one request and its reply.
 
 Invariants:
-- Sent data never exceeds the flow-control windows, and streams with large messages take turns.
+- Sent data never exceeds the flow-control windows, and streams with large messages are served round-robin.
 - A stream that is not being read holds at most one window and one message, and delays no other stream.
 - Pings are mixed into large uploads, so that the server responds even while a slow link is still carrying them. Where
   pings are not allowed, its window updates show the progress.
@@ -88,7 +88,7 @@ class Http2:
         self._window_bytes = window_bytes
         self._window = self._initial_window = _INITIAL_WINDOW_BYTES
         self._unacknowledged = 0
-        self._writing: dict[Stream, None] = {}  # in the order of their turns
+        self._writing: dict[Stream, None] = {}  # in round-robin order
         self._inbox = bytearray()  # an incomplete frame
         self._awaited_bytes = 0  # its size, once its header is complete
         scheme = "https" if is_secure else "http"

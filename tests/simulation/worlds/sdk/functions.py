@@ -176,7 +176,7 @@ class FunctionWorld:
         results, cancelled = await self._crowd(name, order, 0)
         _check_applied(name, await self._table.count(f"{name}/"), len(results), cancelled)
         if not cancelled and runs.total() > 2.5 * len(runs):
-            raise LivenessViolation(f"the {len(runs)} callers of {name} took no turns, and ran {runs.total()} times")
+            raise LivenessViolation(f"the {len(runs)} callers of {name} did not queue, and ran {runs.total()} times")
 
     async def _book_for_users(self, name: str) -> None:
         """The callers race for one range, and each also for one of a few keys."""
@@ -191,7 +191,7 @@ class FunctionWorld:
         results, cancelled = await self._crowd(name, book, 0)
         _check_applied(name, await self._table.count(f"{name}/"), len(results), cancelled)
         if not cancelled and runs.total() > 2 * len(runs) + 12:
-            raise LivenessViolation(f"the {len(runs)} callers of {name} took no turns, and ran {runs.total()} times")
+            raise LivenessViolation(f"the {len(runs)} callers of {name} did not queue, and ran {runs.total()} times")
 
     async def _count_nested(self, name: str) -> None:
         """Each run also commits a transaction of its own, at another hot key."""

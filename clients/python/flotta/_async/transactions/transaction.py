@@ -126,8 +126,8 @@ class AsyncTransaction(Generic[V]):
                 self._accesses.read_range_rows(keys)
         snapshot = self._run.contention.snapshot
         cluster = self._run.cluster
-        if cluster.turn_queues or cluster.hot_keys:
-            await self._wait_for_turn([key for key in keys if key not in self._read])
+        if cluster.permit_queues or cluster.hot_keys:
+            await self._wait_for_permit([key for key in keys if key not in self._read])
         with self._lock:
             self._run.check_open()
             found = {key: written_entry(self._written[key]) for key in keys if own_writes and key in self._written}
@@ -145,7 +145,7 @@ class AsyncTransaction(Generic[V]):
             stored = [found[key] if key in found else self._read[key] for key in keys]
         return [self._decoded(entry) if decode and entry is not None else entry for entry in stored]
 
-    async def _wait_for_turn(self, keys: list[bytes]) -> None:
+    async def _wait_for_permit(self, keys: list[bytes]) -> None:
         began_s = time.monotonic()
         entry = await self._run.contention.before_read(self._table, keys)
         with self._lock:

@@ -129,7 +129,7 @@ class RunAccesses:
         self.tables: dict[str, TableAccesses] = {}
         self.scanned: list[pb.CrossShardRequest.Rows] = []
         self.outside_reads: set[Place] = set()  # through a table's own handle
-        self.took_s = 0.0  # without the commit, and without waits for a turn
+        self.took_s = 0.0  # without the commit, and without waits for a permit
 
     def table(self, name: str) -> TableAccesses:
         if name not in self.tables:

@@ -105,7 +105,7 @@ class Reservation:
                 raise
 
     def with_hot_key_first(self, txns: dict[str, pb.Txn]) -> dict[str, pb.Txn]:
-        """The shard of the first key decides. It takes no lock, so the next turn need not wait for a finish."""
+        """The shard of the first key decides. It takes no lock, so the next holder need not wait for a finish."""
         if self._hot is None or self._hot[0] not in txns:
             return txns
         table, key = self._hot

@@ -83,7 +83,7 @@ class FunctionRun(RunAccesses):
         self._function = function
         self.cluster = calls.cluster
         self.kept_result = NO_RESULT if request_id else b""
-        self.passed_on: Entry | None = None  # the key of the turn after the commit
+        self.passed_on: Entry | None = None  # the key of the permit after the commit
         self.open_calls: OpenCalls = {}
         self.lock = threading.RLock()  # for `tables` and all below; never held during a request
         self.writers: set[Calls] = set()  # the typed handles that have put rows
@@ -234,7 +234,7 @@ class FunctionRun(RunAccesses):
         return succeeded
 
     def _is_blind(self) -> bool:
-        """Whether the commit is only its puts and deletes, without any condition, turn or reservation."""
+        """Whether the commit is only its puts and deletes, without any condition, permit or reservation."""
         if self.request_id or self.used_contention is not None:
             return False
         for table in self.tables.values():
@@ -302,7 +302,7 @@ class FunctionRun(RunAccesses):
         self, txns: dict[str, pb.Txn], attempts: Attempts, kept_result: bytes = b""
     ) -> pb.CommitResponse | pb.CrossShardResponse:
         reservation = self.contention.reservation
-        ticket = reservation.ticket  # a check across shards locks too, and must not wait for its own turn
+        ticket = reservation.ticket  # a check across shards locks too, and must not wait for its own ticket
         options = cross_shard.NO_OPTIONS
         if ticket or self.request_id or self.scanned:
             options = pb.CrossShardRequest(
