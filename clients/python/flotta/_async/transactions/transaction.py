@@ -18,13 +18,12 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.handles import calls_of_view, name_of_index
+from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._async.observed_methods import many_rows, observed, one_row
 from flotta._async.open_calls import tracked, tracked_read
 from flotta._async.primitives import current_caller, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
-from flotta._async.tables import AsyncTable
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._core import arguments
 from flotta._core.messages import get_request, scan_request
@@ -71,7 +70,7 @@ class AsyncTransaction(Generic[V]):
         self._written = mine.written
 
     @overload
-    def table(self, name: AsyncTable[T]) -> AsyncTransaction[T]: ...
+    def table(self, name: AsyncTableHandle[T]) -> AsyncTransaction[T]: ...
 
     @overload
     def table(self, name: str | TableInfo) -> AsyncTransaction[bytes]: ...
@@ -88,9 +87,7 @@ class AsyncTransaction(Generic[V]):
     @overload
     def table(self, name: str | TableInfo, values: Any, *, by_alias: bool = False) -> AsyncTransaction[Any]: ...
 
-    def table(
-        self, name: str | TableInfo | AsyncTable[Any], values: Any = bytes, *, by_alias: bool = False
-    ) -> AsyncTransaction[Any]:
+    def table(self, name: TableOrName, values: Any = bytes, *, by_alias: bool = False) -> AsyncTransaction[Any]:
         """Return a view of this transaction that reads and writes the table called `name`. All views commit together.
         The arguments are as in `AsyncClient.table`. A table handle of the same client can replace them all."""
         calls = calls_of_view(self._calls, name, values, by_alias)

@@ -28,13 +28,12 @@ from flotta._core.transactions.txn_fields import KeyErrors, describe, incremente
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, rows_needed
 from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
-from flotta._sync.handles import calls_of_view, name_of_index
+from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta._sync.observed_methods import many_rows, observed, one_row
 from flotta._sync.open_calls import tracked, tracked_read
 from flotta._sync.primitives import current_caller, returned_by
 from flotta._sync.scans import Pager, Scan
-from flotta._sync.tables import Table
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import Codec, Consistency, Data, Duration, Entry, IndexInfo, TableInfo, V
@@ -72,7 +71,7 @@ class Transaction(Generic[V]):
         self._written = mine.written
 
     @overload
-    def table(self, name: Table[T]) -> Transaction[T]: ...
+    def table(self, name: TableHandle[T]) -> Transaction[T]: ...
 
     @overload
     def table(self, name: str | TableInfo) -> Transaction[bytes]: ...
@@ -89,9 +88,7 @@ class Transaction(Generic[V]):
     @overload
     def table(self, name: str | TableInfo, values: Any, *, by_alias: bool = False) -> Transaction[Any]: ...
 
-    def table(
-        self, name: str | TableInfo | Table[Any], values: Any = bytes, *, by_alias: bool = False
-    ) -> Transaction[Any]:
+    def table(self, name: TableOrName, values: Any = bytes, *, by_alias: bool = False) -> Transaction[Any]:
         """Return a view of this transaction that reads and writes the table called `name`. All views commit together.
         The arguments are as in `Client.table`. A table handle of the same client can replace them all."""
         calls = calls_of_view(self._calls, name, values, by_alias)
