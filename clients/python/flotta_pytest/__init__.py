@@ -135,26 +135,26 @@ def flotta_client(
     """A client for a cluster that contains only the empty table `default`, and what `flotta_schema` creates. During the
     test, all clients without an explicit address use that cluster."""
     from flotta import Client
-    from flotta._core import isolation
+
+    from flotta_pytest._factory import renew_salt
 
     if flotta_schema is not None and (not callable(flotta_schema) or inspect.iscoroutinefunction(flotta_schema)):
         pytest.fail("flotta_schema must return a plain (not async) function that takes a Client", pytrace=False)
-    _flotta_redirect.setattr(isolation, "salt", os.urandom(8).hex())
-    _flotta_redirect.setenv(isolation.SALT_VARIABLE, isolation.salt)
+    renew_salt(_flotta_redirect)
     with Client(flotta_url, timeout_ms=TIMEOUT_MS) as client:
         _flotta_cleaner.reset(client, flotta_schema)
         yield client
 
 
 def _redirect_clients(url: str, folder: Path, patch: pytest.MonkeyPatch) -> None:
-    from flotta._core import isolation
     from flotta.urls import parse_url
 
-    patch.setattr(isolation, "url", url)
+    from flotta_pytest._factory import redirect_to
+
+    redirect_to(patch, url)
     for name in _OTHER_CLUSTERS:
         patch.delenv(name, raising=False)
-    for name in ("FLOTTA_URL", isolation.URL_VARIABLE):
-        patch.setenv(name, url)
+    patch.setenv("FLOTTA_URL", url)
     patch.setenv("FLOTTA_GATEWAY", parse_url(url).hosts)  # Primatomic's client reads no URL
     if token := parse_url(url).token:
         patch.setenv("PRIMATOMIC_TOKEN", token)

@@ -6,7 +6,6 @@ would.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,9 +15,10 @@ from typing import NamedTuple
 
 import pytest
 from flotta import Client, Entry, IndexInfo, InvalidArgumentError, TableInfo
-from flotta._core import isolation
 from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.tables.table_options import OPTIONS
+
+from flotta_pytest._factory import renew_salt
 
 CreateSchema = Callable[[Client], object]
 _TICK_S = 0.001  # the resolution of a row's times
@@ -69,8 +69,7 @@ class Cleaner:
 def _create(client: Client, create_schema: CreateSchema) -> None:
     """Under another salt than the test's, so that the first test can use the same request ids as later ones."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(isolation, "salt", os.urandom(8).hex())
-        patch.setenv(isolation.SALT_VARIABLE, isolation.salt)
+        renew_salt(patch)
         create_schema(client)
 
 

@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 from flotta._core import cluster_guard
 
+from flotta_pytest._factory import enable_guard
+
 
 class GuardPlugin:
     def __init__(self, config: pytest.Config) -> None:
@@ -22,8 +24,7 @@ class GuardPlugin:
         refused = Path(folder, cluster_guard.REFUSED_FILE)
         self._refused = stack.enter_context(refused.open("a+", encoding="utf-8"))  # now: a test may mock `open`
         patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setattr(cluster_guard, "folder", folder)
-        patch.setenv(cluster_guard.FOLDER_VARIABLE, folder)
+        enable_guard(patch, folder)
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # the outermost wrapper, so that it overrules xfail
     def pytest_runtest_makereport(self) -> Generator[None, Any, None]:

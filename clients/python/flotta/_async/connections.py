@@ -10,36 +10,36 @@ import os
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Self, TypeAlias
+from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
 
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import CLOSED
 from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import current_owner, is_gone, run_all
-from flotta._core import cluster_guard, isolation
-from flotta._core.arguments import Token, tls_of, token_of
+from flotta._core import connection_factory
+from flotta._core.arguments import Token
 from flotta._core.gateway_access import GatewayAccess
 from flotta.errors import UnavailableError
-from flotta.urls import client_url
 
 if TYPE_CHECKING:
     from flotta._async.leaders import AsyncLeaders
 
 Cluster: TypeAlias = "AsyncGateways | AsyncLeaders"
+T = TypeVar("T")
 _COPIES_MAX = 2
 _copies: dict[bytes, tuple[Callable[[], object], dict[object, Cluster]]] = {}  # the newest, by identity
 
 
 class AsyncConnections:
-    """`make` makes the connections for an owner that has none yet. `is_implicit`: the program gave no address, so the
-    pytest fixtures may redirect the client."""
+    """`make` makes the connections for an owner that has none yet. `is_implicit`: the program gave no address, so a
+    `connection_factory` may redirect the client."""
 
     _access: tuple[Sequence[str], Tls | None, Token] | None = None  # a plain tuple, which any release can unpickle
 
     def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:
         self._is_implicit = is_implicit
-        self._redirects: dict[str, AsyncConnections] = {}  # by the URL of a test server
+        self._redirects: dict[str, Self] = {}  # by URL
         self._make = make
         self.addresses = ",".join(addresses)  # to show them
         self._identity = os.urandom(16)  # shared by its copies
@@ -54,11 +54,15 @@ class AsyncConnections:
         connections._access = (access.addresses, access.tls, access.token)
         return connections
 
+    @property
+    def is_implicit(self) -> bool:
+        return self._is_implicit
+
     def gateway_access(self) -> GatewayAccess | None:
         """None for a smart client."""
-        if isolation.url and self._is_redirected():
-            return self._redirect(isolation.url).gateway_access()
-        return None if self._access is None else GatewayAccess(*self._access)
+        factory = connection_factory.installed
+        selected = self if factory is None else factory.select(self)
+        return None if selected._access is None else GatewayAccess(*selected._access)
 
     def __getstate__(self) -> dict[str, object]:
         return {**self.__dict__, "_by_owner": {}, "_redirects": {}, "on_close": []}
@@ -75,10 +79,9 @@ class AsyncConnections:
 
     def here(self) -> Cluster:
         """The connections of the current owner, made if it has none. After `close` none are made: UnavailableError."""
-        if isolation.url and self._is_redirected():
-            return self._redirect(isolation.url).here()
-        if cluster_guard.folder:  # for each call, because the client may have connected before pytest started
-            cluster_guard.check(self.addresses.split(","))
+        factory = connection_factory.installed
+        if factory is not None and (selected := factory.connect(self)) is not self:
+            return selected.here()
         owner = current_owner()
         found = self._by_owner.get(owner)
         if found is None:
@@ -90,21 +93,22 @@ class AsyncConnections:
             found = self._by_owner.setdefault(owner, self._make())
         return found
 
-    def _is_redirected(self) -> bool:
-        return self._is_implicit and self.addresses != isolation.addresses_in(isolation.url)
-
-    def _redirect(self, url: str) -> AsyncConnections:
+    def redirect(self, url: str, make_access: Callable[[], GatewayAccess]) -> Self:
+        """Connections to another server, which are closed together with these."""
         if url not in self._redirects:
-            server = client_url(url)
-            addresses = isolation.addresses_in(url).split(",")
-            access = GatewayAccess(addresses, tls_of(server.tls), token_of(server.token))
-            self._redirects.setdefault(url, AsyncConnections.to_gateways(access))
+            self._redirects.setdefault(url, self.to_gateways(make_access()))
         self._redirects[url]._closed = self._closed
         return self._redirects[url]
 
-    def salts_request_ids(self) -> bool:
-        """Whether requests go to a server that a pytest fixture has emptied."""
-        return bool(isolation.salt) and (self._is_implicit or self.addresses == isolation.addresses_in(isolation.url))
+    def scope_request_id(self, request_id: str) -> str:
+        """The id to send for one that the program has chosen."""
+        factory = connection_factory.installed
+        return request_id if factory is None else factory.scope_request_id(self, request_id)
+
+    def scope_operations(self, operations: Sequence[T]) -> Sequence[T]:
+        """The operations, with `scope_request_id` applied to each write."""
+        factory = connection_factory.installed
+        return operations if factory is None else [factory.scope_operation(self, item) for item in operations]
 
     def reopen(self) -> None:
         """Let a closed client be entered again."""

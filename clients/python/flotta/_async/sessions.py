@@ -12,7 +12,6 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._async.observed_methods import many_rows, observed, one_row
 from flotta._core import arguments
-from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.retries import nothing_written
 from flotta._core.tracing import add_trace
@@ -145,8 +144,8 @@ class AsyncKeyCalls(Generic[V]):
         data = value if calls.values is None else calls.values.encode(key, value)
         if calls.values is not None and is_check_due(calls):
             timeout_ms = await check_class(calls, timeout_ms)
-        if request_id and calls.connections.salts_request_ids():
-            request_id = salt_request_id(request_id)
+        if request_id:
+            request_id = calls.connections.scope_request_id(request_id)
         request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)
         response = await calls.send(request, request_id, timeout_ms)
         if if_version == 0:

@@ -15,7 +15,6 @@ from flotta._async.observed_methods import observed, on_named_index, one_row
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._core.arguments import callback, check_deleted_range, data, flag
-from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
 from flotta._observers.running_calls import note_keys, note_rows
@@ -303,8 +302,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.transactions import transact  # most programs have none
 
         check_write("transact")
-        if request_id and self._calls.connections.salts_request_ids():
-            request_id = salt_request_id(request_id)
+        if request_id:
+            request_id = self._calls.connections.scope_request_id(request_id)
         return await transact.transact(self._calls, function, timeout_ms, request_id)
 
     @overload

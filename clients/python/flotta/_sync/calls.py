@@ -14,7 +14,6 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.get_batches import gets_of
-from flotta._core.isolation import salt_request_id
 from flotta._core.messages import (
     Request,
     Response,
@@ -98,8 +97,8 @@ class Calls:
 
     def delete(self, delete: Delete, timeout_ms: Duration | None) -> int | None:
         """The version of the deletion; None if there was no key."""
-        if delete.request_id and self.connections.salts_request_ids():
-            delete = replace(delete, request_id=salt_request_id(delete.request_id))
+        if delete.request_id:
+            (delete,) = self.connections.scope_operations((delete,))
         response = self.send(request_of(delete, self.ids), delete.request_id, timeout_ms)
         return version_of(cast("pb.DeleteResponse", answer_to(delete, response)))
 
@@ -107,17 +106,13 @@ class Calls:
         self, operations: Iterable[AnyRequest], timeout_ms: Duration | None
     ) -> list[Entry[Any] | int | FlottaError | None]:
         """A result or an error for each request. `send_all` says when this raises."""
-        given = arguments.several(operations)
+        given: Sequence[Get | Put | Delete] = arguments.several(operations)
         cluster = self.cluster
         if self.values is not None:
             given = tuple(
                 replace(one, value=self.encode(one.key, one.value)) if isinstance(one, Put) else one for one in given
             )
-        if self.connections.salts_request_ids():
-            given = tuple(
-                replace(item, request_id=salt_request_id(item.request_id)) if isinstance(item, Put | Delete) else item
-                for item in given
-            )
+        given = self.connections.scope_operations(given)
         requests = requests_of(given, self.ids)
         if self._session is not None:
             self._session.prepare(requests)

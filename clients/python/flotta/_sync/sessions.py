@@ -10,7 +10,6 @@ from typing import Any, Generic, Literal, Self, overload
 from flotta_proto.kvdb.gateway_pb2 import GetRequest
 
 from flotta._core import arguments
-from flotta._core.isolation import salt_request_id
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.retries import nothing_written
 from flotta._core.tracing import add_trace
@@ -146,8 +145,8 @@ class KeyCalls(Generic[V]):
         data = value if calls.values is None else calls.values.encode(key, value)
         if calls.values is not None and is_check_due(calls):
             timeout_ms = check_class(calls, timeout_ms)
-        if request_id and calls.connections.salts_request_ids():
-            request_id = salt_request_id(request_id)
+        if request_id:
+            request_id = calls.connections.scope_request_id(request_id)
         request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)
         response = calls.send(request, request_id, timeout_ms)
         if if_version == 0:

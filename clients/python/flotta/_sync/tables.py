@@ -11,7 +11,6 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.ranges import bounds_of
 
 from flotta._core.arguments import callback, check_deleted_range, data, flag
-from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.transactions.running_functions import check_write
 from flotta._observers.running_calls import note_keys, note_rows
@@ -304,8 +303,8 @@ class Table(KeyCalls[V]):
         from flotta._sync.transactions import transact  # most programs have none
 
         check_write("transact")
-        if request_id and self._calls.connections.salts_request_ids():
-            request_id = salt_request_id(request_id)
+        if request_id:
+            request_id = self._calls.connections.scope_request_id(request_id)
         return transact.transact(self._calls, function, timeout_ms, request_id)
 
     @overload
