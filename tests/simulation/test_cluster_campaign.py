@@ -1,6 +1,6 @@
 """Whole simulated clusters: some fixed seeds, the newest of the corpus, and that a run is a function of its seed.
 
-SIM_CLUSTER_SEEDS sets how many seeds run (default 1), SIM_BASE the first one. They are fixed, so that a change fails
+SIM_CLUSTER_SEEDS sets how many seeds run (default 4), SIM_BASE the first one. They are fixed, so that a change fails
 only for its own faults. `make sim WORLD=cluster` runs the whole corpus and draws fresh seeds.
 
 Seeds with a second cluster cost four times as much, and are left to it too. `test_cluster_mirrors.py` has a small run.
@@ -24,7 +24,7 @@ from tests.simulation.worlds.cluster.world import run_cluster
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
-COUNT = int(os.environ.get("SIM_CLUSTER_SEEDS", "1"))
+COUNT = int(os.environ.get("SIM_CLUSTER_SEEDS", "4"))
 BASE = int(os.environ.get("SIM_BASE", "900009"))
 
 

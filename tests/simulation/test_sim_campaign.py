@@ -1,6 +1,6 @@
 """The simulated shard cluster: the corpus, some fixed seeds, and that a run is a function of its seed.
 
-SIM_SEEDS sets how many seeds run (default 4), SIM_BASE the first one. They are fixed, so that a change fails only for
+SIM_SEEDS sets how many seeds run (default 20), SIM_BASE the first one. They are fixed, so that a change fails only for
 its own faults. `make sim` draws fresh ones, and fails if they never caused an important event.
 """
 
@@ -22,7 +22,7 @@ from tests.simulation.worlds.shards.world import run_seed
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
-SEEDS = int(os.environ.get("SIM_SEEDS", "4"))
+SEEDS = int(os.environ.get("SIM_SEEDS", "20"))
 BASE = int(os.environ.get("SIM_BASE", "1"))
 
 
