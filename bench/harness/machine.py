@@ -6,7 +6,6 @@ Most CPU times come from /proc in ticks of 10 ms, so a result per operation need
 from __future__ import annotations
 
 import os
-import re
 import resource
 import socket
 import time
@@ -38,12 +37,12 @@ def exact_cpu_s(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
 
 
-def open_files(pid: int, ignored: str = r"\.sst$") -> int:
-    """The number of open files, without the `ignored` paths: by default table files, which grow with the data."""
+def open_files(pid: int) -> int:
+    """The number of open files, without table files, which grow with the data."""
     found = 0
     for entry in os.scandir(f"/proc/{pid}/fd"):
         try:
-            found += not re.search(ignored, os.readlink(entry.path))
+            found += not os.readlink(entry.path).endswith(".sst")
         except FileNotFoundError:
             continue  # it was closed meanwhile
     return found

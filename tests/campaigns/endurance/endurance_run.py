@@ -148,6 +148,7 @@ class EnduranceRun:
         events = {
             "shards of orders": await until(has_split, "the orders' shards have split", CATCH_UP_S),
             "any-of queries": self.calls["any-of queries"],
+            "samples of resources": len(self.resources.moments),
             "conflicts of rewrites": self.profiles.conflicts,
             "redeliveries to workers": self.workers.redeliveries(),
         }

@@ -5,11 +5,12 @@ import os
 import time
 from collections import defaultdict
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
 from statistics import mean
 
-from bench.harness.machine import open_files, sample
+from bench.harness.cpu_speed import CoreSpeed
+from bench.harness.machine import sample
 from bench.reporting.svg import Lines, chart
 from bench.soak.growth import MEMORY, growths
 
@@ -20,8 +21,7 @@ RATE_WINDOW_S = 1_200
 RATE_RATIO_MIN = 0.85
 DISK_PER_DATA_BYTE_MAX = 2  # compactions need a second copy
 DISK_SLACK_BYTES = 512 << 20  # for the Raft log and the history files, until they reach their limits
-# Each new shard adds a history file, and RocksDB opens its directory once for each column family.
-DATA_FILES = r"(\.sst|/rocks|/history/[^/]+\.v\d+)$"
+FILES_PER_REPLICA = 2  # its history file, and RocksDB opens its directory once for each column family
 
 
 @dataclass(frozen=True)
@@ -31,6 +31,7 @@ class Moment:
     data_bytes: int
     disk_bytes: int  # of the observed node
     memory_bytes: int  # likewise
+    core_speed: float  # since the moment before
 
 
 class ResourceLog:
@@ -44,23 +45,31 @@ class ResourceLog:
     async def record(self, cluster, calls, data_bytes, stop):
         began_s = time.monotonic()
         node = self._observed[-1]
-        while not stop.is_set():
-            await asyncio.sleep(SAMPLE_S)
-            disk_bytes = await asyncio.to_thread(_bytes_in, cluster.processes.folder / "data" / node)
-            seconds = time.monotonic() - began_s
-            samples = {}
-            for name in self._observed:
-                with suppress(FileNotFoundError, ProcessLookupError):  # it is being upgraded
-                    samples[name] = sample_without_data_files(cluster.processes.pid(name))
-            if node in samples:
-                self.moments.append(Moment(seconds, calls(), data_bytes(), disk_bytes, samples[node].rss_bytes))
-            if not cluster.earlier:
-                for name, seen in samples.items():
-                    self.add(name, seconds, seen)
+        with CoreSpeed() as speed:
+            while not stop.is_set():
+                await asyncio.sleep(SAMPLE_S)
+                disk_bytes = await asyncio.to_thread(_bytes_in, cluster.processes.folder / "data" / node)
+                replicas = await asyncio.to_thread(cluster.count_replicas, node)
+                seconds = time.monotonic() - began_s
+                samples = self._sample_processes(cluster)
+                if replicas is None or node not in samples:  # it is paused, or being upgraded
+                    continue
+                memory_bytes = samples[node].rss_bytes
+                self.moments.append(Moment(seconds, calls(), data_bytes(), disk_bytes, memory_bytes, speed.taken()))
+                if not cluster.earlier:
+                    for name, seen in samples.items():
+                        self.add(name, seconds, seen, replicas if name == node else 0)
 
-    def add(self, name, seconds, seen):
+    def _sample_processes(self, cluster):
+        samples = {}
+        for name in self._observed:
+            with suppress(FileNotFoundError, ProcessLookupError):  # it is being upgraded
+                samples[name] = sample(cluster.processes.pid(name))
+        return samples
+
+    def add(self, name, seconds, seen, replicas):
         self._figures[name, MEMORY].append((seconds, seen.rss_bytes / 1e6))
-        self._figures[name, "open files"].append((seconds, seen.files))
+        self._figures[name, "open files"].append((seconds, seen.files - FILES_PER_REPLICA * replicas))
         self._figures[name, "threads"].append((seconds, seen.threads))
 
     def beyond(self, memory_bytes):
@@ -78,7 +87,7 @@ class ResourceLog:
     def problems_during(self, moments):
         problems = self.leaks_during(moments)
         if (ratio := rate_ratio(moments)) < RATE_RATIO_MIN:
-            problems.append(f"the rate fell to {ratio:.3f}")
+            problems.append(f"the rate fell to {ratio:.3f}, corrected for the speed of the cores")
         return problems
 
     def leaks_during(self, moments):
@@ -104,13 +113,18 @@ class ResourceLog:
         return chart("Endurance test", note, panels)
 
 
-def sample_without_data_files(pid):
-    return replace(sample(pid), files=open_files(pid, DATA_FILES))
-
-
 def rate_ratio(moments):
+    """Late over early, at equal speed of the cores. Those of a virtual machine can hide a slowdown, or feign one."""
     early, late = rate_windows(moments)
-    return _rate(*late) / _rate(*early)
+    return _rate(*late) / _rate(*early) / core_speed_ratio(moments)
+
+
+def core_speed_ratio(moments):
+    early, late = (
+        mean(moment.core_speed for moment in moments if first.seconds < moment.seconds <= last.seconds)
+        for first, last in rate_windows(moments)
+    )
+    return late / early
 
 
 def rate_windows(moments):

@@ -5,7 +5,7 @@ import time
 from bench.reporting.records import Table
 from bench.soak.growth import growth_table
 from tests.campaigns.endurance.call_log import LOG, describe
-from tests.campaigns.endurance.resource_log import rate_ratio, rate_windows
+from tests.campaigns.endurance.resource_log import core_speed_ratio, rate_ratio, rate_windows
 
 NOT_FINISHED = "not finished"
 PASSED = "passed"
@@ -50,7 +50,7 @@ class RunReport:
         ratio = "the run was too short"
         growth = ratio
         if moments := run.resources.beyond(self._memory_bytes):
-            ratio = f"{rate_ratio(moments):.3f}"
+            ratio = f"{rate_ratio(moments):.3f}, corrected for cores {core_speed_ratio(moments):.3f} times as fast"
             growth = "; ".join(run.resources.leaks_during(moments)) or "none beyond the test's margins"
         rows = {
             "kills / pauses / upgrades of servers": _join(run.cluster.faults, "kills", "pauses", "upgrades"),

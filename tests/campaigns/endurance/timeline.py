@@ -86,10 +86,10 @@ class Timeline:
         with gzip.open(self._metrics_path, "at", compresslevel=1) as file:
             for name, port in ports.items():
                 label = f"{time.strftime('%X')} {name}"
-                file.writelines(f"{label} {line}\n" for line in _fetch_metrics(port) if not line.startswith("#"))
+                file.writelines(f"{label} {line}\n" for line in fetch_metrics(port) if not line.startswith("#"))
 
 
-def _fetch_metrics(port):
+def fetch_metrics(port):
     try:
         with closing(HTTPConnection("127.0.0.1", port, timeout=SCRAPE_TIMEOUT_S)) as connection:
             connection.request("GET", "/metrics")

@@ -9,6 +9,7 @@ from itertools import cycle
 
 from scripts.free_ports import HTTP_OFFSET
 from tests.campaigns.endurance.call_log import LOG
+from tests.campaigns.endurance.timeline import fetch_metrics
 from tests.harness.client.command_line import Operator
 from tests.harness.cluster.process_cluster import ProcessCluster, until
 
@@ -82,6 +83,14 @@ class UpgradedCluster:
         ports = {"gateway": self.processes.gateway_port, "gateway-2": self.processes.gateway_port + 1}
         ports |= {name: self.processes.port(name) for name in self.processes.backend_names()}
         return {name: port + HTTP_OFFSET for name, port in reversed(ports.items())}  # storage nodes first
+
+    def count_replicas(self, node):
+        """None if the node does not respond."""
+        for line in fetch_metrics(self.metrics_ports()[node]):
+            name, _, value = line.partition(" ")
+            if name == "flotta_storage_replicas":
+                return int(float(value))
+        return None
 
     def logged_errors(self):
         """Such as a background check that found a difference. Kills and pauses cause only warnings."""

@@ -1,20 +1,20 @@
 """The checkers of the endurance test find what they are meant to find."""
 
 import io
+import os
 import re
-import subprocess
-from contextlib import redirect_stdout
+from contextlib import ExitStack, redirect_stdout
 from dataclasses import replace
 
 import pytest
 from flotta import OutcomeUnknownError
 
-from bench.harness.machine import ProcessSample
+from bench.harness.machine import ProcessSample, sample
 from tests.campaigns.endurance.call_log import LOG, CallLog, logging_to
 from tests.campaigns.endurance.freight_workers import is_failure
 from tests.campaigns.endurance.profile_rewrites import KEYS as PROFILE_KEYS
 from tests.campaigns.endurance.profile_rewrites import Profile, check_profiles
-from tests.campaigns.endurance.resource_log import Moment, ResourceLog, sample_without_data_files
+from tests.campaigns.endurance.resource_log import Moment, ResourceLog
 from tests.campaigns.endurance.shop_rows import (
     PLACED,
     SHIPMENT,
@@ -114,16 +114,19 @@ def test_errors_of_jobs_are_found_in_the_log_of_workers():
     assert not is_failure(line + "its process was killed by signal 9")
 
 
-def problems_of(*, leaked_mb=0, leaked_files=0, leaked_threads=0, disk_factor=1, slowing=0):
+def problems_of(*, leaked_mb=0, leaked_files=0, leaked_threads=0, disk_factor=1, slowing=0, core_speedup=0):
     """A run of 100 minutes, in which 10 MB of data arrive each minute. The other arguments are per minute too."""
     resources = ResourceLog(["node"])
     calls = 0
     for minute in range(100):
-        calls += 1_000 - slowing * minute
+        speed = 1 + core_speedup * minute
+        calls += (1_000 - slowing * minute) * speed
         data_bytes = minute * 10 * MB
         seen = ProcessSample((200 + leaked_mb * minute) * MB, 50 + leaked_files * minute, 9 + leaked_threads * minute)
-        resources.moments.append(Moment(minute * 60, calls, data_bytes, data_bytes * disk_factor, seen.rss_bytes))
-        resources.add("node", minute * 60, seen)
+        resources.moments.append(
+            Moment(minute * 60, calls, data_bytes, data_bytes * disk_factor, seen.rss_bytes, speed)
+        )
+        resources.add("node", minute * 60, seen, replicas=8)
     return resources.problems_during(resources.beyond(300 * MB))
 
 
@@ -135,6 +138,7 @@ def problems_of(*, leaked_mb=0, leaked_files=0, leaked_threads=0, disk_factor=1,
         ({"leaked_threads": 1}, "threads grew"),
         ({"disk_factor": 4}, "the disk grew"),
         ({"slowing": 3}, "the rate fell"),
+        ({"slowing": 3, "core_speedup": 0.01}, "the rate fell"),  # although the calls per second rise
     ],
 )
 def test_growth_without_data_is_found(fault, problem):
@@ -143,19 +147,28 @@ def test_growth_without_data_is_found(fault, problem):
     assert problem in found
 
 
+def test_slower_cores_are_not_a_falling_rate():
+    assert problems_of(core_speedup=-0.005) == []
+
+
 def test_errors_and_crashes_are_found_in_logs():
     assert is_error('{"event": "replicas differ", "level": "error"}')
     assert is_error("Traceback (most recent call last):")
     assert not is_error('{"event": "storage node is silent", "level": "warning"}')
 
 
-def test_a_history_file_counts_as_a_leak_only_once_it_is_deleted(tmp_path):
-    path = tmp_path / "history" / "7-1.v1"
-    path.parent.mkdir()
-    pipe = subprocess.PIPE
-    with path.open("w") as file, subprocess.Popen(["cat"], bufsize=0, stdin=pipe, stdout=pipe, stderr=file) as holder:
-        holder.stdin.write(b".")
-        holder.stdout.read(1)  # it has loaded its libraries
-        assert sample_without_data_files(holder.pid).files == 2
-        path.unlink()
-        assert sample_without_data_files(holder.pid).files == 3
+@pytest.mark.parametrize("leaked", [[], ["history/7-1.v1"], ["rocks"]], ids=str)
+def test_descriptors_beyond_those_of_the_replicas_are_found(tmp_path, leaked):
+    """This process stands for a node that gains a replica each minute."""
+    (tmp_path / "rocks").mkdir()
+    (tmp_path / "history").mkdir()
+    (tmp_path / "history/7-1.v1").touch()
+    resources = ResourceLog(["node"])
+    with ExitStack() as stack:
+        for minute in range(40):
+            for name in ("history/7-1.v1", "rocks", *leaked):
+                stack.callback(os.close, os.open(tmp_path / name, os.O_RDONLY))
+            resources.moments.append(Moment(minute * 60, 0, 0, 0, 0, 1))
+            resources.add("node", minute * 60, ProcessSample(0, sample(os.getpid()).files, 1), replicas=minute)
+    problems = resources.leaks_during(resources.moments)
+    assert [problem.partition(" from ")[0] for problem in problems] == ["node: open files grew"] * len(leaked)
