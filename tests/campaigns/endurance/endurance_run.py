@@ -20,6 +20,7 @@ from tests.campaigns.endurance.shop_audits import (
 )
 from tests.campaigns.endurance.shop_rows import ORDERS, PLACED, TICK_MS
 from tests.campaigns.endurance.shop_traffic import SESSION, EnduranceShop
+from tests.campaigns.endurance.stock_counts import StockCounts
 from tests.campaigns.endurance.timeline import Timeline
 from tests.campaigns.endurance.upgraded_cluster import NEVER_KILLED
 from tests.campaigns.transactions.appending_bank import BankHistory
@@ -48,10 +49,12 @@ class EnduranceRun:
         self.timeline = Timeline(folder, self.calls, self._list_pids)
         self.shop = EnduranceShop(client, self.calls, self._stop)
         self.profiles = ProfileRewrites(client, self.calls, self._stop)
+        self.stock = StockCounts(client, self.calls, self._stop)
 
     async def open(self):
         await self.shop.open()
         await self.profiles.open()
+        await self.stock.open()
         await open_bank(self.cluster.processes, self._client)
         self.workers.start()
 
@@ -61,6 +64,7 @@ class EnduranceRun:
             "coverage": self._check_coverage,
             "shop": self._check_shop,
             "rewrites": lambda: self.profiles.check(time.time()),
+            "counts": self.stock.check,
             "bank": self._check_bank,
             "mirror": partial(check_mirror, self._client, self._mirror.gateway_address()),
             "replicas": partial(check_agrees, self.cluster.processes, LONG_S),
@@ -104,6 +108,8 @@ class EnduranceRun:
         async with asyncio.TaskGroup() as tasks:
             for program in (*self.shop.producers(), self.profiles.rewrite(), self.profiles.log_in()):
                 tasks.create_task(program)
+            tasks.create_task(self.stock.write())
+            tasks.create_task(self.stock.count())
             for counter in COUNTERS[:BANK_CUSTOMERS]:
                 tasks.create_task(customer(self._client, self._history, counter, self.calls, self._stop))
             tasks.create_task(self._audit_bank())
@@ -134,6 +140,7 @@ class EnduranceRun:
         await until(is_upgraded, "the cluster is upgraded", LONG_S)
         LOG.info("any-of queries are in use")
         await self.cluster.take_full_backup(LONG_S)
+        await until(lambda: self.cluster.changes.finished >= 2, "coordinators were added and removed", LONG_S)
         await asyncio.sleep(max(LAST_CALM_S, end_s - time.monotonic()))
         self._stop.set()
         self._restore_s = time.time() - TICK_MS / 1000
@@ -148,6 +155,7 @@ class EnduranceRun:
         events = {
             "shards of orders": await until(has_split, "the orders' shards have split", CATCH_UP_S),
             "any-of queries": self.calls["any-of queries"],
+            "exact counts": self.stock.ledger.exact_checks,
             "samples of resources": len(self.resources.moments),
             "conflicts of rewrites": self.profiles.conflicts,
             "redeliveries to workers": self.workers.redeliveries(),

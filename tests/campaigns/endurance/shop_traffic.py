@@ -93,6 +93,7 @@ class EnduranceShop:
             self._place_wholesale_orders(),
             self._read_orders(),
             self._read_merged_pages(),
+            self._count_orders(),
             self._keep_sessions(),
             self._count_visits(),
             self._count_visits(),
@@ -181,6 +182,21 @@ class EnduranceShop:
                     page = index.scan(AnyOf(customers), end=end, reverse=True, limit=PAGE_ROWS)
                     check_merged_page([entry.value async for entry in page], customers, end, PAGE_ROWS)
             await asyncio.sleep(5 * PAUSE_S)
+
+    async def _count_orders(self):
+        """Across the table's splits. A customer has at most one order that is not acknowledged yet."""
+        for customer in cycle(WHOLESALERS):
+            placed_s = self.acknowledged_s[PLACED][customer]
+            by_key = partial(self.orders.count, f"{PLACED}{customer}/")
+            by_index = partial(self.orders.index("by_customer").count, customer)
+            for count_orders in (by_key, by_index):
+                if self._stop.is_set():
+                    return
+                placed = len(placed_s)
+                with self._counts.attempt("counts"):
+                    counted = await count_orders()
+                    assert placed <= counted <= len(placed_s) + 1, f"{customer} had {placed} orders, not {counted}"
+                await asyncio.sleep(10 * PAUSE_S)
 
     async def _keep_sessions(self):
         for number in count():

@@ -1,14 +1,15 @@
-"""A cluster that begins as an earlier release, and the faults and upgrades that hit it, one at a time."""
+"""A cluster that begins as an earlier release, and its faults, upgrades and changes of coordinators, one at a time."""
 
 import asyncio
 import json
 import os
 import signal
 from collections import Counter
-from itertools import cycle
+from itertools import count, cycle
 
-from scripts.free_ports import HTTP_OFFSET
+from scripts.free_ports import HTTP_OFFSET, free_base_port
 from tests.campaigns.endurance.call_log import LOG
+from tests.campaigns.endurance.coordinator_changes import COORDINATORS, CoordinatorChanges
 from tests.campaigns.endurance.timeline import fetch_metrics
 from tests.harness.client.command_line import Operator
 from tests.harness.cluster.process_cluster import ProcessCluster, until
@@ -24,11 +25,13 @@ UPGRADE_ORDER = (  # works from every release; tests/releases/mixed_cluster.py u
     "node-2",
     "node-3",
 )
-NEVER_KILLED = ("gateway-2", "coordinator-3", "node-3")  # a restart would hide their leaks
+KEPT_COORDINATOR = "coordinator-3"
+NEVER_KILLED = ("gateway-2", KEPT_COORDINATOR, "node-3")  # a restart would hide their leaks
 DOWN_S_MAX = 10
 PAUSE_S_MAX = 3
 CALM_S = (5, 25)  # between two faults
 RECOVERY_S = 2
+FAULTS_PER_CHANGE = 10  # only one meets five coordinators, so that their connections are not taken for a leak
 
 
 class UpgradedCluster:
@@ -36,10 +39,13 @@ class UpgradedCluster:
 
     def __init__(self, folder, other, settings):
         self.processes = ProcessCluster(folder, shards=1, settings=settings)
+        self.processes.coordinator_port = free_base_port()  # the cluster's own block has ports for only four
+        self.processes.environment["COORDINATOR_BASE_PORT"] = str(self.processes.coordinator_port)
         self.earlier = list(UPGRADE_ORDER) if other else []
         self.faults = Counter()
         self._other = other
         self._operator = Operator(self.processes, folder / "flotta.toml")
+        self.changes = CoordinatorChanges(self.processes, self._operator, NEVER_KILLED)
 
     async def start(self):
         await self._start(*UPGRADE_ORDER)
@@ -47,20 +53,36 @@ class UpgradedCluster:
 
     async def disturb(self, random, workers, stop):
         """Until `stop` is set, and all processes are upgraded. A fault of a worker follows each one of a server."""
-        faults = [(self._pause, name) for name in UPGRADE_ORDER]
-        faults += [(self._kill, name) for name in UPGRADE_ORDER if name not in NEVER_KILLED]
-        for cause, name in cycle(random.sample(faults, len(faults))):
-            if stop.is_set() and not self.earlier:
-                return
-            await self._wait_until_safe(name)
-            await cause(name, random)
+        faults = self._draw_faults(random)
+        while self.earlier:  # an earlier release may refuse a change of the coordinators
+            await self._cause(*next(faults), random)
+            await workers.disturb(stop)
+            await self._upgrade(self.earlier[0])
             await asyncio.sleep(RECOVERY_S)
-            if self.earlier:
-                await workers.disturb(stop)
-                await self._upgrade(self.earlier[0])
-                await asyncio.sleep(RECOVERY_S)
-            else:
-                await asyncio.gather(workers.disturb(stop), asyncio.sleep(random.uniform(*CALM_S) - RECOVERY_S))
+        for number in count():
+            if stop.is_set():
+                return
+            if number % FAULTS_PER_CHANGE == 0:
+                await self._wait_until_safe(KEPT_COORDINATOR)
+                await self.changes.grow()
+            await self._cause(*next(faults), random)
+            if not self.changes.spares:
+                await self._wait_until_safe(KEPT_COORDINATOR)
+                await self.changes.shrink(random)
+            await asyncio.gather(workers.disturb(stop), asyncio.sleep(random.uniform(*CALM_S) - RECOVERY_S))
+
+    def _draw_faults(self, random):
+        names = sorted({*UPGRADE_ORDER, *COORDINATORS})
+        faults = [(self._pause, name) for name in names]
+        faults += [(self._kill, name) for name in names if name not in NEVER_KILLED]
+        for fault, name in cycle(random.sample(faults, len(faults))):
+            if name not in self.changes.spares:
+                yield fault, name
+
+    async def _cause(self, fault, name, random):
+        await self._wait_until_safe(name)
+        await fault(name, random)
+        await asyncio.sleep(RECOVERY_S)
 
     async def take_full_backup(self, timeout_s):
         """The last step of an upgrade. A restarted admin service may forget the request, so each one gets it."""
@@ -81,7 +103,7 @@ class UpgradedCluster:
 
     def metrics_ports(self):
         ports = {"gateway": self.processes.gateway_port, "gateway-2": self.processes.gateway_port + 1}
-        ports |= {name: self.processes.port(name) for name in self.processes.backend_names()}
+        ports |= {name: self.processes.port(name) for name in (*COORDINATORS, *self.processes.backend_names())}
         return {name: port + HTTP_OFFSET for name, port in reversed(ports.items())}  # storage nodes first
 
     def count_replicas(self, node):
@@ -94,7 +116,9 @@ class UpgradedCluster:
 
     def logged_errors(self):
         """Such as a background check that found a difference. Kills and pauses cause only warnings."""
-        return [line for name in UPGRADE_ORDER for line in self.processes.log(name).splitlines() if is_error(line)]
+        logs = sorted((self.processes.folder / "logs").glob("*.log"))
+        errors = Counter(line for log in logs for line in self.processes.log(log.stem).splitlines() if is_error(line))
+        return list((errors - Counter(self.changes.exit_messages)).elements())
 
     async def _start(self, *names):
         if names[0] not in self.earlier:

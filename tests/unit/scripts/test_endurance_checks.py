@@ -3,7 +3,7 @@
 import io
 import os
 import re
-from contextlib import ExitStack, redirect_stdout
+from contextlib import ExitStack, redirect_stdout, suppress
 from dataclasses import replace
 
 import pytest
@@ -11,6 +11,7 @@ from flotta import OutcomeUnknownError
 
 from bench.harness.machine import ProcessSample, sample
 from tests.campaigns.endurance.call_log import LOG, CallLog, logging_to
+from tests.campaigns.endurance.count_ledger import CountLedger
 from tests.campaigns.endurance.freight_workers import is_failure
 from tests.campaigns.endurance.profile_rewrites import KEYS as PROFILE_KEYS
 from tests.campaigns.endurance.profile_rewrites import Profile, check_profiles
@@ -106,6 +107,39 @@ def test_lost_rewrites_and_updates_are_found(row, problem):
     check_profiles(rows, 2, logins, logins)
     with pytest.raises(AssertionError, match=problem):
         check_profiles(rows | {PROFILE_KEYS[7]: row}, 2, logins, logins)
+
+
+def accepted_counts(ledger):
+    """Of the rows with the value 1."""
+    accepted = []
+    for counted in range(5):
+        with suppress(AssertionError):
+            ledger.check("ones", counted, lambda _, value: value == 1)
+            accepted.append(counted)
+    return accepted
+
+
+def test_count_is_exact_except_for_concurrent_writes():
+    ledger = CountLedger()
+    with ledger.writing({"a": 1, "b": 1, "c": 2}):
+        assert accepted_counts(ledger) == [0, 1, 2]
+    ledger.begin_count()
+    assert accepted_counts(ledger) == [2]
+    with ledger.writing({"a": None, "b": 1, "c": 3}):
+        ledger.begin_count()
+    assert accepted_counts(ledger) == [1, 2]
+    ledger.begin_count()
+    assert accepted_counts(ledger) == [1]
+
+
+def test_failed_write_may_be_counted_at_any_later_time():
+    ledger = CountLedger()
+    with pytest.raises(OutcomeUnknownError), ledger.writing({"a": 1}):
+        raise OutcomeUnknownError("late")
+    with ledger.writing({"a": 2}):
+        pass
+    ledger.begin_count()
+    assert accepted_counts(ledger) == [0, 1]
 
 
 def test_errors_of_jobs_are_found_in_the_log_of_workers():
