@@ -128,7 +128,7 @@ async def check_turns(cluster: ProcessCluster, client: AsyncClient, other: Path)
         return (await ticks.schedules())[0].skipped_ms > 0
 
     async def drain(expected: bytes, leader: str) -> None:
-        await run_program(environment, other / ".venv/bin/flotta", "worker", "mixed_turns_client", "--burst")
+        await run_program(environment, other / ".venv/bin/flotta", "worker", "mixed_ranks_client", "--burst")
         order = (await client.get("order")).value.split()
         await client.delete("order")
         if sorted(order, key=lambda name: name[:1]) != expected.split():
@@ -138,7 +138,7 @@ async def check_turns(cluster: ProcessCluster, client: AsyncClient, other: Path)
     await ticks.set_schedules([Schedule("pulse", EVERY_SECOND, "", overlap=False)])
     await until(has_skipped, "a tick is skipped")
     await leave_turns(client)
-    await run_program(environment, other / ".venv/bin/python", "mixed_turns_client.py")
+    await run_program(environment, other / ".venv/bin/python", "mixed_ranks_client.py")
     await drain(b"a2 b1 b2", "this release")
     await leave_turns(client)
     for name in NODES:

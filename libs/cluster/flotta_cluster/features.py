@@ -67,7 +67,7 @@ class Feature(enum.Enum):
     QUERY_LOCKS = 26, "locks on ranges of an index"
     EXTENDED_PUTS = 26, "the steps rewrite and put_unless"
     SCHEDULE_STATES = 26, "schedules without overlap"  # `no_overlap` and `error` in a schedule's row
-    GROUP_TURNS = 26, "groups that take turns"  # an older leader would report such jobs as overdue
+    GROUP_RANKS = 26, "groups that take turns"  # an older leader would report such jobs as overdue
     EXPECTED_ARCHIVES = 27, "a record of archives"  # expect_archive, mark_archive_stopped, end_archives
     MERGED_TERMS = 28, "term logs that survive a merge"
     TABLE_ORIGINS = 28, "origins of restored tables"  # `saved_ms` of restore_tables

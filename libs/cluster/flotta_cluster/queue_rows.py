@@ -7,7 +7,7 @@ A queue's name is the tag of its keys, so all of them are in one shard. Servers 
 | `b/<id>` | the job's body, which servers do not interpret |
 | `r/<id>` | marker: ready |
 | `w/<due>/<id>` | marker: waiting. Clients write due time 0, and a take replaces it by write time plus delay |
-| `w/<turn>/<id>` | marker: ready, but behind later jobs (`queues/turns.py`) |
+| `w/<rank>/<id>` | marker: ready, but behind later jobs (`queues/round_robin.py`) |
 | `d/<id>` | the key of the waiting marker, once a take has set its due time |
 | `h/<consumer>/<id>` | marker: held. The row's version is the fencing token |
 | `x/<id>` | marker: dead |
@@ -53,13 +53,13 @@ LEASE_ENDED: Final = "its consumer's lease ended"  # the error of an abandoned j
 
 JOB_ID_CHARS: Final = 32
 TICK_COUNTER: Final = 0xFFFF  # in the id of a scheduled job, whose time is that of its tick; producers stay below it
-TURNS_END: Final = 1 << 40  # turn numbers are from 1 to below this, which is a time in 2004
+RANKS_END: Final = 1 << 40  # ranks are from 1 to below this, which is a time in 2004
 JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
 CONSUMER: Final = re.compile(r"[0-9A-Za-z_.:@-]{1,100}")
 _GROUP: Final = re.compile(rb"[go]/([0-9a-f]{2})")
 _KEY: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"[^{}]+\}(.*)", re.DOTALL)
-_FIRST_TURN: Final = b"w/%016x/" % 1
-_AFTER_TURNS: Final = b"w/%016x/" % TURNS_END
+_FIRST_RANK: Final = b"w/%016x/" % 1
+_AFTER_RANKS: Final = b"w/%016x/" % RANKS_END
 
 
 class RowKind:
@@ -79,12 +79,12 @@ class RowKind:
     SETTING: Final = b"l/"
     METER: Final = b"m/"
     SCHEDULE: Final = b"s/"
-    TURN: Final = b"w/<turn>/"  # no prefix: these keys are a range among the waiting ones
+    RANKED: Final = b"w/<rank>/"  # no prefix: these keys are a range among the waiting ones
 
 
 def row_kind(key: bytes) -> bytes:
     """The `RowKind` of a key without its queue's prefix. For a row that servers ignore, it equals none of them."""
-    return RowKind.TURN if _FIRST_TURN <= key < _AFTER_TURNS else key[:2]
+    return RowKind.RANKED if _FIRST_RANK <= key < _AFTER_RANKS else key[:2]
 
 
 def key_pattern(*kinds: bytes) -> bytes:

@@ -1,5 +1,5 @@
 import pytest
-from flotta_cluster.queue_rows import TURNS_END, QueueKeys, RowKind
+from flotta_cluster.queue_rows import RANKS_END, QueueKeys, RowKind
 from flotta_cluster.queues.job_states import job_due_ms, job_state
 from flotta_proto.flotta.queues_pb2 import Marker
 
@@ -24,8 +24,8 @@ def test_abandoned_job_has_the_state_after_its_recovery(value, state):
     [
         (KEYS.ready(JOB), marker(delay_ms=5), 0),
         (KEYS.waiting(JOB), marker(delay_ms=5), 105),
-        (KEYS.waiting(JOB, TURNS_END), marker(behind=JOB), TURNS_END),
-        (KEYS.waiting(JOB, TURNS_END - 1), marker(behind=JOB), 0),
+        (KEYS.waiting(JOB, RANKS_END), marker(behind=JOB), RANKS_END),
+        (KEYS.waiting(JOB, RANKS_END - 1), marker(behind=JOB), 0),
         (KEYS.waiting(JOB, 107), marker(delay_ms=5), 107),  # by a clock that was never set
         (KEYS.blocked_job("g", 1, 0, JOB), marker(), 0),
         (KEYS.blocked_job("g", 1, 0, JOB), marker(delay_ms=5), 105),

@@ -4,7 +4,7 @@ import gc
 import tracemalloc
 
 import pytest
-from flotta_cluster.queue_rows import BODY_BYTES_MAX, TAKE_BYTES, TURNS_END, decode_marker
+from flotta_cluster.queue_rows import BODY_BYTES_MAX, RANKS_END, TAKE_BYTES, decode_marker
 from flotta_consensus.api import Rejected, RejectReason, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.queues_pb2 import TakeRequest
@@ -451,12 +451,12 @@ async def test_retry_during_a_backlog_needs_no_second_survey(node):
 
 @pytest.mark.usefixtures("small_plans")
 @pytest.mark.parametrize(
-    "place", [lambda job_id: MAIL.waiting(job_id, TURNS_END), lambda job_id: MAIL.held("gone", job_id)]
+    "place", [lambda job_id: MAIL.waiting(job_id, RANKS_END), lambda job_id: MAIL.held("gone", job_id)]
 )
 async def test_priority_holds_among_more_jobs_than_one_entry_releases(node, place):
     node.commit(*(step for n in range(30) for step in (put(MAIL.body(job(n))), put(place(job(n)), marker()))))
     last = (
-        MAIL.waiting(job(99, 5), TURNS_END + 1)
+        MAIL.waiting(job(99, 5), RANKS_END + 1)
         if place(job(0)).startswith(MAIL.waiting())
         else MAIL.held("lost", job(99, 5))
     )

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Literal
 
 from flotta_cluster.queue_rows import QueueKeys, RowKind, decode_marker
-from flotta_cluster.queues.turns import id_ahead
+from flotta_cluster.queues.round_robin import id_ahead
 
 JobState = Literal["ready", "delayed", "blocked", "running", "dead"]
 
@@ -36,9 +36,9 @@ def job_due_ms(keys: QueueKeys, key: bytes, marker: bytes, written_ms: int) -> i
     """When the delay of a marker's job ends. 0 if it has none, even if the row's time is ahead of the shard's, as it
     may be after a merge."""
     kind = keys.kind_of(key)
-    if kind == RowKind.TURN and id_ahead(keys, key, marker):
+    if kind == RowKind.RANKED and id_ahead(keys, key, marker):
         return 0
-    if kind in (RowKind.WAITING, RowKind.TURN):
+    if kind in (RowKind.WAITING, RowKind.RANKED):
         return keys.due_ms_of(key) or written_ms + _delay_ms(marker)
     if kind == RowKind.BLOCKED and (delay_ms := _delay_ms(marker)):
         return written_ms + delay_ms

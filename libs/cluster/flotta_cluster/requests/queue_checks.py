@@ -21,7 +21,7 @@ from flotta_cluster.queue_rows import (
 )
 from flotta_cluster.queues.limits import SETTING_BYTES_MAX
 
-_UNHELD_MARKERS: Final = (RowKind.READY, RowKind.WAITING, RowKind.TURN, RowKind.DEAD, RowKind.BLOCKED)
+_UNHELD_MARKERS: Final = (RowKind.READY, RowKind.WAITING, RowKind.RANKED, RowKind.DEAD, RowKind.BLOCKED)
 
 
 def check_take(take: TakeRequest) -> None:

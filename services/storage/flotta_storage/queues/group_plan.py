@@ -6,7 +6,7 @@ An owner has an ordinary marker, so consumers, retries and leases know nothing o
 2. The leader sees that change, and notes a check (`group_checks.py`).
 3. The next plan deletes the owner row, and in the same entry promotes the group's first blocked job. A promotion needs
    the owner row to be absent, so it is skipped if the deletion was (`take_moves.py`).
-4. The new owner is queued behind the jobs that are ready already (`next_turn.py`), and is granted like any other.
+4. The new owner is queued behind the jobs that are ready already (`next_rank.py`), and is granted like any other.
 
 Invariants:
 - Only the owner of a group is granted.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from typing import Final
 
-from flotta_cluster.queue_rows import TURNS_END, QueueKeys, job_id_of
+from flotta_cluster.queue_rows import RANKS_END, QueueKeys, job_id_of
 from flotta_cluster.ranges import after_prefix
 from flotta_replica.api import View
 
@@ -55,7 +55,7 @@ class QueueProgress:
         for start, end in (
             (keys.held(), after_prefix(keys.held())),
             (keys.ready(), after_prefix(keys.ready())),
-            (keys.waiting(due_ms=1), keys.waiting(due_ms=TURNS_END)),
+            (keys.waiting(due_ms=1), keys.waiting(due_ms=RANKS_END)),
         ):
             rows = read_rows(view, start, end, SAMPLED_JOBS)
             job_ids += [job_id_of(key) for key, _ in rows]

@@ -135,7 +135,7 @@ class QueueRounds:
         if has_group_check and self.parked:  # otherwise the next take's entry has the moves
             self._wake(self)
         match kind:
-            case RowKind.READY | RowKind.TURN | RowKind.WAITING:
+            case RowKind.READY | RowKind.RANKED | RowKind.WAITING:
                 self._queued_marker_changed(kind, self.keys.prefix + key, row)
             case RowKind.HELD:
                 if self._throttle.held_marker_changed(key, row):
@@ -165,10 +165,10 @@ class QueueRounds:
             reply.call = take.request.call
             self._reply(take, reply)
 
-    def run(self, table: str, term: int, *, gives_turns: bool) -> float:
+    def run(self, table: str, term: int, *, gives_ranks: bool) -> float:
         """Run a round as leader of `term`. Returns the milliseconds until the next is due, unless rows change.
 
-        `gives_turns`: the releases of all replicas can queue the next job of a group last (`next_turn.py`)."""
+        `gives_ranks`: the releases of all replicas can queue the next job of a group last (`next_rank.py`)."""
         shards = self._shards
         now_ms = self._shards.groups.now_ms()
         while self._arrived:  # a take stays listed while its rows are read, which may fail
@@ -188,7 +188,7 @@ class QueueRounds:
         stamp_ms = queue_time_ms(shards, self.replica)
         has_proposed = False
         if self._needs_plan or self._alarms.groups.has_work or self._next_alarm_in_ms(stamp_ms, now_ms) <= 0:
-            has_proposed = self._plan(stamp_ms, term, gives_turns)
+            has_proposed = self._plan(stamp_ms, term, gives_ranks)
         if now_ms >= self._first_wait_end_ms:
             self._end_waits(now_ms, is_settled=not has_proposed and not self._awaits_enqueue(stamp_ms))
         if has_proposed:
@@ -218,8 +218,8 @@ class QueueRounds:
         alarms = self._alarms
         if kind == RowKind.READY:
             alarms.ready.row_changed(data_key(key), row)
-        elif kind == RowKind.TURN:
-            alarms.turns.row_changed(data_key(key), row)
+        elif kind == RowKind.RANKED:
+            alarms.ranked.row_changed(data_key(key), row)
         elif row is not None:
             alarms.waiting_ms = 0
         if alarms.backlog is not None and kind != RowKind.READY:
@@ -274,12 +274,12 @@ class QueueRounds:
         else:
             self.need_barrier.append(take)
 
-    def _plan(self, stamp_ms: int, term: int, gives_turns: bool) -> bool:
+    def _plan(self, stamp_ms: int, term: int, gives_ranks: bool) -> bool:
         """Propose an entry, if there is anything to move."""
         shards = self._shards
         replica = self.replica
         view = replica.machine.view()
-        plan = TakePlan(view, replica.ledger(), self.keys, self._alarms, stamp_ms, gives_turns=gives_turns)
+        plan = TakePlan(view, replica.ledger(), self.keys, self._alarms, stamp_ms, gives_ranks=gives_ranks)
         if not plan.is_behind:
             self._behind_since_ms = None
         elif self._behind_since_ms is None:

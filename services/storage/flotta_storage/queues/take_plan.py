@@ -22,15 +22,15 @@ from flotta_cluster.queue_rows import (
     BODY_BYTES_MAX,
     JOB_ID_CHARS,
     LEASE_ENDED,
+    RANKS_END,
     TAKE_BYTES,
     TAKE_JOBS_MAX,
-    TURNS_END,
     QueueKeys,
     decode_marker,
     job_id_of,
     new_job_id,
 )
-from flotta_cluster.queues.turns import take_position
+from flotta_cluster.queues.round_robin import take_position
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.queues_pb2 import Marker, TakeResponse
 from flotta_proto.flotta.take_entry_pb2 import MarkerMove, TakeEntry
@@ -43,7 +43,7 @@ from flotta_storage.core.rows import HEADER_BYTES, header_of, value_of
 from flotta_storage.queues.delay_backlog import DelayBacklog
 from flotta_storage.queues.group_checks import GroupChecks
 from flotta_storage.queues.group_plan import GroupPlan
-from flotta_storage.queues.next_turn import next_turn
+from flotta_storage.queues.next_rank import next_rank
 from flotta_storage.queues.ready_markers import ReadyMarkers
 from flotta_storage.queues.take_command import move_footprint
 from flotta_storage.queues.take_moves import WRITTEN_BY_ENTRY, SeenRow, move_job, recover_job
@@ -62,7 +62,7 @@ class QueueAlarms:
     backlog: DelayBacklog | None = None  # while there are more newly delayed jobs than one plan moves
     groups: GroupChecks = field(default_factory=GroupChecks)
     ready: ReadyMarkers = field(default_factory=ReadyMarkers)
-    turns: ReadyMarkers = field(default_factory=ReadyMarkers)
+    ranked: ReadyMarkers = field(default_factory=ReadyMarkers)
 
 
 class _ReadyJob(NamedTuple):
@@ -100,7 +100,7 @@ class TakePlan:
     group time has reached the due times of its jobs."""
 
     def __init__(
-        self, view: View, ledger: Ledger, keys: QueueKeys, alarms: QueueAlarms, now_ms: int, *, gives_turns: bool = True
+        self, view: View, ledger: Ledger, keys: QueueKeys, alarms: QueueAlarms, now_ms: int, *, gives_ranks: bool = True
     ) -> None:
         self._view = view
         self._ledger = ledger
@@ -108,9 +108,9 @@ class TakePlan:
         self._alarms = alarms
         self._now_ms = now_ms
         self._released: list[SeenRow] = []  # ready markers that the upkeep writes
-        self._new_turns: list[SeenRow] = []  # the same for jobs that wait for their turn
-        self._reads_turns = now_ms >= TURNS_END  # with a clock that was never set, their range has real due times
-        self._gives_turns = gives_turns and self._reads_turns
+        self._new_ranks: list[SeenRow] = []  # the same for jobs that have a rank
+        self._reads_ranks = now_ms >= RANKS_END  # with a clock that was never set, their range has real due times
+        self._gives_ranks = gives_ranks and self._reads_ranks
         self._skipped = 0
         self._jobs = 0
         self._body_bytes = 0
@@ -209,7 +209,7 @@ class TakePlan:
         keys = self._keys
         moves_before = len(self.entry.upkeep)
         self._alarms.waiting_ms = math.inf
-        first_timed = keys.waiting(due_ms=TURNS_END if self._reads_turns else 1)
+        first_timed = keys.waiting(due_ms=RANKS_END if self._reads_ranks else 1)
         has_moved = self._move_waiting(self._scan(first_timed, after_prefix(keys.waiting())))
         self.is_behind |= has_moved and self._is_scan_cut
         has_moved = self._move_waiting(self._scan(keys.waiting(), keys.waiting(due_ms=1)))
@@ -265,33 +265,33 @@ class TakePlan:
         successors = list[SeenRow]()
         for move in groups.moves:
             if move.target.startswith(self._keys.ready()):
-                needs_turn = self._gives_turns and move.job_id.decode() in groups.successors
-                rows = successors if needs_turn else self._released
+                needs_rank = self._gives_ranks and move.job_id.decode() in groups.successors
+                rows = successors if needs_rank else self._released
                 rows.append(SeenRow(move.target, WRITTEN_BY_ENTRY, move.marker))
         if successors:
-            self._give_turns(successors)
+            self._give_ranks(successors)
         for row in groups.malformed:
             self._bury_malformed(row, job_id_of(row.key))
         return groups
 
-    def _give_turns(self, successors: list[SeenRow]) -> None:
+    def _give_ranks(self, successors: list[SeenRow]) -> None:
         """Move jobs that have just been promoted behind those that are ready."""
         alarms = self._alarms
         released = [row.key for row in self._released]
-        turn = next_turn(self._view, self._keys, alarms.ready, alarms.turns, released, self._now_ms)
+        rank = next_rank(self._view, self._keys, alarms.ready, alarms.ranked, released, self._now_ms)
         for row in sorted(successors):
             job_id = job_id_of(row.key)
-            if job_id > turn.last_id:
+            if job_id > rank.last_id:
                 self._released.append(row)
                 continue
             marker = Marker.FromString(row.value)
-            marker.behind = turn.behind
-            target = self._keys.waiting(job_id, turn.number)
+            marker.behind = rank.behind
+            target = self._keys.waiting(job_id, rank.number)
             self._move(job_id, row, target, marker)
-            self._new_turns.append(SeenRow(target, WRITTEN_BY_ENTRY, marker.SerializeToString()))
+            self._new_ranks.append(SeenRow(target, WRITTEN_BY_ENTRY, marker.SerializeToString()))
 
     def _may_run(self, job_id: str, row: SeenRow, marker: Marker) -> bool:
-        """Sets the marker's group. An older client's redrive makes a job ready out of turn, so it is blocked again."""
+        """Sets the marker's group. An older client's redrive makes a job ready too early, so it is blocked again."""
         membership = None if self._groups is None else self._groups.membership(job_id)
         if membership is None:
             return True
@@ -308,10 +308,10 @@ class TakePlan:
         alarms = self._alarms
         stored = self._live_rows(alarms.ready.scan(self._view, keys.ready(), after_prefix(keys.ready())))
         by_id = merge(sorted(self._released), stored) if self._released else stored
-        if not self._reads_turns or (alarms.turns.is_known_empty and not self._new_turns):
+        if not self._reads_ranks or (alarms.ranked.is_known_empty and not self._new_ranks):
             return by_id
-        turns = self._live_rows(alarms.turns.scan(self._view, keys.waiting(due_ms=1), keys.waiting(due_ms=TURNS_END)))
-        return merge(by_id, chain(turns, self._new_turns), key=self._position)
+        ranked = self._live_rows(alarms.ranked.scan(self._view, keys.waiting(due_ms=1), keys.waiting(due_ms=RANKS_END)))
+        return merge(by_id, chain(ranked, self._new_ranks), key=self._position)
 
     def _position(self, row: SeenRow) -> bytes:
         return take_position(self._keys, row.key, row.value)

@@ -292,9 +292,9 @@ class Takes:
             return None
         if queue.is_proposing:
             return math.inf
-        gives_turns = shard.gate.knows(Feature.GROUP_TURNS)
+        gives_ranks = shard.gate.knows(Feature.GROUP_RANKS)
         try:
-            return queue.run(shard.state.table, shard.gate.role.term, gives_turns=gives_turns)
+            return queue.run(shard.state.table, shard.gate.role.term, gives_ranks=gives_ranks)
         except StateCorrupt:
             queue.refuse(replies.unreadable(probe, replica))
             return None

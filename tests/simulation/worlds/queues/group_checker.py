@@ -114,9 +114,9 @@ class GroupChecker(QueueChecker):
         if (old.place, new.place) == (READY, BLOCKED):
             self._count("redriven_jobs_blocked_again")
         if new.place == HELD and self.records[new.body].group:
-            self._check_turn(new.body)
+            self._check_rank(new.body)
 
-    def _check_turn(self, body: bytes) -> None:
+    def _check_rank(self, body: bytes) -> None:
         stored = {job.body for job in self.state.jobs.values()}
         for other in self._members(self.records[body]):
             if other == body or other not in stored:

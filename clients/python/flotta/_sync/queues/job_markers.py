@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from flotta_cluster.queue_rows import QueueKeys, RowKind, job_id_of
 from flotta_cluster.queues.job_states import job_due_ms, job_state
-from flotta_cluster.queues.turns import successor_position, take_position
+from flotta_cluster.queues.round_robin import successor_position, take_position
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
 

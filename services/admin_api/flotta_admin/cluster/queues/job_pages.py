@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from flotta.models import JobState
-from flotta_cluster.queues.turns import successor_position, take_position
+from flotta_cluster.queues.round_robin import successor_position, take_position
 from flotta_cluster.ranges import after_prefix
 
 from flotta_admin.cluster.queues.markers import PAGE_ROWS, MarkedJob, MarkerPage, MarkerRange, OpenQueue, with_prefix

@@ -18,7 +18,7 @@ def note(job):
 
 
 def inspect():
-    """Both groups have a job that waits for its turn, and the schedule has skipped a tick."""
+    """Both groups have a job with a rank, and the schedule has skipped a tick."""
     jobs = queue.peek()
     assert [queue.get(job.id).state for job in jobs] == ["ready", "ready"], jobs
     assert queue.cancel(next(job.id for job in jobs if job.value == "a1"))

@@ -1,4 +1,4 @@
-"""Groups take turns with each other and with plain jobs."""
+"""Groups and plain jobs are served round-robin."""
 
 import pytest
 from flotta_cluster.queue_rows import new_job_id
@@ -90,7 +90,7 @@ def test_group_does_not_wait_for_a_job_from_a_fast_clock(site):
     assert run_jobs(site, 4) == "a0 plain a1 next-year"
 
 
-def test_job_that_waits_for_its_turn_is_ready_and_can_be_removed(site):
+def test_job_with_a_rank_is_ready_and_can_be_removed(site):
     _, waiting_id, _ = put_backlog(site, "a", 3)
     put_backlog(site, "b", 2)
     site.run(site.mail.put("plain"))
