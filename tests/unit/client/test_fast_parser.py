@@ -45,6 +45,7 @@ def test_key_commands_import_only_what_they_need(words: tuple[str, ...], tmp_pat
     ours = {name for name in imported if name.startswith("flotta.")}
     assert not ours & {
         "flotta._async.leaders",
+        "flotta._core.isolation",
         "flotta._sync",
         "flotta.command_line.admin_api",
         "flotta.command_line.overview",
