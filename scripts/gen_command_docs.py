@@ -39,7 +39,10 @@ def page() -> str:
     parts += [_table("option", [*map(option_entry, options(root))]), "## Common options\n", _table("option", shared)]
     for name, command in root.commands.items():
         if hasattr(command, "commands"):
-            parts += [f"## flotta {name}\n", *_prose(command)]
+            if command.invoke_without_command:
+                parts += _section(name, command, shared)
+            else:
+                parts += [f"## flotta {name}\n", *_prose(command)]
             for inner, verb in _verbs(command, f"{name} "):
                 parts += _section(inner, verb, shared)
         else:
@@ -56,12 +59,13 @@ def _index(root: Any) -> str:
 
 
 def _verbs(group: Any, before: str) -> Iterator[tuple[str, Any]]:
-    """Every command without subcommands, in the order of the help."""
+    """Every command that can run, in the order of the help."""
     for name, found in group.commands.items():
-        if hasattr(found, "commands"):
-            yield from _verbs(found, f"{before}{name} ")
-        else:
+        is_group = hasattr(found, "commands")
+        if not is_group or found.invoke_without_command:
             yield f"{before}{name}", found
+        if is_group:
+            yield from _verbs(found, f"{before}{name} ")
 
 
 def _section(name: str, verb: Any, shared: Sequence[Entry]) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 A killed process stays dead until `start`, which starts only missing processes. Data and pid files are under `data/`,
 logs under `logs/`. A pid file contains the pid and the start time of the process, so a pid that another program has now
-is never signalled. Uses only the standard library, because it runs before anything is installed.
+is never signalled. Only `start` imports Flotta, because other commands may run before anything is installed.
 
     python scripts/local_cluster.py start|stop|status|bootstrap|smoke|console|wipe|logs
     python scripts/local_cluster.py start gateway node-2      only these; `stop` accepts names, too
@@ -315,17 +315,11 @@ def with_regatta(layout: Layout, gateway: Member) -> Member:
 
 def spawn(layout: Layout, member: Member, variables: dict[str, str]) -> int:
     """Returns the position in the log where the output of this process begins."""
+    from flotta_runtime.launch.processes import start_service
+
     with open_log(layout.logs / f"{member.name}.log") as log:
         begins = log.seek(0, os.SEEK_END)
-        process = subprocess.Popen(
-            [sys.executable, "-m", member.module, *member.arguments],
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            cwd=ROOT,
-            env=variables,
-            start_new_session=True,
-        )
+        process = start_service(member.module, member.arguments, variables, log=log, cwd=ROOT)
     born = start_time(process.pid)
     write_durably(pid_file(layout, member), f"{process.pid} {born}\n")
     return begins

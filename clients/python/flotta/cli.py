@@ -34,10 +34,10 @@ def build() -> typer.Typer:
 
 def main() -> None:
     """Run the command line. Ends with SystemExit."""
-    if sys.argv[1:2] == ["worker"] and os.getpid() == 1:
+    if sys.argv[1:2] in (["worker"], ["server"]) and os.getpid() == 1:
         import signal
 
-        # Process 1 gets only the signals that it handles, and the worker sets its handler after many imports.
+        # Process 1 gets only the signals that it handles, and these commands set their handlers after many imports.
         signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     os.environ.setdefault(RESOLVER_VARIABLE, RESOLVER)
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # the command itself explains failed handshakes

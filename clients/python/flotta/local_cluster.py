@@ -1,4 +1,4 @@
-"""Finds the cluster that `flotta dev` runs in a data directory, by the file `endpoints.json`.
+"""Finds the cluster that `flotta dev` or `flotta server` runs in a data directory, by the file `endpoints.json`.
 
 The process holds a lock on that file while it runs. If the file is not locked, the cluster is stopped, and another one
 may use its ports by now. Clusters of earlier releases, and those of `make up`, lock only the directories of their
@@ -15,6 +15,7 @@ uses the same ports.
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -27,6 +28,9 @@ from flotta.errors import InvalidArgumentError
 
 DATA_VARIABLE = "FLOTTA_DATA"
 DATA_DIR_DEFAULT = "flotta-data"
+SERVER_DATA_DIR = Path("/var/lib/flotta")
+SERVER_KEYRING = "keyring"  # only in the file of `flotta server`: the version of the secrets that its services use
+SERVER_FILE = "flotta-machine"  # only in the directory of `flotta server`
 ENDPOINT_FILE = "endpoints.json"
 HELD = "held"  # in the file if its cluster locks it
 MEMBER_LOCKS = "*/lock"  # each locked by the coordinator or storage node that uses the directory
@@ -56,7 +60,8 @@ def look(directory: Path) -> Found:
     try:
         with path.open(encoding="utf-8") as file:
             text = file.read()
-            is_free = _can_lock(file, "LOCK_SH")
+            # A running server unlocks the file that it has just replaced.
+            is_free = _can_lock(file, "LOCK_SH") and os.fstat(file.fileno()).st_nlink > 0
     except (FileNotFoundError, NotADirectoryError):
         return Found({}, "no cluster has started there" if directory.is_dir() else "there is no such folder")
     except OSError as error:
@@ -88,9 +93,10 @@ def _are_members_stopped(directory: Path) -> bool:
 def no_cluster(directory: Path, missing: str, name: str) -> str:
     """The error for an address that FLOTTA_DATA should have given. `name`: the option or variable that can give it
     instead."""
+    command = "server" if (directory / SERVER_FILE).exists() else "dev"
     return (
-        f"{DATA_VARIABLE} names {directory}, but {missing}: start it with `flotta dev --data {directory}`, correct "
-        f"{DATA_VARIABLE}, or specify {name}"
+        f"{DATA_VARIABLE} names {directory}, but {missing}: start it with `flotta {command} --data {directory}`, "
+        f"correct {DATA_VARIABLE}, or specify {name}"
     )
 
 

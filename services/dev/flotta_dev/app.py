@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
-from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, publish
+from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, SERVER_FILE, publish
 from flotta_admin.service import start as start_admin
 from flotta_admin.settings import AdminSettings
 from flotta_cluster.text_format import count
@@ -32,6 +32,8 @@ from flotta_runtime import system
 from flotta_runtime.config.addresses import join_address
 from flotta_runtime.config.settings import TlsSettings
 from flotta_runtime.errors import StartupError
+from flotta_runtime.launch import ports
+from flotta_runtime.launch.bootstrap import bootstrap, wait_until_reached
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.run import RunningService
 from flotta_runtime.rpc.server import channel
@@ -41,8 +43,6 @@ from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings
 from pydantic import SecretStr
 
-from flotta_dev import ports
-from flotta_dev.bootstrap import bootstrap, wait_until_reached
 from flotta_dev.secrets_file import API_KEY_FILE, TOKEN_FILE, read_or_make
 from flotta_dev.settings import DevSettings
 
@@ -83,6 +83,8 @@ class DevCluster:
         """Returns when every shard of `default` has a leader. Raises StartupError if that fails."""
         directory = self._settings.data_dir
         try:
+            if (directory / SERVER_FILE).exists():
+                raise StartupError(f"{directory} belongs to `flotta server`: choose another directory with --data")
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             _keep_out_of_git(directory)
         except OSError as error:
@@ -171,8 +173,8 @@ class DevCluster:
             )
         )
         self._running.append(coordinator)
-        await to_thread(ports.require_free, str(settings.host), settings.gateway_port, "--gateway-port")
-        await to_thread(ports.require_free, str(settings.host), settings.admin_port, "--admin-port")
+        for port, flag in ((settings.gateway_port, "--gateway-port"), (settings.admin_port, "--admin-port")):
+            await to_thread(ports.require_free, str(settings.host), port, f"{flag} PORT (0 picks a free one)")
         # A new storage node waits for the coordinators without a timeout, so make sure that they answer.
         link = channel(self.coordinator_address, token.get_secret_value(), tls=settings.tls())
         stack.push_async_callback(link.close)

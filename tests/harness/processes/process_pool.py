@@ -107,7 +107,8 @@ def _script() -> ModuleType:
     assert spec is not None and spec.loader is not None
     script = sys.modules[SCRIPT.stem] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(script)
-    vars(script)["subprocess"] = SimpleNamespace(Popen=ForkedProcess, run=subprocess.run, DEVNULL=subprocess.DEVNULL)
+    launcher = importlib.import_module("flotta_runtime.launch.processes")
+    vars(launcher)["subprocess"] = SimpleNamespace(Popen=ForkedProcess, DEVNULL=subprocess.DEVNULL)
     return script
 
 

@@ -106,6 +106,8 @@ OFFLINE = ("check",)  # commands whose row in `COMMANDS` uses no address
 
 NOT_RUN = {
     "dev": "data host gateway_port admin_port regatta_port shards",
+    "server": "join data host port archive shards tls_cert tls_key tls_ca",
+    "server rotate": "step secrets data",
     "worker": "modules processes queues recycle_after stop_timeout health_address",
     "watch-map": "count coordinators",
     "Transaction.commit": "write",
@@ -303,6 +305,8 @@ COMMANDS = f"""
     0 | coordinator list
     ? | coordinator change add=other=127.0.0.1:1 remove=missing
     ? | coordinator cancel
+    ? | server list
+    ? | server retire name=missing
     ? | rebalance
     ? | may-restart name=node-1
     3 | recover shards=shard-0 node=node-1 --dry-run

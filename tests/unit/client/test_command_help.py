@@ -42,7 +42,8 @@ def help_of(path: str, columns: int = 80, application: typer.Typer | None = None
 @pytest.mark.parametrize("is_dev_installed", [True, False])
 def test_the_overview_fits_one_screen(monkeypatch: pytest.MonkeyPatch, is_dev_installed: bool) -> None:
     if not is_dev_installed:
-        monkeypatch.setattr(app, "entry_points", lambda group: [EntryPoint("dev", "no_such_package:dev", group)])
+        missing = [EntryPoint(name, "no_such_package:command", app.COMMAND_GROUP) for name in ("dev", "server")]
+        monkeypatch.setattr(app, "entry_points", lambda group: missing)
     lines = help_of("", application=app.build()).splitlines()
     assert len(lines) <= ROWS_MAX
     assert max(map(len, lines)) < 80
@@ -83,7 +84,7 @@ def parse(words: list[str]) -> str:
     command, context, names = ROOT, None, ["flotta"]
     while True:
         context = command.make_context(names[-1], list(words), parent=context)
-        if not hasattr(command, "commands"):
+        if not hasattr(command, "commands") or (command.invoke_without_command and words[0] not in command.commands):
             return " ".join(names[1:])
         name = next((word for word in words if word in command.commands), "list")
         words = words[words.index(name) + 1 :] if name in words else words

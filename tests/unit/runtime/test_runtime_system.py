@@ -10,8 +10,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-from flotta_dev import ports
 from flotta_runtime import system
+from flotta_runtime.launch import ports
 
 from scripts import local_cluster
 

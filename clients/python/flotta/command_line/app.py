@@ -124,8 +124,8 @@ def _root(
     """Flotta is a sharded, strongly consistent key/value store.
 
     A command uses the first address it finds in: its own flags; the environment (FLOTTA_URL, FLOTTA_GATEWAY,
-    FLOTTA_COORDINATORS, FLOTTA_ADMIN); the configuration file; the data directory of a running `flotta dev`. Otherwise
-    it uses localhost, unless FLOTTA_DATA is set.
+    FLOTTA_COORDINATORS, FLOTTA_ADMIN); the configuration file; the data directory of a running `flotta dev` or
+    `flotta server`. Otherwise it uses localhost, unless FLOTTA_DATA is set.
 
     Global options go before the command.
 
@@ -160,7 +160,7 @@ def build(only: str = "") -> typer.Typer:
     for section, commands in SECTIONS.items():
         for verb, place in commands.items():
             if only in ("", verb):
-                _add(app, verb, place, section)
+                _add(app, verb, _load(place), section)
     if only:
         return app
     for entry in sorted(entry_points(group=COMMAND_GROUP), key=lambda one: one.name):
@@ -170,21 +170,22 @@ def build(only: str = "") -> typer.Typer:
         except ImportError as error:
             command = _unusable(entry, error)
             parsing = {"ignore_unknown_options": True, "allow_extra_args": True}
-        app.command(entry.name, cls=CommandWithHelp, context_settings=parsing, rich_help_panel=ENTRY_POINT_SECTION)(
-            command
-        )
+        _add(app, entry.name, command, ENTRY_POINT_SECTION, parsing)
     return app
 
 
-def _add(app: typer.Typer, verb: str, place: str, section: str) -> None:
+def _load(place: str) -> Any:
     module, _, name = place.partition(".")
-    command = getattr(import_module(f"flotta.command_line.commands.{module}"), name)
+    return getattr(import_module(f"flotta.command_line.commands.{module}"), name)
+
+
+def _add(app: typer.Typer, verb: str, command: Any, section: str, parsing: dict[str, bool] | None = None) -> None:
     if isinstance(command, typer.Typer):
         for subcommand in command.registered_commands:
             subcommand.cls = CommandWithHelp
         app.add_typer(command, name=verb, rich_help_panel=section)
     else:
-        app.command(verb, cls=CommandWithHelp, rich_help_panel=section)(command)
+        app.command(verb, cls=CommandWithHelp, context_settings=parsing, rich_help_panel=section)(command)
 
 
 class _Root(GroupWithHelp):

@@ -1,12 +1,12 @@
 """Finds the addresses of a cluster for the command line.
 
 In order of precedence: the flag; the environment (FLOTTA_GATEWAY, FLOTTA_COORDINATORS, FLOTTA_ADMIN); the
-configuration file; the file of a running `flotta dev` in its data directory (FLOTTA_DATA, or ./flotta-data); the
-default ports of a local cluster, unless FLOTTA_DATA is set.
+configuration file; the file of a running `flotta dev` or `flotta server` in its data directory (FLOTTA_DATA, or
+./flotta-data, or /var/lib/flotta); the default ports of a local cluster, unless FLOTTA_DATA is set.
 
 The key of the admin service is found in the same order. The key in a local cluster's data directory is used only if the
 address of the service comes from there, or is the default. The token of a credential comes from FLOTTA_TOKEN,
-FLOTTA_TOKEN_FILE or the configuration file.
+FLOTTA_TOKEN_FILE or the configuration file. That of `flotta server` is sent only to the addresses in its directory.
 """
 
 from __future__ import annotations
@@ -30,9 +30,21 @@ from flotta._core.arguments import secret
 from flotta.command_line import config as files
 from flotta.command_line.config import Config, EndpointError, expand_home
 from flotta.errors import InvalidArgumentError
-from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, LocalClusterError, data_dir, look, no_cluster
+from flotta.local_cluster import (
+    DATA_VARIABLE,
+    ENDPOINT_FILE,
+    SERVER_DATA_DIR,
+    SERVER_KEYRING,
+    Found,
+    LocalClusterError,
+    data_dir,
+    look,
+    no_cluster,
+)
 
 ADMIN_KEY_FILE = "admin-api-key"
+OPERATOR_TOKEN_FILE = "operator-token"
+ADDRESS_KINDS = ("gateway", "coordinators", "admin")
 LOCAL_DATA_DIR = "data"  # data of a cluster that `make up` started
 GATEWAY_DEFAULT = ("localhost:7000",)
 COORDINATORS_DEFAULT = ("localhost:9001", "localhost:9002", "localhost:9003")
@@ -121,11 +133,15 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         local = look(directory)
     except LocalClusterError as error:
         raise EndpointError(str(error)) from error
-    path = directory / ENDPOINT_FILE
     is_named = bool(environ.get(DATA_VARIABLE))
-    written = {} if local.missing else local.addresses  # a stopped cluster's ports may belong to another cluster now
-
     url = urls.Url() if flags.gateway else _url_in(environ)
+    # The local server's TLS and secrets must not be applied to an address that may be another cluster's.
+    is_configured = is_named or url.hosts or _has_address(flags, environ, config)
+    if local.missing and not is_configured and (server := _local_server()):
+        directory = SERVER_DATA_DIR
+        local = server
+    path = directory / ENDPOINT_FILE
+    written = {} if local.missing else local.addresses  # a stopped cluster's ports may belong to another cluster now
 
     blanks: list[str] = []
 
@@ -156,11 +172,21 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     coordinators, coordinators_from = first("coordinators", flags.coordinators, ",".join(COORDINATORS_DEFAULT))
     admin, admin_from = first("admin", flags.admin, ADMIN_DEFAULT)
     tls = _expand_tls_paths(flags.tls) if flags.tls else url.tls or _configured_tls(config)
-    if not tls and "tls_ca" in written and gateway_from == str(path):
+    is_server = SERVER_KEYRING in written
+    if not tls and "tls_ca" in written and (is_server or gateway_from == str(path)):
         tls = TlsFiles(ca_file=Path(written["tls_ca"]))
-    if not is_named:
+    if not is_named and directory != SERVER_DATA_DIR:
         _require_local(path, written, {"gateway": gateway_from, "coordinators": coordinators_from, "admin": admin_from})
     local_dir = {str(path): path.parent, FROM_DEFAULT: Path(LOCAL_DATA_DIR)}.get(admin_from)
+
+    def find_token() -> str:
+        if url.token is not None:
+            return url.token
+        token = _secret(environ, config, "token", ("FLOTTA_TOKEN",))
+        if not token and is_server and gateway_from == admin_from == str(path):
+            return _read_key(directory / OPERATOR_TOKEN_FILE, "the local server's token")
+        return token
+
     return Endpoints(
         parse_addresses(gateway, gateway_from, GATEWAY_PORT) if gateway else (),
         parse_addresses(coordinators, coordinators_from, COORDINATOR_PORT) if coordinators else (),
@@ -170,10 +196,25 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         parse_url(admin, admin_from) if admin else "",
         admin_from,
         # Cached, because a file may be a pipe that can be read only once.
-        cache(lambda: _secret(environ, config, "token", ("FLOTTA_TOKEN",)) if url.token is None else url.token),
+        cache(find_token),
         tuple(blanks),
         cache(lambda: _admin_key(flags, environ, config, local_dir)),
     )
+
+
+def _has_address(flags: Flags, environ: Mapping[str, str], config: Config) -> bool:
+    return any(
+        getattr(flags, name) or environ.get(f"FLOTTA_{name.upper()}") or config.get(name) for name in ADDRESS_KINDS
+    )
+
+
+def _local_server() -> Found | None:
+    """The `flotta server` that runs in its default directory, if this user may read that."""
+    try:
+        server = look(SERVER_DATA_DIR)
+    except LocalClusterError:
+        return None
+    return server if SERVER_KEYRING in server.addresses and not server.missing else None
 
 
 def _is_blank(source: str, name: str, flags: Flags, environ: Mapping[str, str]) -> bool:

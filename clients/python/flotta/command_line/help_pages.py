@@ -47,7 +47,9 @@ def description(command: Any) -> Description:
 
 
 def usage(path: str, command: Any) -> str:
-    rest = ["COMMAND [ARGS]..."] if isinstance(command, TyperGroup) else [name for name, _ in arguments(command)]
+    rest = [name for name, _ in arguments(command)]
+    if isinstance(command, TyperGroup):
+        rest = ["[COMMAND [ARGS]...]" if command.invoke_without_command else "COMMAND [ARGS]..."]
     return " ".join([path, "[OPTIONS]", *rest])
 
 
@@ -79,9 +81,8 @@ def page(ctx: Any, *, brief: bool = False) -> str:
     path = ctx.command_path
     width = max(WIDTH_MIN, min(shutil.get_terminal_size().columns, WIDTH_MAX)) - 1
     about = description(command)
-    summary = [] if brief else _wrap(about.summary, width)
-    head = [*summary, *_wrap(f"Usage: {usage(path, command)}", width, hanging="    ")]
-    blocks = [head]
+    head = [*_wrap(about.summary, width), *_wrap(f"Usage: {usage(path, command)}", width, hanging="    ")]
+    blocks = [] if brief else [head]
     if not brief:
         blocks += [_wrap(text, width) for text in about.paragraphs]
     if isinstance(command, TyperGroup):
@@ -92,9 +93,10 @@ def page(ctx: Any, *, brief: bool = False) -> str:
                 blocks.append([_heading(title), *_listed(entries, width, max(len(name) for name, _ in entries))])
         if about.examples:
             blocks.append([_heading("Examples"), *(f"  {line}" for line in about.examples)])
-    if isinstance(command, TyperGroup):
-        purpose = f", or `{path} --help-all` for global options" if brief else " for details and examples"
-        blocks.append(_wrap(f"Run `{path} COMMAND --help`{purpose}.", width))
+    if brief:
+        blocks.append(_wrap(f"Usage: {path} COMMAND [--help]. Run `{path} --help-all` for global options.", width))
+    elif isinstance(command, TyperGroup):
+        blocks.append(_wrap(f"Run `{path} COMMAND --help` for details and examples.", width))
     separator = "\n" if brief else "\n\n"  # the list of all commands must fit one screen
     return separator.join("\n".join(block) for block in blocks)
 
@@ -150,7 +152,7 @@ class GroupWithHelp(TyperGroup):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Without a subcommand, print the help to standard output, where a pager can read it."""
-        if not args and not ctx.resilient_parsing:
+        if not args and not self.invoke_without_command and not ctx.resilient_parsing:
             typer.echo(ctx.get_help())
             raise typer.Exit(Exit.USAGE)
         parsed: list[str] = super().parse_args(ctx, args)

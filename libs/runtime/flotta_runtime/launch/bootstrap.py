@@ -15,6 +15,7 @@ from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
+
 from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.server import Channel
 
@@ -42,7 +43,7 @@ async def wait_until_reached(channel: Channel, timeout_ms: int) -> None:
 
 
 async def bootstrap(
-    channel: Channel, node_id: str, address: str, zone: str, shards: int, timeout_ms: int
+    channel: Channel, node_id: str, address: str, zone: str, shards: int, timeout_ms: int, replicas: int = 1
 ) -> pb.ClusterState:
     """Returns the default table's shard map once every shard in it has a leader. Raises StartupError with the last
     reason when the time is up, and at once if the coordinator refuses the request as invalid or unauthenticated."""
@@ -56,7 +57,7 @@ async def bootstrap(
             raise _NotYetError(f"the coordinator did not register {node_id}: {answer.message}")
 
     async def create() -> None:
-        request = pb.InitShardsRequest(num_shards=shards, replication_factor=1)
+        request = pb.InitShardsRequest(num_shards=shards, replication_factor=replicas)
         answer = await stub.InitShards(request, metadata=channel.metadata, timeout=CALL_TIMEOUT_S)
         if not answer.success:
             raise _NotYetError(f"the coordinator did not create shards: {answer.message}")

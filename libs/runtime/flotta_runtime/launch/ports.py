@@ -1,4 +1,4 @@
-"""Checks the ports of `flotta dev`, and names the program that has taken one."""
+"""Checks that ports are free, and names the program that has taken one."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ def is_taken(host: str, port: int) -> bool:
     return False
 
 
-def require_free(host: str, port: int, flag: str) -> None:
+def require_free(host: str, port: int, flag_usage: str) -> None:
     if is_taken(host, port):
         raise StartupError(
             f"cannot listen on {join_address(host, port)}: the port is in use by {describe_listener(port)}. "
-            f"Stop that program, or choose another port with {flag} PORT (0 picks a free one)"
+            f"Stop that program, or choose another port with {flag_usage}"
         )
 
 

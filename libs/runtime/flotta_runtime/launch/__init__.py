@@ -1,0 +1,1 @@
+"""What `flotta server`, `flotta dev` and `make up` share to start the services of a machine."""

@@ -1,0 +1,1 @@
+"""`flotta server`: runs the four services of one machine of a production cluster."""

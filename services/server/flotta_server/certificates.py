@@ -1,0 +1,129 @@
+"""Creates a cluster's CA, issues the certificates of its machines, and checks those that an operator supplies."""
+
+from __future__ import annotations
+
+import ipaddress
+import ssl
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from flotta_runtime.errors import StartupError
+from flotta_runtime.tls.ssl_contexts import client_ssl_context
+
+from flotta_server.records import CertificateAuthority, CertificateFiles
+
+# A machine whose clock is ahead must not issue a certificate that its peers reject as not yet valid.
+VALID_FROM: Final = datetime(2020, 1, 1, tzinfo=UTC)
+CA_LIFETIME: Final = timedelta(days=20 * 365)
+LIFETIME: Final = timedelta(days=365)
+HANDSHAKE_ROUNDS: Final = 3
+
+
+def create_ca(name: str, now: datetime) -> CertificateAuthority:
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = _name(f"Flotta CA {name}")
+    usage = x509.KeyUsage(
+        digital_signature=False,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=True,
+        crl_sign=True,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    certificate = (
+        _builder(subject, subject, key, now, CA_LIFETIME)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(usage, critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    pem = certificate.public_bytes(serialization.Encoding.PEM)
+    return CertificateAuthority(certificate=pem.decode(), key=_key_pem(key).decode())
+
+
+def issue(ca: CertificateAuthority, host: str, now: datetime) -> bytes:
+    """A certificate and its new key in one PEM text, so that one rename replaces both."""
+    ca_key = serialization.load_pem_private_key(ca.key.encode(), password=None)
+    assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
+    key = ec.generate_private_key(ec.SECP256R1())
+    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+    certificate = (
+        _builder(_name(host), _subject_of(ca), key, now, LIFETIME)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.SubjectAlternativeName([_alternative_name(host)]), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
+        .add_extension(usage, critical=False)
+        .sign(ca_key, hashes.SHA256())
+    )
+    return certificate.public_bytes(serialization.Encoding.PEM) + _key_pem(key)
+
+
+def needs_renewal(pem: bytes, ca: CertificateAuthority, now: datetime) -> bool:
+    try:
+        certificate = x509.load_pem_x509_certificate(pem)
+    except ValueError:
+        return True
+    return certificate.issuer != _subject_of(ca) or certificate.not_valid_after_utc - now < LIFETIME / 2
+
+
+def check_supplied(files: CertificateFiles, host: str) -> None:
+    """Shakes hands in memory, as a peer that connects to `host` would."""
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
+    try:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(files.cert, files.key)
+        server = context.wrap_bio(to_server, to_client, server_side=True)
+        ca_pem = files.ca.read_text("ascii", "ignore").encode()
+        client = client_ssl_context(ca_pem).wrap_bio(to_client, to_server, server_hostname=host)
+        for side in (client, server) * HANDSHAKE_ROUNDS:
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except OSError as error:
+        reason = error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else error
+        raise StartupError(f"--tls-cert {files.cert} is not valid for {host} under {files.ca}: {reason}") from error
+
+
+def _builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, now: datetime, lifetime: timedelta
+) -> x509.CertificateBuilder:
+    if now < VALID_FROM:
+        raise StartupError(f"this machine's clock shows {now:%Y-%m-%d}: set it, for example with NTP")
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(VALID_FROM)
+        .not_valid_after(now + lifetime)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _subject_of(ca: CertificateAuthority) -> x509.Name:
+    return x509.load_pem_x509_certificate(ca.certificate.encode()).subject
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])  # the limit of X.509
+
+
+def _alternative_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )

@@ -1,0 +1,165 @@
+"""The commands of `flotta server`. They import the services only when they run, because a bare install lacks them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, Literal
+
+import typer
+from flotta.command_line.commands import machines
+from flotta.command_line.help_pages import GroupWithHelp
+from flotta.command_line.support import Exit, fail
+from flotta.local_cluster import DATA_VARIABLE, SERVER_DATA_DIR
+from flotta_cluster.errors import ServiceError
+from flotta_runtime.config.texts import expanded
+from flotta_runtime.errors import StartupError
+from flotta_runtime.process.program import server_parts
+from typer import Argument, Option
+
+PROGRAM = "flotta-server"
+PORT_MAX = 55_532  # the last of four ports, plus 10,000 for metrics, must exist
+DATA_DEFAULT = SERVER_DATA_DIR.as_posix()
+
+group = typer.Typer(cls=GroupWithHelp)
+group.command("list")(machines.list_)
+group.command("retire")(machines.retire)
+
+Data = Annotated[str, Option("--data", metavar="DIR", envvar=DATA_VARIABLE, help="This machine's data directory.")]
+Step = Literal["create", "trust", "switch", "finish"]
+
+
+@group.callback(invoke_without_command=True)
+def server(
+    context: typer.Context,
+    init: Annotated[bool, Option("--init", help="Create a new cluster, if the data directory is empty.")] = False,
+    join: Annotated[
+        str | None, Option(metavar="FILE", help="Join the cluster of this join file, if the data directory is empty.")
+    ] = None,
+    data: Data = DATA_DEFAULT,
+    host: Annotated[
+        str | None, Option("--host", metavar="HOST", help="Name or IP address at which others reach this machine.")
+    ] = None,
+    port: Annotated[
+        int | None,
+        Option("--port", min=1, max=PORT_MAX, metavar="PORT", help="Use four ports from PORT on, not the usual ones."),
+    ] = None,
+    archive: Annotated[
+        str | None, Option(metavar="PLACE", help="Back up continuously to a directory or s3://bucket/folder, or `off`.")
+    ] = None,
+    shards: Annotated[int, Option(min=1, max=1024, metavar="N", help="Shards of a new cluster's default table.")] = 8,
+    tls_cert: Annotated[str | None, Option(metavar="FILE", help="Your own certificate for this machine.")] = None,
+    tls_key: Annotated[str | None, Option(metavar="FILE", help="Private key for --tls-cert.")] = None,
+    tls_ca: Annotated[str | None, Option(metavar="FILE", help="CA of all machines' own certificates.")] = None,
+    setup_only: Annotated[bool, Option("--setup-only", help="Set the machine up and exit, as for systemd.")] = False,
+) -> None:
+    """Run one machine of a production cluster.
+
+    Without a command, runs a coordinator, a storage node, a gateway and an admin service, with TLS and tokens. The
+    first start needs --host, and --init or --join. Later starts need only --data. Requires the server packages.
+
+    Examples:
+        flotta server --init --host db1
+        flotta server --join join-file --host db2
+    """
+    if context.invoked_subcommand is not None:
+        sources = (context.get_parameter_source(name) for name in context.params)
+        if any(source is not None and source.name == "COMMANDLINE" for source in sources):
+            fail(f"options go after `{context.invoked_subcommand}`", Exit.USAGE)
+        return
+    if init and join is not None:
+        fail("--init and --join exclude each other", Exit.USAGE)
+    if (tls_cert, tls_key, tls_ca).count(None) in (1, 2):
+        fail("--tls-cert, --tls-key and --tls-ca must be given together", Exit.USAGE)
+    with _importing_server():
+        import asyncio
+
+        from flotta_server import app
+        from flotta_server.options import Options
+        from flotta_server.records import CertificateFiles
+    own_certificate = None
+    if tls_cert is not None:
+        own_certificate = CertificateFiles(
+            cert=_path(tls_cert, "--tls-cert"), key=_path(tls_key, "--tls-key"), ca=_path(tls_ca, "--tls-ca")
+        )
+    options = Options(
+        data=_path(data, "--data"),
+        init=init,
+        join=None if join is None else _path(join, "--join"),
+        host=host,
+        port=port,
+        shards=shards,
+        archive=archive,
+        own_certificate=own_certificate,
+        setup_only=setup_only,
+    )
+    with _reporting_errors():
+        asyncio.run(app.main(options))
+
+
+@group.command()
+def rotate(
+    step: Annotated[Step, Argument(metavar="STEP", help="create, trust, switch or finish.")],
+    secrets: Annotated[str | None, Option(metavar="FILE", help="The new secrets, for `create` and `trust`.")] = None,
+    data: Data = DATA_DEFAULT,
+) -> None:
+    """Replace the cluster's CA and secrets.
+
+    Run `create` once, and copy its file to every machine. Then run `trust` on one machine after the other, then
+    `switch`, then `finish`. Each restarts that machine's services. Applications need the new CA file before `switch`.
+
+    Examples:
+        flotta server rotate create --secrets new-secrets
+        flotta server rotate trust --secrets new-secrets
+        flotta server rotate switch
+        flotta server rotate finish
+    """
+    if (secrets is not None) != (step in ("create", "trust")):
+        fail("`create` and `trust` need --secrets FILE, and the other steps do not take it", Exit.USAGE)
+    with _importing_server():
+        import asyncio
+
+        from flotta_server.data_directory import DataDirectory
+        from flotta_server.rotation import Rotation
+    with _reporting_errors():
+        rotation = Rotation(DataDirectory(_path(data, "--data")))
+        match step:
+            case "create":
+                print(rotation.create(_path(secrets, "--secrets")))
+            case "trust":
+                print(asyncio.run(rotation.trust(_path(secrets, "--secrets"))))
+            case "switch":
+                print(asyncio.run(rotation.switch()))
+            case "finish":
+                print(asyncio.run(rotation.finish()))
+
+
+def _path(text: str | None, flag: str) -> Path:
+    """Keeps symbolic links, which tools that renew certificates redirect."""
+    if not text:
+        fail(f"{flag} is empty", Exit.USAGE)
+    try:
+        return expanded(text).absolute()
+    except ValueError as error:
+        fail(f"{flag}: {error}", Exit.USAGE)
+
+
+@contextmanager
+def _importing_server() -> Iterator[None]:
+    if sys.platform != "linux":
+        fail("`flotta server` needs Linux", Exit.USAGE, "use `flotta dev` or a container")
+    with server_parts(PROGRAM):
+        yield
+
+
+@contextmanager
+def _reporting_errors() -> Iterator[None]:
+    """Exits with code 1 and one sentence, as a service does that cannot start."""
+    try:
+        yield
+    except (StartupError, ServiceError) as error:
+        sys.exit(f"{PROGRAM}: {error}")
+    except OSError as error:
+        sys.exit(f"{PROGRAM}: {error.filename}: {error.strerror}" if error.filename else f"{PROGRAM}: {error}")

@@ -1,0 +1,126 @@
+"""The files in a machine's data directory.
+
+Invariants: only their owner can read them, and each is replaced atomically. A directory belongs to a server once it has
+the machine file. Only that file and the keyring are state: the supervisor derives its other files from them.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+
+from flotta.command_line.endpoints import ADMIN_KEY_FILE, OPERATOR_TOKEN_FILE
+from flotta.local_cluster import SERVER_FILE
+from flotta_consensus.durable_files import make_directory, replace_file
+from flotta_runtime.errors import StartupError
+from flotta_runtime.tls.tls_files import TlsFiles
+
+from flotta_server import certificates
+from flotta_server.records import JoinFile, Keyring, Machine
+
+
+class DataDirectory:
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.machine = root / SERVER_FILE
+        self.keyring = root / "keyring"
+        self.settings = root / "settings.toml"
+        self.join_file = root / "join-file"
+        self.ca = root / "ca.pem"
+        self.admin_key = root / ADMIN_KEY_FILE
+        self.operator_token = root / OPERATOR_TOKEN_FILE
+        self.coordinator = root / "coordinator"
+        self.storage = root / "storage"
+        self.backups = root / "backups"
+        self.staging = root / "flotta-setup.tmp"
+        self.certificate = root / "run" / "certificate-and-key.pem"
+        self.second_admin_key = root / "run" / "admin-api-key-also"
+
+    def service_config(self, service: str) -> Path:
+        return self.root / "run" / f"{service}.toml"
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Locks the directory itself, so that a refused start leaves no file in it."""
+        descriptor = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise StartupError(f"another `flotta server` already runs in {self.root}") from None
+            yield
+        finally:
+            os.close(descriptor)
+
+    def require_owner(self) -> None:
+        """The owner could not read files that root writes."""
+        owner = self.root.stat().st_uid
+        if os.geteuid() == 0 and owner != 0:
+            raise StartupError(f"{self.root} belongs to the user with id {owner}: run this command as that user")
+
+    def require_unused(self, given: set[Path]) -> None:
+        """Allows the `given` files, the hidden files of a home directory, and what an interrupted setup has left."""
+        allowed = {self.settings, self.staging, self.root / "lost+found", *given}
+        if self.staging.exists():
+            allowed.add(self.keyring)
+        others = sorted(path.name for path in self.root.glob("[!.]*") if path not in allowed)
+        if others:
+            raise StartupError(
+                f"{self.root} has other data ({', '.join(others[:3])}): choose an empty directory with --data. "
+                "To bring data from `flotta dev` or another cluster, back it up there and restore it here"
+            )
+
+    def discard_staging(self) -> None:
+        if self.staging.exists():
+            if not self.machine.exists():
+                self.keyring.unlink(missing_ok=True)
+            shutil.rmtree(self.staging)
+
+    def tls_files(self, machine: Machine) -> TlsFiles:
+        if own := machine.own_certificate:
+            return TlsFiles(cert_file=own.cert, key_file=own.key, ca_file=own.ca)
+        return TlsFiles(cert_file=self.certificate, key_file=self.certificate, ca_file=self.ca)
+
+    def write_certificates(self, machine: Machine, keyring: Keyring, now: datetime) -> None:
+        """Renews the machine's certificate when it is due. The services reload it by themselves."""
+        if (ca := keyring.current.ca) is None:
+            return
+        write(self.ca, "".join(secrets.ca.certificate for secrets in keyring.accepted if secrets.ca).encode())
+        if not self.certificate.exists() or certificates.needs_renewal(self.certificate.read_bytes(), ca, now):
+            write(self.certificate, certificates.issue(ca, machine.host, now))
+
+    def write_admin_keys(self, keyring: Keyring) -> None:
+        """The previous key is left out, which shows other machines that this one has switched."""
+        write_secret(self.second_admin_key, (keyring.upcoming or keyring.current).admin_key)
+        write_secret(self.admin_key, keyring.current.admin_key)
+
+    def write_join_file(self, machine: Machine, keyring: Keyring) -> None:
+        assert machine.cluster_id is not None
+        join_file = JoinFile(
+            cluster_id=machine.cluster_id, coordinators=machine.coordinators, keyring=keyring, archive=machine.archive
+        )
+        write(self.join_file, join_file.encode())
+
+    def set_coordinator_aside(self) -> None:
+        """Keeps the last directory that the cluster has given up."""
+        kept = self.root / "coordinator.old"
+        if self.coordinator.exists():
+            if kept.exists():
+                shutil.rmtree(kept)
+            self.coordinator.rename(kept)
+
+
+def write(path: Path, content: bytes) -> None:
+    """Skips an unchanged file, so that a machine with a full disk can restart."""
+    if not path.exists() or path.stat().st_mode & 0o077 or path.read_bytes() != content:
+        make_directory(path.parent)
+        replace_file(path, content)
+
+
+def write_secret(path: Path, secret: str) -> None:
+    write(path, f"{secret}\n".encode())

@@ -1,0 +1,112 @@
+"""Checks that a machine can join its cluster. No check changes the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import time
+from collections.abc import Sequence
+from contextlib import aclosing
+from itertools import count
+from typing import Final
+
+from flotta_cluster.errors import OtherCluster, PermissionDenied, ServiceError, Unauthenticated
+from flotta_proto.flotta import machines_pb2
+from flotta_runtime.config.addresses import split_address
+from flotta_runtime.errors import StartupError
+from flotta_runtime.security.loopback import is_loopback
+from flotta_runtime.tls.process_tls import Tls
+from flotta_runtime.tls.tls_files import TlsFiles
+
+from flotta_server.cluster_client import ClusterClient
+from flotta_server.local_checks import require_reachable
+from flotta_server.records import Keyring, Machine
+
+CONNECT_S: Final = 5.0
+DATE_ERRORS: Final = (9, 10)  # OpenSSL's codes for a certificate that is not yet valid, or has expired
+FRESH_FILE: Final = "copy the current join-file from the data directory of any running machine"
+FOREIGN_FILE: Final = f"the join file is from another cluster, or its secrets were rotated: {FRESH_FILE}"
+
+
+async def check_join(machine: Machine, keyring: Keyring, tls: TlsFiles, skew_max_ms: int) -> Machine:
+    """Returns the machine with a free name and the current coordinators."""
+    await _check_handshakes(machine.coordinators, tls)
+
+    def connect(token: str) -> aclosing[ClusterClient]:
+        return aclosing(ClusterClient(machine.coordinators, machine.cluster_id, token, tls))
+
+    try:
+        if keyring.previous is not None:  # a file from the middle of a rotation must not bring revoked secrets back
+            async with connect(keyring.previous.internal_token) as cluster:
+                await cluster.machines()
+        async with connect(keyring.current.internal_token) as cluster:
+            listed = await cluster.machines()
+            name = choose_name(machine, listed.machines)
+            sent_ms = time.time() * 1000
+            cluster_ms = (await cluster.credentials()).date.time_ms
+            check_clock(sent_ms, cluster_ms, time.time() * 1000, skew_max_ms)
+            for port in (machine.ports.storage, machine.ports.coordinator):
+                await require_reachable(machine, port, cluster.probe)
+    except (OtherCluster, PermissionDenied, Unauthenticated) as error:
+        raise StartupError(FOREIGN_FILE) from error
+    except ServiceError as error:
+        raise StartupError(f"the cluster cannot take a machine now: {error.message}") from error
+    return machine.model_copy(update={"name": name, "coordinators": tuple(listed.coordinators)})
+
+
+def has_left(machine: machines_pb2.Machine) -> bool:
+    return machine.state == machine.RETIRED or (machine.state == machine.RETIRING and not machine.alive)
+
+
+def choose_name(machine: Machine, listed: Sequence[machines_pb2.Machine]) -> str:
+    """A host can be reused, but a name cannot."""
+    host = machine.host
+    for other in (other for other in listed if not has_left(other)):
+        if other.host == host:
+            raise StartupError(
+                f"--host {host} is taken by a machine of this cluster: start that with its data directory, or, if "
+                f"its data is lost, run `flotta server retire {host}` on another machine first"
+            )
+        if is_loopback(other.host) != is_loopback(host):
+            raise StartupError(f"--host {host} and {other.host} cannot reach each other: one is a loopback address")
+    used = {other.name for other in listed}
+    if machine.name not in used:
+        return machine.name
+    return next(name for number in count(2) if (name := f"{machine.name}-{number}") not in used)
+
+
+def check_clock(sent_ms: float, cluster_ms: float, received_ms: float, skew_max_ms: int) -> None:
+    """The cluster read its clock between the other two times, so a slow response is not taken for skew."""
+    for skew_ms, direction in ((sent_ms - cluster_ms, "ahead of"), (cluster_ms - received_ms, "behind")):
+        if skew_ms > skew_max_ms:
+            raise StartupError(
+                f"this machine's clock is {skew_ms / 1000:.1f} s {direction} the cluster's, and clock_skew_max_ms "
+                f"is {skew_max_ms}: synchronise the clocks, for example with NTP"
+            )
+
+
+async def _check_handshakes(addresses: Sequence[str], tls: TlsFiles) -> None:
+    """Distinguishes a foreign CA from a wrong clock and from a lost machine. gRPC has one code for all three."""
+    context = Tls(tls).client_context()
+
+    async def handshake(address: str) -> OSError | None:
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                _, writer = await asyncio.open_connection(*split_address(address), ssl=context)
+        except OSError as error:
+            return error
+        writer.transport.abort()
+        return None
+
+    errors = await asyncio.gather(*map(handshake, addresses))
+    if None in errors:
+        return
+    reasons = []
+    for address, error in zip(addresses, errors, strict=True):
+        if isinstance(error, ssl.SSLCertVerificationError):
+            advice = "check this machine's clock" if error.verify_code in DATE_ERRORS else FOREIGN_FILE
+            raise StartupError(f"{address} is not trusted ({error.verify_message}); {advice}")
+        reasons.append(f"{address}: {str(error) or 'timed out'}")
+    raise StartupError(
+        f"no coordinator in the join file responds ({'; '.join(reasons)}): check the firewall, or {FRESH_FILE}"
+    )

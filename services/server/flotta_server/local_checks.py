@@ -1,0 +1,105 @@
+"""Checks a machine's settings, ports, host name and archive before its services start."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from flotta_admin.settings import AdminSettings
+from flotta_backup.stores.places import in_s3, parse_s3
+from flotta_backup.stores.s3 import open_s3
+from flotta_cluster.errors import PreconditionFailed
+from flotta_runtime.config.addresses import split_address
+from flotta_runtime.config.settings import GrpcSettings, TokenSettings
+from flotta_runtime.errors import StartupError
+from flotta_runtime.launch import ports
+
+from flotta_server.certificates import check_supplied
+from flotta_server.data_directory import DataDirectory
+from flotta_server.records import Keyring, Machine
+from flotta_server.service_settings import ARCHIVE_FOLDER, ServiceSettings
+
+RESOLVE_S: Final = 15.0
+CONNECT_S: Final = 2.0
+
+
+def prepare_services(
+    directory: DataDirectory, settings: ServiceSettings, machine: Machine, keyring: Keyring
+) -> dict[str, TokenSettings]:
+    """Writes the files that the services read, and returns their validated settings."""
+    directory.write_certificates(machine, keyring, datetime.now(UTC))
+    directory.write_admin_keys(keyring)
+    settings.write(machine, keyring)
+    loaded = settings.load(machine, keyring)
+    if machine.own_certificate is not None:
+        check_supplied(machine.own_certificate, machine.host)
+    for service in loaded.values():
+        assert isinstance(service, GrpcSettings | AdminSettings)
+        port = getattr(machine.ports, service.service)
+        if split_address(service.listen)[1] != port:
+            raise StartupError(f"[{service.service}] listen must have the port {port}; --port chooses the ports")
+        _require_free(service.listen)
+        if isinstance(service, GrpcSettings):
+            _require_free(service.http_address(port))
+        elif service.archive and in_s3(service.archive):
+            try:
+                open_s3(parse_s3(service.archive), service)
+            except PreconditionFailed as error:
+                raise StartupError(f"--archive: {error.message}") from error
+    return loaded
+
+
+def _require_free(address: str) -> None:
+    ports.require_free(*split_address(address), "--port PORT at a machine's first start")
+
+
+def require_new_archive(machine: Machine) -> None:
+    if machine.archive is not None and not in_s3(machine.archive.location):
+        folder = Path(machine.archive.location) / ARCHIVE_FOLDER
+        if any(folder.glob("*")):
+            raise StartupError(
+                f"{folder} has the archive of another cluster: use --join if that still runs, or else rename the "
+                "folder, and restore from it under its new name"
+            )
+
+
+async def resolve(host: str) -> list[str]:
+    try:
+        async with asyncio.timeout(RESOLVE_S):
+            results = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise StartupError(f"--host {host} does not resolve: {error.strerror or 'timed out'}") from error
+    return sorted({str(address[0]) for *_, address in results})
+
+
+async def connect(address: str) -> str:
+    """The connection error, or an empty string if something listens there."""
+    try:
+        async with asyncio.timeout(CONNECT_S):
+            _, writer = await asyncio.open_connection(*split_address(address))
+    except OSError as error:
+        return error.strerror or str(error) or "timed out"
+    writer.close()
+    return ""
+
+
+async def require_reachable(machine: Machine, port: int, probe: Callable[[str], Awaitable[str]]) -> None:
+    """Listens on the port, and expects a connection from `probe`, which works like `connect`."""
+    called = asyncio.Event()
+
+    def accept(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        called.set()
+        writer.close()
+
+    address = machine.address(port)
+    async with await asyncio.start_server(accept, *split_address(machine.listen_address(port))):
+        if reason := await probe(address):
+            raise StartupError(f"the cluster cannot reach {address} ({reason}): check --host, DNS and the firewall")
+        try:
+            await asyncio.wait_for(called.wait(), CONNECT_S)
+        except TimeoutError:
+            raise StartupError(f"the cluster cannot reach this machine: {address} leads to another one") from None

@@ -1,0 +1,32 @@
+"""What `flotta server` prints on standard output. That is often a log, so it has no secret and no sign-in link."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from urllib.parse import quote
+
+from flotta.local_cluster import DATA_VARIABLE, SERVER_DATA_DIR
+
+from flotta_server.data_directory import DataDirectory
+from flotta_server.records import Machine
+
+
+def welcome(state: str, directory: DataDirectory, machine: Machine, gateways: Sequence[str]) -> str:
+    hosts = ",".join(sorted({machine.address(machine.ports.gateway), *gateways}))
+    export = f"  export {DATA_VARIABLE}={shlex.quote(str(directory.root))}\n"
+    return (
+        f"Flotta is {state} on {machine.host}. Data: {directory.root}\n"
+        "To add a machine, copy the join file there. It gives full access, so keep it secret:\n"
+        f"  {directory.join_file}\n"
+        "To connect an application, create its token, and give it a copy of the CA file:\n"
+        f"{'' if directory.root == SERVER_DATA_DIR else export}"
+        "  flotta credential create app\n"
+        "  flotta credential grant app admin --all-tables\n"
+        f"  flottas://TOKEN@{hosts}?ca={quote(str(directory.tls_files(machine).ca_file))}\n"
+        "For a link to the web console, run `flotta console`."
+    )
+
+
+def retired(directory: DataDirectory, machine: Machine) -> str:
+    return f"{machine.host} was retired from its cluster. Empty {directory.root}: it still has the cluster's secrets."

@@ -1,0 +1,128 @@
+"""The flags of `flotta server`, and what they mean for a new or an existing machine."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from flotta_backup.stores.places import in_s3, parse_s3
+from flotta_runtime.config.addresses import join_address, shown
+from flotta_runtime.errors import StartupError
+
+from flotta_server.records import Archive, CertificateFiles, JoinFile, Machine, Ports
+from flotta_server.service_settings import s3_settings_in
+
+NO_ARCHIVE: Final = "off"
+NAME_CHARS_MAX: Final = 100  # ids have 128, with a prefix and a number
+_HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([a-z0-9][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9][a-z0-9_-]{0,62}")
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """None: the flag was not given. Paths are absolute."""
+
+    data: Path
+    init: bool = False
+    join: Path | None = None
+    host: str | None = None
+    port: int | None = None
+    shards: int = 8
+    archive: str | None = None
+    own_certificate: CertificateFiles | None = None
+    setup_only: bool = False
+
+
+def new_machine(options: Options, join_file: JoinFile | None, environ: Mapping[str, str]) -> Machine:
+    if options.host is None:
+        raise StartupError("--host is required at the first start: the name at which others reach this machine")
+    if join_file is not None:
+        _check_certificate_source(options, has_ca=join_file.keyring.current.ca is not None)
+    host = parse_host(options.host)
+    ports = Ports.starting_at(options.port)
+    archive = join_file.archive if join_file else None
+    if options.archive is not None:
+        archive = _parse_archive(options.archive, environ)
+    _check_archive(archive)
+    return Machine(
+        name=host.replace(":", "-").strip("-")[:NAME_CHARS_MAX],
+        host=host,
+        ports=ports,
+        shards=options.shards,
+        cluster_id=join_file.cluster_id if join_file else None,
+        coordinators=join_file.coordinators if join_file else (join_address(host, ports.coordinator),),
+        archive=archive,
+        own_certificate=options.own_certificate,
+    )
+
+
+def updated_machine(machine: Machine, options: Options, environ: Mapping[str, str]) -> Machine:
+    """A join file only adds addresses, for a machine that was down while all coordinators were replaced."""
+    if options.host is not None and parse_host(options.host) != machine.host:
+        raise StartupError(f"--host: {options.data} belongs to {machine.host}, and a machine's host cannot change")
+    if options.port is not None and Ports.starting_at(options.port) != machine.ports:
+        raise StartupError(f"--port: {options.data} was set up with other ports, and they cannot change")
+    changes: dict[str, object] = {}
+    if options.join is not None and options.join.exists():
+        join_file = JoinFile.read(options.join)
+        if join_file.cluster_id != machine.cluster_id:
+            raise StartupError(f"{options.join} is from another cluster than the data in {options.data}")
+        changes["coordinators"] = tuple(dict.fromkeys((*machine.coordinators, *join_file.coordinators)))
+    if options.own_certificate is not None:
+        _check_certificate_source(options, has_ca=machine.own_certificate is None)
+        changes["own_certificate"] = options.own_certificate
+    if options.archive is not None:
+        archive = _parse_archive(options.archive, environ)
+        if archive and machine.archive and archive.location == machine.archive.location:
+            changes["archive"] = archive if archive.s3_settings else machine.archive
+        else:
+            _check_archive(archive)
+            changes["archive"] = archive
+    return machine.model_copy(update=changes)
+
+
+def parse_host(text: str) -> str:
+    """One spelling for each host, because the cluster compares them as text."""
+    try:
+        address = ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        if not _HOST_NAME.fullmatch(text.lower()):
+            raise StartupError(f"--host {shown(text)} must be a host name or an IP address, without a port") from None
+        return text.lower()
+    if address.is_unspecified:
+        raise StartupError(f"--host {text} is a wildcard: give the address at which others reach this machine")
+    return str(address)
+
+
+def _check_certificate_source(options: Options, *, has_ca: bool) -> None:
+    if has_ca and options.own_certificate is not None:
+        raise StartupError("--tls-cert: this cluster issues its own certificates, so omit the --tls flags")
+    if not has_ca and options.own_certificate is None:
+        raise StartupError("this cluster has no CA of its own: pass --tls-cert, --tls-key and --tls-ca")
+
+
+def _parse_archive(text: str, environ: Mapping[str, str]) -> Archive | None:
+    if text == NO_ARCHIVE:
+        return None
+    if in_s3(text):
+        try:
+            return Archive(location=str(parse_s3(text)), s3_settings=s3_settings_in(environ))
+        except ValueError as error:
+            raise StartupError(f"--archive {error}") from error
+    if not Path(text).is_absolute():
+        raise StartupError(f"--archive must be an absolute path, s3://bucket/folder or `{NO_ARCHIVE}`")
+    return Archive(location=str(Path(text)))
+
+
+def _check_archive(archive: Archive | None) -> None:
+    """The directory is not created, because that would hide a missing mount."""
+    if archive is None or in_s3(archive.location):
+        return
+    if not (Path(archive.location).is_dir() and os.access(archive.location, os.W_OK | os.X_OK)):
+        raise StartupError(
+            f"the archive's directory {archive.location} is missing or not writable: mount it, or change --archive"
+        )

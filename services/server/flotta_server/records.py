@@ -1,0 +1,153 @@
+"""What a machine stores about itself and its cluster, and the format of these files and of the join file.
+
+A file is one line: its kind, its format, base64 of JSON, and a checksum. So it survives being pasted.
+
+Invariant: no error message or `repr` has a secret.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from pathlib import Path
+from typing import ClassVar, Final, NamedTuple, Self
+
+from flotta_runtime.config.addresses import all_interfaces, join_address
+from flotta_runtime.errors import StartupError
+from flotta_runtime.security.loopback import is_loopback
+from pydantic import BaseModel, ConfigDict, Field
+
+FORMAT: Final = b"1"
+FILE_BYTES_MAX: Final = 1 << 20
+
+
+class Model(BaseModel):
+    """Ignores unknown fields, so that a machine can join with the file of a later release."""
+
+    model_config = ConfigDict(frozen=True, hide_input_in_errors=True)
+
+
+class Record(Model):
+    kind: ClassVar[str]
+
+    @classmethod
+    def _label(cls) -> bytes:
+        return f"flotta-{cls.kind.replace(' ', '-')}".encode()
+
+    def encode(self) -> bytes:
+        payload = base64.b64encode(self.model_dump_json().encode())
+        return b":".join((self._label(), FORMAT, payload, _checksum(payload))) + b"\n"
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        try:
+            with path.open("rb") as file:
+                text = b"".join(file.read(FILE_BYTES_MAX).split())
+        except OSError as error:
+            raise StartupError(f"the {cls.kind} {path} cannot be read: {error.strerror}") from error
+        corrupt = StartupError(f"{path} is corrupt, or is not a {cls.kind}")
+        try:
+            label, version, payload, checksum = text.split(b":")
+            if label != cls._label() or checksum != _checksum(payload):
+                raise corrupt
+            if version != FORMAT:
+                raise StartupError(f"{path} has an unknown format: install the release that wrote it")
+            return cls.model_validate_json(base64.b64decode(payload))
+        except ValueError:
+            raise corrupt from None
+
+
+def _checksum(payload: bytes) -> bytes:
+    return hashlib.sha256(payload).hexdigest()[:16].encode()
+
+
+class CertificateAuthority(Model):
+    certificate: str
+    key: str = Field(repr=False)
+
+
+class Secrets(Model):
+    """Everything that a rotation replaces."""
+
+    secrets_id: str
+    ca: CertificateAuthority | None  # None: the operator supplies the certificates
+    internal_token: str = Field(repr=False)
+    admin_key: str = Field(repr=False)
+    operator_token: str = Field(repr=False)
+
+
+class Keyring(Record):
+    """A machine presents `current`. During a rotation it also accepts `upcoming` or `previous`."""
+
+    kind: ClassVar[str] = "keyring"
+
+    current: Secrets
+    upcoming: Secrets | None = None
+    previous: Secrets | None = None
+
+    @property
+    def accepted(self) -> tuple[Secrets, ...]:
+        return tuple(secrets for secrets in (self.current, self.upcoming, self.previous) if secrets is not None)
+
+    @property
+    def version(self) -> str:
+        """Differs after each step of a rotation. It is not secret."""
+        return ",".join(secrets.secrets_id for secrets in self.accepted)
+
+
+class NewSecrets(Record):
+    kind: ClassVar[str] = "secrets file"
+
+    replaces: str  # a `secrets_id`, so that an old file cannot bring revoked secrets back
+    secrets: Secrets
+
+
+class Archive(Model):
+    location: str  # an absolute directory, or s3://bucket/folder
+    s3_settings: dict[str, str] = Field(default={}, repr=False)
+
+
+class JoinFile(Record):
+    kind: ClassVar[str] = "join file"
+
+    cluster_id: str
+    coordinators: tuple[str, ...] = Field(min_length=1)
+    keyring: Keyring
+    archive: Archive | None
+
+
+class CertificateFiles(Model):
+    cert: Path
+    key: Path
+    ca: Path
+
+
+class Ports(NamedTuple):
+    gateway: int = 7000
+    storage: int = 8001
+    coordinator: int = 9001
+    admin: int = 8089
+
+    @classmethod
+    def starting_at(cls, base: int | None) -> Ports:
+        return cls() if base is None else cls(*range(base, base + len(cls._fields)))
+
+
+class Machine(Record):
+    kind: ClassVar[str] = "machine file"
+
+    name: str
+    host: str
+    ports: Ports
+    shards: int  # of the table `default`, if this machine founds the cluster
+    cluster_id: str | None = None  # None: `--init` has not finished
+    coordinators: tuple[str, ...]
+    archive: Archive | None = None
+    own_certificate: CertificateFiles | None = None
+    is_retired: bool = False
+
+    def address(self, port: int) -> str:
+        return join_address(self.host, port)
+
+    def listen_address(self, port: int) -> str:
+        return self.address(port) if is_loopback(self.host) else all_interfaces(self.address(port))

@@ -1,0 +1,167 @@
+"""`flotta server rotate`: changes this machine's keyring, and waits until its supervisor has applied it.
+
+A machine's admin keys change after its services have restarted, so the keys that it accepts show its last step.
+
+Invariant: a machine takes a step only after all machines have taken the one before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any, Final
+
+from flotta.command_line.admin_api import AdminApi
+from flotta.errors import FlottaError, NotAllowedError
+from flotta.local_cluster import SERVER_KEYRING, look
+from flotta_cluster.errors import ServiceError
+from flotta_cluster.server_names import coordinator_id_of, node_id_of
+from flotta_runtime.errors import StartupError
+from flotta_runtime.security.loopback import host_of
+
+from flotta_server import keyrings
+from flotta_server.cluster_client import ClusterClient
+from flotta_server.data_directory import DataDirectory, write
+from flotta_server.join_checks import has_left
+from flotta_server.records import Keyring, Machine, NewSecrets, Secrets
+
+POLL_S: Final = 0.25
+PEERS_S: Final = 10.0  # admin services announce themselves to a new leader within this time
+RESTART_S: Final = 300.0
+REQUEST_MS: Final = 15_000
+
+
+class NotYet(Exception):
+    """The text says what a step waits for."""
+
+
+class Rotation:
+    """Each step returns its message."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._directory = directory
+        self._machine = Machine.read(directory.machine)
+        directory.require_owner()
+        self._keyring = Keyring.read(directory.keyring)
+        self._tls = directory.tls_files(self._machine)
+        self._own_admin = self._machine.address(self._machine.ports.admin)
+
+    def create(self, path: Path) -> str:
+        """During a rotation, writes that rotation's secrets again, in case their file was lost."""
+        if path.exists():
+            raise StartupError(f"--secrets {path} already exists: use it, or choose another name")
+        current = self._keyring.current
+        if self._keyring.previous is not None:
+            new = NewSecrets(replaces=self._keyring.previous.secrets_id, secrets=current)
+        else:
+            secrets = self._keyring.upcoming or keyrings.generate_secrets(with_ca=current.ca is not None)
+            new = NewSecrets(replaces=current.secrets_id, secrets=secrets)
+        write(path, new.encode())
+        return f"Copy {path} to every machine, and run `flotta server rotate trust --secrets FILE` on each in turn."
+
+    async def trust(self, path: Path) -> str:
+        keyring = keyrings.trust(self._keyring, NewSecrets.read(path))
+        if self._keyring.upcoming not in (None, keyring.upcoming):  # no machine may be using the secrets that it drops
+            await self._require_of_all("has switched to other secrets", accepted=keyring.current)
+        await self._apply(keyring)
+        advice = f"give applications {self._tls.ca_file}, and run `flotta server rotate switch` on each"
+        return f"{self._machine.host}: trust is done. After the last machine, {advice}."
+
+    async def switch(self) -> str:
+        keyring = keyrings.switch(self._keyring)
+        await self._require_of_all("has not done `rotate trust` with the same file", accepted=keyring.current)
+        await self._apply(keyring)
+        return (
+            f"{self._machine.host}: switch is done. After the last machine, run `flotta server rotate finish` on each."
+        )
+
+    async def finish(self) -> str:
+        keyring = keyrings.finish(self._keyring)
+        previous = self._keyring.previous
+        await self._require_of_all("has not done `rotate switch`", accepted=keyring.current, rejected=previous)
+        async with self._connect() as cluster:
+            await cluster.set_operator_token(keyring.current.operator_token)
+        await self._apply(keyring)
+        if previous is None:
+            return f"{self._machine.host}: no rotation is in progress."
+        return f"{self._machine.host}: finish is done. After the last machine, the old secrets and join files fail."
+
+    def _connect(self) -> aclosing[ClusterClient]:
+        machine = self._machine
+        token = self._keyring.current.internal_token
+        return aclosing(ClusterClient(machine.coordinators, machine.cluster_id, token, self._tls))
+
+    async def _get(self, address: str, secrets: Secrets, *path: str) -> Any:
+        api = AdminApi(f"https://{address}", secrets.admin_key, REQUEST_MS, self._tls)
+        return await asyncio.to_thread(api.get, "admin", *path)
+
+    async def _rejection(self, address: str, secrets: Secrets) -> str:
+        """Why an admin service refuses these secrets; empty if it accepts them."""
+        try:
+            await self._get(address, secrets, "nodes")
+        except NotAllowedError as error:
+            return str(error)
+        return ""
+
+    async def _require_of_all(self, otherwise: str, *, accepted: Secrets, rejected: Secrets | None = None) -> None:
+        async def check() -> None:
+            async with self._connect() as cluster:
+                hosts = [machine.host for machine in (await cluster.machines()).machines if not has_left(machine)]
+                admins = {host_of(admin.address): admin.address for admin in (await cluster.gateways()).admins}
+            for host in hosts:
+                if host not in admins:
+                    raise NotYet(f"{host} does not respond: start it, or retire it")
+                if reason := await self._rejection(admins[host], accepted):
+                    raise StartupError(f"{host} {otherwise}, or cannot be asked: {reason}")
+                if rejected is not None and not await self._rejection(admins[host], rejected):
+                    raise StartupError(f"{host} {otherwise}")
+
+        await _wait_for(check, PEERS_S)
+
+    async def _apply(self, keyring: Keyring) -> None:
+        if keyring != self._keyring:
+            await _wait_for(self._check_applied, RESTART_S)
+            await _wait_for(self._check_may_restart, RESTART_S)
+            write(self._directory.keyring, keyring.encode())
+            self._keyring = keyring
+        await _wait_for(self._check_applied, RESTART_S)
+
+    async def _check_may_restart(self) -> None:
+        machine = self._machine
+        names = [node_id_of(machine.name)]
+        if machine.address(machine.ports.coordinator) in machine.coordinators:
+            names.append(coordinator_id_of(machine.name))
+        for name in names:
+            verdict = await self._get(self._own_admin, self._keyring.current, "may-restart", name)
+            if not verdict["may_restart"]:
+                raise NotYet(verdict["reasons"][0])
+
+    async def _check_applied(self) -> None:
+        keyring = self._keyring
+        server = look(self._directory.root)
+        if server.missing:
+            raise StartupError(f"no server runs in {self._directory.root}: start it, and repeat this step")
+        if server.addresses[SERVER_KEYRING] != keyring.version:
+            raise NotYet("the services are restarting")
+        lacks_new_key = await self._rejection(self._own_admin, keyring.upcoming or keyring.current)
+        if lacks_new_key or (keyring.previous and not await self._rejection(self._own_admin, keyring.previous)):
+            raise NotYet("the admin service is reloading its keys")
+
+
+async def _wait_for(check: Callable[[], Awaitable[None]], timeout_s: float) -> None:
+    deadline_s = time.monotonic() + timeout_s
+    shown = ""
+    while True:
+        try:
+            return await check()
+        except (NotYet, FlottaError, ServiceError) as error:
+            if time.monotonic() > deadline_s:
+                raise StartupError(f"gave up after {timeout_s:.0f} s, and the step can be repeated: {error}") from error
+            if str(error) != shown:
+                shown = str(error)
+                print(f"waiting: {shown}", file=sys.stderr)
+        await asyncio.sleep(POLL_S)

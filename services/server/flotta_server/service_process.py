@@ -1,0 +1,90 @@
+"""Keeps one service running."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import time
+from collections.abc import Callable
+from typing import Final
+
+from flotta_cluster.backoff import backoff
+from flotta_runtime.logging import get_logger
+
+BACKOFF_S: Final = 0.25
+BACKOFF_S_MAX: Final = 10.0
+STABLE_S: Final = 30.0  # a run of this length resets the backoff
+STOP_POLL_S: Final = 0.02
+
+
+class ServiceProcess:
+    """Call `check` regularly. `spawn` gets the exit code of the previous process, if that exited by itself."""
+
+    def __init__(self, name: str, spawn: Callable[[int | None], subprocess.Popen[bytes]], stop_s: float) -> None:
+        self._spawn = spawn
+        self._stop_s = stop_s
+        self._process: subprocess.Popen[bytes] | None = None
+        self._is_wanted = False
+        self._start_s = 0.0  # of the current process, or of the next one
+        self._exit_code: int | None = None
+        self._log = get_logger("server", process=name)
+        self.failures = 0  # in a row
+
+    @property
+    def pid(self) -> int | None:
+        return self._process.pid if self._process else None
+
+    def start(self) -> None:
+        self._is_wanted = True
+        self.check(time.monotonic())
+
+    def check(self, now_s: float) -> None:
+        if not self._is_wanted:
+            return
+        if self._process is not None and (code := self._process.poll()) is not None:
+            self._forget(self._process)
+            self._exit_code = code
+            self._back_off(now_s, f"it exited with code {code}")
+        if self._process is None and now_s >= self._start_s:
+            self._start_s = now_s
+            try:
+                self._process = self._spawn(self._exit_code)
+            except OSError as error:
+                self._back_off(now_s, str(error))
+            else:
+                self._exit_code = None
+
+    async def stop(self) -> None:
+        process = self._process
+        was_wanted = self._is_wanted
+        self._is_wanted = False
+        if process is None:
+            return
+        if was_wanted:  # a second SIGTERM would abort its shutdown
+            process.terminate()
+        if not await self._exits(process):
+            self._log.error("killing a service that did not stop", timeout_s=self._stop_s)
+            process.kill()
+            await self._exits(process)
+        self._forget(process)
+
+    async def _exits(self, process: subprocess.Popen[bytes]) -> bool:
+        deadline_s = time.monotonic() + self._stop_s
+        while process.poll() is None:
+            if time.monotonic() > deadline_s:
+                return False
+            await asyncio.sleep(STOP_POLL_S)
+        return True
+
+    def _forget(self, process: subprocess.Popen[bytes]) -> None:
+        if process.stdin is not None:
+            process.stdin.close()
+        self._process = None
+
+    def _back_off(self, now_s: float, reason: str) -> None:
+        if now_s - self._start_s >= STABLE_S:
+            self.failures = 0
+        delay_s = backoff(self.failures, BACKOFF_S, BACKOFF_S_MAX)
+        self.failures += 1
+        self._start_s = now_s + delay_s
+        self._log.warning("restarting a service", reason=reason, delay_s=delay_s)

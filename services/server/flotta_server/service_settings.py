@@ -1,0 +1,179 @@
+"""Builds the config file and environment of each service.
+
+In order of precedence: what the supervisor manages, the environment, `settings.toml`, the supervisor's defaults.
+
+Invariant: secrets reach a service only through private files.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from flotta_admin.settings import AdminSettings
+from flotta_backup.stores.places import in_s3
+from flotta_cluster.server_names import coordinator_id_of, node_id_of
+from flotta_coordinator.settings import CoordinatorSettings
+from flotta_gateway.settings import GatewaySettings
+from flotta_runtime.config.settings import TokenSettings
+from flotta_runtime.config.settings_load import SettingsError, load_settings, variables
+from flotta_runtime.config.texts import read_toml
+from flotta_runtime.errors import StartupError
+from flotta_storage.settings import StorageSettings
+
+from flotta_server.data_directory import DataDirectory, write
+from flotta_server.records import Keyring, Machine
+
+SERVICES: Final[Mapping[str, type[TokenSettings]]] = {
+    "coordinator": CoordinatorSettings,
+    "storage": StorageSettings,
+    "gateway": GatewaySettings,
+    "admin": AdminSettings,
+}
+"""In the order of their start."""
+ARCHIVE_FOLDER: Final = "archive"
+HISTORY_DISK_BYTES: Final = "16GiB"
+S3_KEY_SETTINGS: Final = ("s3_access_key_id", "s3_secret_access_key", "s3_session_token")
+
+Values = dict[str, Any]
+
+
+class ServiceSettings:
+    """Reads `settings_file` once, so that a half-finished edit cannot keep a crashed service from restarting."""
+
+    def __init__(
+        self, directory: DataDirectory, settings_file: Path, environ: Mapping[str, str], own_ips: Sequence[str]
+    ) -> None:
+        self._directory = directory
+        self._settings_file = settings_file
+        self._tables = _read_tables(settings_file)
+        self._environ = environ
+        self._own_ips = own_ips
+
+    def write(self, machine: Machine, keyring: Keyring) -> None:
+        for service in SERVICES:
+            managed = self._managed(service, machine, keyring)
+            chosen = self._tables.get(service, {})
+            if conflicts := sorted(chosen.keys() & managed.keys()):
+                raise StartupError(f"{self._settings_file}: [{service}] {conflicts[0]} is set by `flotta server`")
+            values = self._defaults(service, machine) | chosen | managed
+            lines = [f"# Generated. Put your settings into {self._settings_file.name} in the data directory.\n"]
+            lines += [f"{_toml(key)} = {_toml(value)}\n" for key, value in values.items() if value is not None]
+            write(self._directory.service_config(service), "".join(lines).encode())
+
+    def arguments(self, service: str) -> list[str]:
+        return ["--config", str(self._directory.service_config(service))]
+
+    def environment(self, service: str, machine: Machine, keyring: Keyring) -> dict[str, str]:
+        """Drops variables that would override managed settings. The command line uses some of the same names."""
+        settings = SERVICES[service]
+        managed = self._managed(service, machine, keyring).keys() & settings.model_fields.keys()
+        dropped = {variable for name in managed for variable in variables(settings, name)}
+        inherited = {name: value for name, value in self._environ.items() if name not in dropped}
+        return inherited | {"PYTHONSAFEPATH": "1"}  # `python -m` would import from the current directory
+
+    def load(self, machine: Machine, keyring: Keyring) -> dict[str, TokenSettings]:
+        """Validates the written files as the services will."""
+        loaded = {}
+        for service, settings in SERVICES.items():
+            environ = self.environment(service, machine, keyring)
+            try:
+                loaded[service] = load_settings(settings, self.arguments(service), environ)
+            except SettingsError as error:
+                reason = str(error).replace(str(self._directory.service_config(service)), str(self._settings_file))
+                raise StartupError(f"[{service}] {reason}") from error
+        return loaded
+
+    def _managed(self, service: str, machine: Machine, keyring: Keyring) -> Values:
+        """None keeps a setting at its default."""
+        directory = self._directory
+        tls = directory.tls_files(machine)
+        address = machine.address(getattr(machine.ports, service))
+        other = keyring.upcoming or keyring.previous
+        values: Values = {
+            "tls_cert_file": tls.cert_file,
+            "tls_key_file": tls.key_file,
+            "tls_ca_file": tls.ca_file,
+            "tls_client_ca_file": None,
+            "tls_server_name": None,
+            "tls_mode": None,
+            "internal_token": keyring.current.internal_token,
+            "internal_token_file": None,
+            "internal_token_also": other.internal_token if other and service != "admin" else None,
+            "internal_token_also_file": None,
+        }
+        if service == "coordinator":
+            node_id = coordinator_id_of(machine.name)
+            return values | {
+                "node_id": node_id,
+                "peers": f"{node_id}={address}",
+                "data_dir": directory.coordinator,
+                "auto_grow": True,
+                "join": machine.coordinators if machine.cluster_id else None,  # without it, it founds a cluster
+            }
+        values |= {"advertise": address, "coordinators": machine.coordinators}
+        if service == "storage":
+            values |= {"node_id": node_id_of(machine.name), "machine": machine.host, "data_dir": directory.storage}
+        if service == "admin":
+            values |= {
+                "api_key": None,
+                "api_key_file": directory.admin_key,
+                "api_key_also_file": directory.second_admin_key,
+                **_archive_settings(machine),
+            }
+        return values
+
+    def _defaults(self, service: str, machine: Machine) -> Values:
+        values: Values = {"listen": machine.listen_address(getattr(machine.ports, service))}
+        if service == "storage" and machine.archive:
+            values["history_disk_bytes"] = HISTORY_DISK_BYTES
+        if service == "admin":
+            values["backup_dir"] = self._directory.backups
+            private = AdminSettings.model_fields["allowed_ips"].default
+            values["allowed_ips"] = (*private, *self._own_ips)  # the command line connects to the machine's host
+            values |= self._stored_s3_settings(machine)
+        return values
+
+    def _stored_s3_settings(self, machine: Machine) -> Values:
+        """A key that is given now replaces all parts of the stored one."""
+        stored = machine.archive.s3_settings if machine.archive else {}
+        given = [*self._tables.get("admin", {}), *s3_settings_in(self._environ)]
+        has_key = any(name.startswith(S3_KEY_SETTINGS) for name in given)
+        return {name: value for name, value in stored.items() if not (has_key and name.startswith(S3_KEY_SETTINGS))}
+
+
+def s3_settings_in(environ: Mapping[str, str]) -> dict[str, str]:
+    return {
+        name: environ[variable]
+        for name in AdminSettings.model_fields
+        for variable in reversed(variables(AdminSettings, name))
+        if name.startswith("s3_") and environ.get(variable)
+    }
+
+
+def _archive_settings(machine: Machine) -> Values:
+    if machine.archive is None:
+        return {"archive": None}
+    if in_s3(machine.archive.location):
+        return {"archive": machine.archive.location}
+    return {"archive": ARCHIVE_FOLDER, "backup_dir": machine.archive.location}
+
+
+def _toml(value: object) -> str:
+    """JSON's strings, numbers, booleans and arrays are also TOML."""
+    return json.dumps(value, ensure_ascii=False, default=str)
+
+
+def _read_tables(path: Path) -> dict[str, Values]:
+    try:
+        tables = read_toml(path)
+    except FileNotFoundError:
+        return {}
+    except ValueError as error:
+        raise StartupError(f"{path} is not valid TOML: {error}") from error
+    for name, table in tables.items():
+        if name not in SERVICES or not isinstance(table, dict):
+            raise StartupError(f"{path}: {name!r} is not one of the tables [{'], ['.join(SERVICES)}]")
+    return tables

@@ -1,0 +1,230 @@
+"""Runs the four services of a machine, and keeps their files current. The coordinators decide about membership.
+
+Invariants:
+- Services stop in the reverse order of their start, and none outlives this process.
+- Once the cluster is founded, no service waits for another one or for a quorum, so machines can start in any order.
+- A full disk or an unreachable cluster stops no service.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import UTC, datetime
+from functools import partial
+from typing import IO, Final
+
+from flotta._workers.process_trees import reap_orphans
+from flotta.local_cluster import SERVER_KEYRING, publish
+from flotta_cluster.errors import ServiceError
+from flotta_runtime.config.settings import TokenSettings
+from flotta_runtime.errors import EXIT_GIVEN_UP, StartupError
+from flotta_runtime.launch.processes import start_service
+from flotta_runtime.logging import get_logger
+from flotta_runtime.security.credentials import digest_of
+from flotta_runtime.threads import to_thread
+from flotta_runtime.tls.process_tls import TlsError
+
+from flotta_server import messages
+from flotta_server.cluster_client import ClusterClient
+from flotta_server.data_directory import DataDirectory, write, write_secret
+from flotta_server.first_start import found_cluster
+from flotta_server.local_checks import connect
+from flotta_server.records import Keyring, Machine
+from flotta_server.service_process import ServiceProcess
+from flotta_server.service_settings import ServiceSettings
+
+CHECK_S: Final = 0.2
+POLL_S: Final = 1.0
+LISTEN_S: Final = 60.0
+RETIRED_GRACE_S: Final = 3.0  # `flotta server retire --wait` may be polling this machine
+FOUNDING_FAILURES_MAX: Final = 3
+
+
+class Supervisor:
+    def __init__(
+        self,
+        directory: DataDirectory,
+        machine: Machine,
+        keyring: Keyring,
+        settings: ServiceSettings,
+        loaded: Mapping[str, TokenSettings],
+    ) -> None:
+        self._directory = directory
+        self._machine = machine
+        self._keyring = keyring
+        self._settings = settings
+        # A service aborts its own shutdown after twice its timeout.
+        self._services = {
+            name: ServiceProcess(name, partial(self._spawn, name), stop_s=2 * service.stop_timeout_ms / 1000 + 2)
+            for name, service in loaded.items()
+        }
+        self._coordinators = list(machine.coordinators)  # shared with the client
+        self._cluster = self._connect()
+        self._operator_token = (keyring.previous or keyring.current).operator_token
+        self._endpoints: dict[str, str] = {}
+        self._endpoints_file: IO[str] | None = None  # locked while the machine runs
+        self._is_announced = False
+        self._problems: dict[str, str] = {}  # by warning: the reason that was logged last
+        self._log = get_logger("server")
+
+    async def run(self, *, setup_only: bool) -> None:
+        """Returns once the machine is retired. Always call `stop` afterwards."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                watching = tasks.create_task(self._watch_processes(), name="server.processes")
+                if self._machine.cluster_id is None:
+                    await self._found()
+                if setup_only:
+                    self._write_files()
+                    print(messages.welcome("set up", self._directory, self._machine, ()), flush=True)
+                else:
+                    await self._serve()
+                watching.cancel()
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+
+    async def stop(self) -> None:
+        for service in reversed(self._services.values()):
+            await service.stop()
+        if self._endpoints_file is not None:
+            self._endpoints_file.close()
+        await self._cluster.aclose()
+
+    def _connect(self) -> ClusterClient:
+        tls = self._directory.tls_files(self._machine)
+        return ClusterClient(self._coordinators, self._machine.cluster_id, self._keyring.current.internal_token, tls)
+
+    async def _reconnect(self) -> None:
+        await self._cluster.aclose()
+        self._cluster = self._connect()
+
+    def _spawn(self, service: str, exit_code: int | None) -> subprocess.Popen[bytes]:
+        if service == "coordinator" and exit_code == EXIT_GIVEN_UP:
+            self._directory.set_coordinator_aside()
+        environ = self._settings.environment(service, self._machine, self._keyring)
+        return start_service(f"flotta_{service}", self._settings.arguments(service), environ, dies_with_caller=True)
+
+    async def _watch_processes(self) -> None:
+        while True:
+            for name, service in self._services.items():
+                service.check(time.monotonic())
+                if self._machine.cluster_id is None and service.failures >= FOUNDING_FAILURES_MAX:
+                    raise StartupError(f"flotta-{name} does not start: see its error above")
+            reap_orphans({service.pid for service in self._services.values() if service.pid})
+            await asyncio.sleep(CHECK_S)
+
+    async def _found(self) -> None:
+        self._services["coordinator"].start()
+        self._services["storage"].start()
+        self._machine = await found_cluster(self._directory, self._machine, self._keyring)
+        self._settings.write(self._machine, self._keyring)
+        await self._reconnect()
+
+    async def _serve(self) -> None:
+        for service in self._services.values():
+            service.start()
+        await self._attempt(self._update_files, "the data directory cannot be updated")
+        while not self._machine.is_retired:
+            await asyncio.sleep(POLL_S if self._is_announced else CHECK_S)
+            await self._attempt(self._follow_keyring, "the keyring cannot be applied")
+            await self._attempt(self._follow_cluster, "waiting for the coordinators")
+            await self._attempt(self._update_files, "the data directory cannot be updated")
+        print(messages.retired(self._directory, self._machine), flush=True)
+        await asyncio.sleep(RETIRED_GRACE_S)
+
+    async def _attempt(self, step: Callable[[], Awaitable[None]], warning: str) -> None:
+        """The next round retries a failed step. Only a new reason is logged."""
+        try:
+            await step()
+        except (OSError, ServiceError, StartupError, TlsError) as error:
+            if self._problems.get(warning) != str(error):
+                self._log.warning(warning, reason=str(error))
+            self._problems[warning] = str(error)
+        else:
+            self._problems.pop(warning, None)
+
+    async def _follow_cluster(self) -> None:
+        listed = await self._cluster.machines()
+        own = next((machine for machine in listed.machines if machine.name == self._machine.name), None)
+        self._coordinators[:] = listed.coordinators
+        is_retired = own is not None and own.state == own.RETIRED
+        changes = {"coordinators": tuple(listed.coordinators), "is_retired": is_retired}
+        self._machine = self._machine.model_copy(update=changes)
+        # The first machine that finishes a rotation replaces the operator's token for all.
+        newest = self._keyring.current.operator_token
+        if self._operator_token != newest and digest_of(newest) in await self._cluster.operator_digests():
+            self._operator_token = newest
+        if own is not None and own.alive and not self._is_announced:
+            await self._announce()
+
+    async def _announce(self) -> None:
+        if not all([await self._listens(name) for name in self._services]):
+            return
+        machine = self._machine
+        listed = await self._cluster.gateways()
+        gateways = [gateway.address for gateway in listed.gateways]
+        admins = [admin.address for admin in listed.admins]
+        if machine.address(machine.ports.gateway) in gateways and machine.address(machine.ports.admin) in admins:
+            self._is_announced = True
+            print(messages.welcome("running", self._directory, self._machine, gateways), flush=True)
+
+    async def _listens(self, service: str) -> bool:
+        return not await connect(self._machine.address(getattr(self._machine.ports, service)))
+
+    async def _follow_keyring(self) -> None:
+        """Applies a step of `flotta server rotate`. Services read the internal token only when they start."""
+        keyring = await to_thread(Keyring.read, self._directory.keyring)
+        if keyring == self._keyring:
+            return
+        self._log.info("restarting the services with changed secrets")
+        await to_thread(self._write_service_files, keyring)
+        for name, service in self._services.items():
+            await service.stop()
+            service.start()
+            deadline_s = time.monotonic() + LISTEN_S
+            while not await self._listens(name):
+                if time.monotonic() > deadline_s:
+                    self._log.error("a restarted service does not listen", process=name)
+                    break
+                await asyncio.sleep(CHECK_S)
+        self._keyring = keyring
+        await self._reconnect()
+
+    async def _update_files(self) -> None:
+        await to_thread(self._write_files)
+        await to_thread(self._publish_endpoints)
+
+    def _write_service_files(self, keyring: Keyring) -> None:
+        self._directory.write_certificates(self._machine, keyring, datetime.now(UTC))
+        self._settings.write(self._machine, keyring)
+
+    def _write_files(self) -> None:
+        directory = self._directory
+        if not directory.machine.exists():  # do not fill the mount point of a lost volume
+            raise StartupError(f"{directory.machine} has disappeared")
+        write(directory.machine, self._machine.encode())
+        self._write_service_files(self._keyring)
+        directory.write_admin_keys(self._keyring)
+        write_secret(directory.operator_token, self._operator_token)
+        directory.write_join_file(self._machine, self._keyring)
+
+    def _publish_endpoints(self) -> None:
+        machine = self._machine
+        endpoints = {
+            "pid": str(os.getpid()),
+            "gateway": machine.address(machine.ports.gateway),
+            "coordinators": ",".join(machine.coordinators),
+            "admin": f"https://{machine.address(machine.ports.admin)}",
+            "tls_ca": str(self._directory.tls_files(machine).ca_file),
+            SERVER_KEYRING: self._keyring.version,
+        }
+        if endpoints != self._endpoints:
+            replaced = self._endpoints_file
+            self._endpoints_file = publish(self._directory.root, endpoints)
+            self._endpoints = endpoints
+            if replaced is not None:
+                replaced.close()

@@ -1,0 +1,85 @@
+"""Certificates, the steps of a rotation, and where the command line sends a local server's secrets."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+
+import pytest
+from flotta.command_line import endpoints
+from flotta.command_line.endpoints import Flags
+from flotta.local_cluster import SERVER_KEYRING, publish
+from flotta_runtime.errors import StartupError
+from flotta_server import keyrings
+from flotta_server.certificates import check_supplied
+from flotta_server.data_directory import DataDirectory
+from flotta_server.options import Options, new_machine
+from flotta_server.records import CertificateFiles, Keyring, NewSecrets
+
+OLD = Keyring(current=keyrings.generate_secrets(with_ca=True))
+NEW = NewSecrets(replaces=OLD.current.secrets_id, secrets=keyrings.generate_secrets(with_ca=True))
+TRUSTING = keyrings.trust(OLD, NEW)
+SWITCHED = keyrings.switch(TRUSTING)
+FINISHED = keyrings.finish(SWITCHED)
+
+
+@pytest.mark.parametrize("host", ["db1.example.com", "10.0.0.1", "fd00::1"])
+def test_certificate_is_renewed_at_half_its_lifetime_and_for_a_new_ca(tmp_path, host):
+    directory = DataDirectory(tmp_path)
+    machine = new_machine(Options(data=tmp_path, host=host), None, {})
+    files = CertificateFiles(cert=directory.certificate, key=directory.certificate, ca=directory.ca)
+
+    def certificate_after(days: int, keyring: Keyring) -> bytes:
+        directory.write_certificates(machine, keyring, datetime.now(UTC) + timedelta(days=days))
+        check_supplied(files, host)  # with the real clock, which is behind the issuer's
+        return directory.certificate.read_bytes()
+
+    first = certificate_after(0, OLD)
+    assert certificate_after(182, TRUSTING) == first
+    renewed = certificate_after(183, TRUSTING)
+    assert renewed != first
+    assert certificate_after(183, SWITCHED) == certificate_after(183, FINISHED) != renewed
+    with pytest.raises(StartupError, match="not valid for db2"):
+        check_supplied(files, "db2")
+
+
+def test_neighbouring_steps_accept_each_other_and_the_last_revokes():
+    for before, after in pairwise((OLD, TRUSTING, SWITCHED, FINISHED)):
+        assert before.current in after.accepted
+        assert after.current in before.accepted
+        assert before.version != after.version
+    assert FINISHED.accepted == (NEW.secrets,)
+
+
+def test_steps_can_be_repeated_but_not_skipped_or_reversed():
+    for keyring in (TRUSTING, SWITCHED, FINISHED):
+        assert keyrings.trust(keyring, NEW) == keyring
+    assert keyrings.switch(SWITCHED) == SWITCHED
+    assert keyrings.finish(FINISHED) == FINISHED
+    with pytest.raises(StartupError, match="rotate trust"):
+        keyrings.switch(OLD)
+    with pytest.raises(StartupError, match="rotate switch"):
+        keyrings.finish(TRUSTING)
+    with pytest.raises(StartupError, match="earlier rotation"):
+        keyrings.trust(FINISHED, NewSecrets(replaces="older", secrets=OLD.current))
+
+
+def test_command_line_uses_the_local_server_only_without_other_addresses(tmp_path, monkeypatch):
+    monkeypatch.setattr(endpoints, "SERVER_DATA_DIR", tmp_path)
+    monkeypatch.chdir(tmp_path)
+    home = {"HOME": str(tmp_path)}
+    (tmp_path / "operator-token").write_text("token")
+    (tmp_path / "admin-api-key").write_text("key")
+    addresses = {"gateway": "db1:7000", "coordinators": "db1:9001", "admin": "https://db1:8089", "tls_ca": "ca.pem"}
+    with publish(tmp_path, addresses | {SERVER_KEYRING: "1"}):
+        local = endpoints.find(Flags(), home)
+        assert (local.gateway, local.token, local.admin_key) == (("db1:7000",), "token", "key")
+        assert local.tls
+        assert endpoints.find(Flags(), home | {"FLOTTA_TOKEN": "mine"}).token == "mine"
+        for flags in (Flags(gateway="other:1"), Flags(admin="http://other:1")):
+            other = endpoints.find(flags, home)
+            assert not (other.tls or other.token or other.admin_key)
+            assert not endpoints.find(flags, home | {"FLOTTA_DATA": str(tmp_path)}).token
+    assert endpoints.find(Flags(), home).gateway == endpoints.GATEWAY_DEFAULT
+    with publish(tmp_path, addresses):  # as `flotta dev` writes it
+        assert endpoints.find(Flags(), home).gateway == endpoints.GATEWAY_DEFAULT

@@ -1,0 +1,207 @@
+"""What `flotta server` stores and refuses before any service starts."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from flotta_proto.flotta.machines_pb2 import Machine as Listed
+from flotta_runtime.errors import StartupError
+from flotta_server.app import run_machine
+from flotta_server.data_directory import DataDirectory
+from flotta_server.first_start import claim_directory
+from flotta_server.join_checks import check_clock, choose_name
+from flotta_server.keyrings import generate_secrets
+from flotta_server.local_checks import prepare_services, require_reachable
+from flotta_server.options import Options, new_machine, updated_machine
+from flotta_server.records import JoinFile, Keyring, Machine
+from flotta_server.service_settings import ServiceSettings
+
+from scripts.free_ports import free_base_port
+
+KEYRING = Keyring(current=generate_secrets(with_ca=True))
+S3 = {"AWS_ENDPOINT_URL": "http://127.0.0.1:1", "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "stored"}
+
+
+@pytest.fixture(scope="module")
+def port() -> int:
+    return free_base_port()
+
+
+@pytest.fixture
+def options(tmp_path: Path, port: int) -> Options:
+    (tmp_path / "data").mkdir()
+    return Options(data=tmp_path / "data", init=True, host="127.0.0.1", port=port, setup_only=True)
+
+
+async def assert_refused(options: Options, reason: str) -> None:
+    before = sorted(os.listdir(options.data))
+    with pytest.raises(StartupError, match=reason):
+        async with AsyncExitStack() as cleanup:
+            await run_machine(options, {}, cleanup)
+    assert sorted(os.listdir(options.data)) == before
+
+
+def join_file_of(machine: Machine, cluster_id: str = "ours") -> JoinFile:
+    return JoinFile(cluster_id=cluster_id, coordinators=machine.coordinators, keyring=KEYRING, archive=machine.archive)
+
+
+def settings_of(options: Options, machine: Machine, environ: dict[str, str]):
+    directory = DataDirectory(options.data)
+    return prepare_services(directory, ServiceSettings(directory, directory.settings, environ, ()), machine, KEYRING)
+
+
+@pytest.mark.parametrize(
+    ("flags", "reason"),
+    [
+        ({"init": False}, "has no Flotta server"),
+        ({"host": None}, "--host is required"),
+        ({"host": ""}, "must be a host name"),
+        ({"host": "0"}, "must be a host name"),
+        ({"host": "db1:7000"}, "without a port"),
+        ({"host": "0.0.0.0"}, "is a wildcard"),
+        ({"archive": ""}, "must be an absolute path"),
+        ({"archive": "/no/such/mount"}, "missing or not writable"),
+        ({"archive": "s3://bucket"}, "must name a folder"),
+        ({"archive": "s3://bucket/folder"}, "s3_region is missing"),
+    ],
+)
+async def test_bad_flag_is_refused(options, flags, reason):
+    await assert_refused(replace(options, **flags), reason)
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "reason"),
+    [
+        ("node-1", "", r"has other data \(node-1\)"),
+        ("keyring", "", "has other data"),
+        ("flotta-machine", "", "is corrupt"),
+        ("settings.toml", "[", "not valid TOML"),
+        ("settings.toml", "zone = 'a'", "'zone' is not one of the tables"),
+        ("settings.toml", "storage.zome = 'a'", r"\[storage\] \S+/settings.toml: unknown key 'zome'"),
+        ("settings.toml", "gateway.tls_mode = 'allow'", "tls_mode is set by `flotta server`"),
+        ("settings.toml", "gateway.listen = '127.0.0.1:0'", "listen must have the port"),
+    ],
+)
+async def test_bad_file_is_refused(options, name, content, reason):
+    (options.data / name).write_text(content)
+    await assert_refused(options, reason)
+
+
+@pytest.mark.parametrize("offset", [3, 10_001])
+async def test_busy_port_is_refused(options, port, offset):
+    with socket.create_server(("127.0.0.1", port + offset)):
+        await assert_refused(options, f"{port + offset}: the port is in use")
+
+
+async def test_second_supervisor_is_refused(options):
+    with DataDirectory(options.data).locked():
+        await assert_refused(options, "already runs")
+
+
+async def test_init_refuses_a_used_archive(options, tmp_path):
+    (tmp_path / "archive" / "full").mkdir(parents=True)
+    await assert_refused(replace(options, archive=str(tmp_path)), "archive of another cluster")
+
+
+async def test_corrupt_or_outdated_join_file_is_refused(options, tmp_path):
+    joining = replace(options, init=False, join=tmp_path / "join-file")
+    text = join_file_of(new_machine(options, None, {})).encode()
+    for corrupt in (b"", text[:-5], text[:600] + text[600:640].swapcase() + text[640:], KEYRING.encode()):
+        joining.join.write_bytes(corrupt)
+        await assert_refused(joining, "is corrupt, or is not a join file$")
+    joining.join.write_bytes(text[:80] + b"\r\n" + text[80:])
+    await assert_refused(joining, "no coordinator in the join file responds.*any running machine")
+
+
+async def test_setup_can_be_repeated_after_a_crash_at_each_sync(options, tmp_path, monkeypatch):
+    images: list[Path] = []
+    monkeypatch.setattr(
+        os, "fsync", lambda _: images.append(shutil.copytree(options.data, tmp_path / str(len(images))))
+    )
+    await claim_directory(DataDirectory(options.data), options, {})
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    directories = [DataDirectory(image) for image in images]
+    stages = {(directory.keyring.exists(), directory.machine.exists()) for directory in directories}
+    assert stages == {(False, False), (True, False), (True, True)}
+    for directory in directories:
+        if not directory.machine.exists():
+            await claim_directory(directory, options, {})
+        directory.discard_staging()
+        assert sorted(os.listdir(directory.root)) == ["flotta-machine", "keyring"]
+        assert Machine.read(directory.machine).cluster_id is None
+
+
+def test_flags_with_existing_data(options, tmp_path):
+    machine = new_machine(options, None, {}).model_copy(update={"cluster_id": "ours"})
+    joining = replace(options, init=False, join=tmp_path / "join-file")
+    assert updated_machine(machine, options, {}) == updated_machine(machine, joining, {}) == machine
+    joining.join.write_bytes(join_file_of(machine).model_copy(update={"coordinators": ("db4:9001",)}).encode())
+    assert updated_machine(machine, joining, {}).coordinators == (*machine.coordinators, "db4:9001")
+    joining.join.write_bytes(join_file_of(machine, "theirs").encode())
+    with pytest.raises(StartupError, match="another cluster"):
+        updated_machine(machine, joining, {})
+    for changed in (replace(options, host="db2"), replace(options, port=1)):
+        with pytest.raises(StartupError, match="cannot change"):
+            updated_machine(machine, changed, {})
+
+
+def test_only_an_unfinished_init_may_found_a_cluster(options):
+    founder = new_machine(options, None, {})
+    assert not settings_of(options, founder, {})["coordinator"].join
+    founded = founder.model_copy(update={"cluster_id": "ours"})
+    assert settings_of(options, founded, {"FLOTTA_COORDINATOR_JOIN": ""})["coordinator"].join == founder.coordinators
+
+
+def test_environment_overrides_the_file_but_not_managed_settings(options):
+    (options.data / "settings.toml").write_text("[storage]\nzone = 'file'\ntick_ms = 70")
+    environ = {"FLOTTA_STORAGE_ZONE": "variable", "FLOTTA_ADMIN_API_KEY": "other", "FLOTTA_TLS_MODE": "allow"}
+    loaded = settings_of(options, new_machine(options, None, {}), environ)
+    assert (loaded["storage"].zone, loaded["storage"].tick_ms) == ("variable", 70)
+    assert loaded["admin"].key() == KEYRING.current.admin_key
+    assert {settings.tls_mode for settings in loaded.values()} == {"require"}
+
+
+def test_joining_machine_inherits_the_archive_and_its_key(options, tmp_path):
+    founder = new_machine(replace(options, archive="s3://bucket/folder"), None, S3 | {"AWS_SESSION_TOKEN": "session"})
+    joined = new_machine(options, join_file_of(founder), {})
+    loaded = settings_of(options, joined, {})
+    assert (loaded["admin"].archive, loaded["admin"].s3_key()) == ("s3://bucket/folder", ("id", "stored", "session"))
+    assert loaded["storage"].history_disk_bytes == 16 << 30
+    assert settings_of(options, joined, S3 | {"AWS_SECRET_ACCESS_KEY": "new"})["admin"].s3_key() == ("id", "new", None)
+    assert updated_machine(joined, replace(options, archive="off"), {}).archive is None
+
+
+def test_host_is_reused_only_after_retirement_and_under_a_new_name(options):
+    machine = new_machine(replace(options, host="DB1"), None, {})
+    retired = Listed(name="db1", host="db1", state=Listed.RETIRED)
+    assert choose_name(machine, []) == "db1"
+    assert choose_name(machine, [retired, Listed(name="db1-2", host="db1", state=Listed.RETIRING)]) == "db1-3"
+    for state, alive in ((Listed.ACTIVE, False), (Listed.RETIRING, True)):
+        with pytest.raises(StartupError, match="is taken"):
+            choose_name(machine, [Listed(name="db1", host="db1", state=state, alive=alive)])
+    with pytest.raises(StartupError, match="loopback"):
+        choose_name(machine, [Listed(name="localhost", host="localhost", state=Listed.ACTIVE)])
+
+
+def test_wrong_clock_is_refused_but_a_slow_response_is_not():
+    check_clock(0, 4_000, 8_000, 500)
+    with pytest.raises(StartupError, match=r"0\.6 s ahead of"):
+        check_clock(600, 0, 700, 500)
+    with pytest.raises(StartupError, match=r"60\.0 s behind"):
+        check_clock(0, 60_100, 100, 500)
+
+
+@pytest.mark.parametrize(("error", "reason"), [("timed out", r"cannot reach .*\(timed out\)"), ("", "another one")])
+async def test_unreachable_host_is_refused(options, port, monkeypatch, error, reason):
+    async def probe(_address: str) -> str:
+        return error
+
+    monkeypatch.setattr("flotta_server.local_checks.CONNECT_S", 0.01)
+    with pytest.raises(StartupError, match=reason):
+        await require_reachable(new_machine(options, None, {}), port, probe)
