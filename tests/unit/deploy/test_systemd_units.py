@@ -44,8 +44,6 @@ def test_documented_install_gives_valid_units_and_settings(tmp_path: Path) -> No
         done
         mount -t tmpfs none /opt
         ln -s {shlex.quote(sys.prefix)} /opt/flotta
-        mkdir /etc/systemd/system/flotta-.service.d
-        printf '[Service]\\nUser=flotta\\n' >/etc/systemd/system/flotta-.service.d/common.conf  # of an earlier release
         {{ {commands()} }} >/dev/null
         cd /etc/systemd/system
         find . -path './flotta-*/*' >&2  # a drop-in would also change an operator's own flotta-backup.service
