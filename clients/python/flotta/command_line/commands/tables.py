@@ -204,7 +204,7 @@ def set_replicas(
         body = {"replication_factor": replicas}
         report_started(service, service.ask("post", "tables", name, "replication-factor", body=body), wait)
     else:
-        fail("give either NAME and REPLICAS, or --all REPLICAS", Exit.USAGE)
+        fail("give either NAME and REPLICAS, or --all REPLICAS", Exit.USAGE, "see `flotta table replicas --help`")
 
 
 def _set_all_replicas(service: Service, replicas: int, wait: bool) -> None:
