@@ -32,6 +32,7 @@ from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.web.server import HttpServer, status_server
 
+from flotta_coordinator import wire
 from flotta_coordinator.address_probe import AddressProbe
 from flotta_coordinator.api import (
     access_service,
@@ -50,9 +51,7 @@ from flotta_coordinator.api import (
     split_switch,
     staged_tables_service,
     tables_service,
-    wire,
 )
-from flotta_coordinator.api.watch import Watchers
 from flotta_coordinator.archive_monitor import monitor_archives
 from flotta_coordinator.blocked_processes import find_blocked_processes
 from flotta_coordinator.cluster_metrics import ClusterMetrics
@@ -60,8 +59,10 @@ from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
 from flotta_coordinator.findings_metrics import Facts, FindingsMetrics
 from flotta_coordinator.group import GROUP
+from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.leader_findings import leader_findings
 from flotta_coordinator.leadership import Leadership
+from flotta_coordinator.map_streams import Watchers
 from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.peer_reports import poll_peers
@@ -72,7 +73,6 @@ from flotta_coordinator.recovery.founding import coordinator_kind
 from flotta_coordinator.recovery.member_changes import wanted
 from flotta_coordinator.recovery.spare import wait_as_spare
 from flotta_coordinator.roster.auto_grow import AutoGrow
-from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.roster.roster_changes import RosterChanges
 from flotta_coordinator.self_check.checker import SelfChecker
 from flotta_coordinator.settings import CoordinatorSettings

@@ -34,17 +34,17 @@ from flotta_runtime.security.requested_by import REQUESTED_BY, author_of
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from flotta_coordinator.api import wire
-from flotta_coordinator.api.watch import Watchers
+from flotta_coordinator import wire
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.machines.inventory import ServerMachine, machines_of
 from flotta_coordinator.core.process_runs import ProcessRuns
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode, Reply, Result
 from flotta_coordinator.core.state import ClusterState, Roster
+from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.leadership import LeaderSession, Leadership
+from flotta_coordinator.map_streams import Watchers
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.planner_loop import PlannerLoop
-from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.self_check.checker import SelfChecker
 from flotta_coordinator.store import MetadataStore
 

@@ -26,9 +26,9 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.errors import InvariantError
 from flotta_runtime.security.requested_by import REQUESTED_BY
 
+from flotta_coordinator.core.automatic_splits import blocking_split
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.operation_commands import CancelOperation
-from flotta_coordinator.core.planner.automatic_splits import blocking_split
 from flotta_coordinator.core.results import Applied, CommandRejection, Result
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.core.transitions import apply

@@ -8,8 +8,8 @@ from functools import partial
 from flotta import AsyncClient, PermissionDeniedError, PreconditionFailedError
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_cluster.shard_map import ShardMap
-from flotta_coordinator.api.wire import MapScope, StateMessages
 from flotta_coordinator.core.commands.table_commands import CreateTable
+from flotta_coordinator.wire import MapScope, StateMessages
 
 from tests.campaigns.limits.limit_checks import Layout, check, for_each, make_rows, read_all, refused
 from tests.campaigns.limits.limits_page import numbers_in, stated_limits

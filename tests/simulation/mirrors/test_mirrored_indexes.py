@@ -5,7 +5,8 @@ import pytest
 from flotta import DuplicateError
 from flotta._core.messages import raise_unless_ok
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
-from flotta_coordinator.api import indexes_service, wire
+from flotta_coordinator import wire
+from flotta_coordinator.api import indexes_service
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_gateway.mirrors import mirror_commands
 from flotta_gateway.mirrors.mirrored_indexes import offer_indexes

@@ -14,7 +14,8 @@ from flotta_backup.format.saved_permissions import credentials_of
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
-from flotta_coordinator.api import access_service, wire
+from flotta_coordinator import wire
+from flotta_coordinator.api import access_service
 from flotta_coordinator.core.commands.access_commands import (
     CreateCredential,
     DropCredential,

@@ -17,7 +17,7 @@ from flotta_coordinator.core.commands.node_commands import DrainNode
 from flotta_coordinator.core.commands.operation_commands import CancelOperation
 from flotta_coordinator.core.commands.shard_commands import Rebalance
 from flotta_coordinator.core.commands.table_commands import CreateTable, InitShards
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.results import Applied, CommandRejection
 from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex, FinishIndex, MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import ReplaceTable, SetShardCount, SetTableOptions
+from flotta_coordinator.core.index_records import IndexedField, TableIndexSpec
 from flotta_coordinator.core.indexes.index_reports import IndexReports
-from flotta_coordinator.core.indexes.records import IndexedField, TableIndexSpec
 from flotta_proto.flotta.cluster_pb2 import IndexReport, NodeHeartbeatRequest
 
 from tests.harness.cluster.planner_world import World

@@ -9,12 +9,12 @@ import pytest
 from flotta_cluster.features import Feature
 from flotta_cluster.health.findings import judge
 from flotta_consensus.core.clock_bounds import PeerClocks
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode, NodeObservation, ObserveNodes
 from flotta_coordinator.core.commands.shard_commands import Rebalance
 from flotta_coordinator.core.operations.operation_ends import ended
-from flotta_coordinator.core.planner.placement import place
+from flotta_coordinator.core.placement import place
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.state import NodeStatus
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest

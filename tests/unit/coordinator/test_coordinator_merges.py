@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.core.codec import decode, encode
 from flotta_coordinator.core.commands.copy_commands import BeginCopy
 from flotta_coordinator.core.commands.operation_commands import CancelOperation
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, RecoverShard
 from flotta_coordinator.core.commands.table_commands import SetShardCount
 from flotta_coordinator.core.deltas import Delta
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.planner.explain import explain
 from flotta_coordinator.core.results import Applied, CommandRejection
 from flotta_coordinator.core.state import NodeStatus, Operation, OperationStatus, Shard

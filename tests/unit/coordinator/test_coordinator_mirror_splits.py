@@ -6,7 +6,7 @@ import pytest
 from flotta_coordinator.api.mirrors_service import _is_late
 from flotta_coordinator.core.commands.mirror_commands import CommitMirror, CopyMirror, PromoteMirror, SplitMirror
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.state import OperationKind, Promotion
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
 

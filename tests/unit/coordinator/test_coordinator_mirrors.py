@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core.codec import decode, encode, to_plain
 from flotta_coordinator.core.commands.copy_commands import BeginCopy, HoldDefault, RestoredTable, RestoreTables
@@ -30,7 +30,7 @@ from flotta_coordinator.core.commands.table_commands import (
     SetShardCount,
     SetTableOptions,
 )
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import Applied, RejectCode
 from flotta_coordinator.core.state import MirrorRecord, OperationKind, Promotion, Table, TableOptions, Takeover

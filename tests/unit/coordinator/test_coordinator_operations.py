@@ -18,7 +18,7 @@ from flotta_coordinator.core.commands.shard_commands import (
     ShardReport,
 )
 from flotta_coordinator.core.commands.table_commands import SetReplicationFactor
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.operations.waiting import waits
 from flotta_coordinator.core.results import Applied, CommandRejection
 from flotta_coordinator.core.state import OPERATIONS_MAX, NodeStatus, Operation, OperationKind, OperationStatus

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import pytest
-from flotta_coordinator.api.wire import key_range
 from flotta_coordinator.core.codec import decode, encode, later
 from flotta_coordinator.core.deltas import ChangedIds, MapHistory
 from flotta_coordinator.core.failure_detector import FailureDetector, ReportedNotice, Timeouts, changes_record
 from flotta_coordinator.core.state import Node, NodeStatus, Table
 from flotta_coordinator.core.transitions import decode_commands
 from flotta_coordinator.settings import CoordinatorSettings
+from flotta_coordinator.wire import key_range
 from flotta_proto.kvdb.coordinator_pb2 import KeyRange
 from flotta_replica.codec import encode_value
 

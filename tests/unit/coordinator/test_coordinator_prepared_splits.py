@@ -9,7 +9,7 @@ from flotta_coordinator.core.commands.copy_commands import BeginCopy, EndCopy
 from flotta_coordinator.core.commands.operation_commands import CancelOperation, EndOperation, SwitchSplit
 from flotta_coordinator.core.commands.shard_commands import MoveReplica
 from flotta_coordinator.core.commands.table_commands import SetShardCount
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, ReplicaCopy, preparation
 from flotta_coordinator.core.state import NodeStatus, OperationStatus, Prepare
 

@@ -43,7 +43,7 @@ from flotta_coordinator.core.commands.shard_commands import (
 )
 from flotta_coordinator.core.commands.table_commands import InitShards, SetReplicationFactor, SetShardCount
 from flotta_coordinator.core.deltas import ChangedIds, MapHistory
-from flotta_coordinator.core.planner.placement import place, shared_zones
+from flotta_coordinator.core.placement import place, shared_zones
 from flotta_coordinator.core.results import Applied, CommandRejection
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Note, OperationStatus, Purpose, Shard, Table
 from flotta_coordinator.core.transitions import apply, decode_commands, encode_commands

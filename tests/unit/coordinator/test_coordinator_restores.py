@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.access_commands import CreateCredential, SetGrant
 from flotta_coordinator.core.commands.copy_commands import (

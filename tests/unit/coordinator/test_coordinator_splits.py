@@ -10,7 +10,7 @@ from flotta_coordinator.core.commands.operation_commands import CancelOperation
 from flotta_coordinator.core.commands.planner_commands import MoveShard
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, ReportShards, SetShardReplicas, ShardReport
 from flotta_coordinator.core.commands.table_commands import SetShardCount
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.planner.explain import explain
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import NodeStatus, OperationKind, OperationStatus, Purpose, ShardPhase

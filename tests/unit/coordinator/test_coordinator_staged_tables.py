@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.core.commands.table_commands import (
     DropTable,
     ReplaceTable,

@@ -12,8 +12,8 @@ from flotta_consensus.identity import DataDirectory, Identity
 from flotta_consensus.peer_identity import PeerAnswer
 from flotta_coordinator.core.recovery.recovery_rules import SILENT, UNREADABLE, Answer
 from flotta_coordinator.group import Coordinators
+from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.recovery import founding
-from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_replica.node import formation
 from flotta_replica.node.formation import AdmissionDelayed, NodeKind, agree, check_one_cluster, check_recalled

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.api.cluster_service import news_in
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.checks import SHARDS_IN_ALL_MAX

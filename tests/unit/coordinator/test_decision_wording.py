@@ -9,17 +9,17 @@ from pathlib import Path
 import flotta_coordinator
 import pytest
 from flotta_cluster.features import Feature
-from flotta_coordinator.api.wire import decision_message
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import with_coded_decisions
 from flotta_coordinator.core.commands.node_commands import RegisterNode
-from flotta_coordinator.core.decisions.arguments import Argument, arguments_of
+from flotta_coordinator.core.decision_arguments import Argument, arguments_of
 from flotta_coordinator.core.decisions.older_wording import STORED_SENTENCES
 from flotta_coordinator.core.decisions.templates import field_names, fill
 from flotta_coordinator.core.decisions.wording import SENTENCES
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.state import ClusterState, Decision
 from flotta_coordinator.core.transitions import apply
+from flotta_coordinator.wire import decision_message
 
 LEVEL = Feature.CODED_DECISIONS.level
 

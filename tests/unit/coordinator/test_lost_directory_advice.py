@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from flotta_consensus import lost_files
 from flotta_coordinator.group import Coordinators
+from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.recovery.founding import coordinator_kind
-from flotta_coordinator.roster.known_roster import KnownRoster
 
 COORDINATOR = coordinator_kind(KnownRoster(Coordinators((("c1", "h:1"),), "c1"), Path("/nonexistent")))
 

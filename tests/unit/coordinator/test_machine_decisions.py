@@ -4,7 +4,6 @@ import pytest
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.health.cluster_counts import count_cluster
 from flotta_cluster.health.findings import judge
-from flotta_coordinator.api.wire import MapScope, StateMessages
 from flotta_coordinator.core.commands.copy_commands import RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode, RemoveNode
 from flotta_coordinator.core.commands.table_commands import (
@@ -18,6 +17,7 @@ from flotta_coordinator.core.machines.retirement import check_retirement, find_m
 from flotta_coordinator.core.machines.roster_plan import PlannedChange, eligible_spares, plan_change
 from flotta_coordinator.core.machines.standby import avoid_standby
 from flotta_coordinator.core.state import ExpectedArchive, NodeStatus, OperationStatus, Roster, RosterMember
+from flotta_coordinator.wire import MapScope, StateMessages
 from flotta_proto.flotta.gateways_pb2 import AdminService
 
 from tests.harness.cluster.planner_world import World

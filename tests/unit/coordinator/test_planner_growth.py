@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 
 import pytest
+from flotta_coordinator.core.automatic_splits import blocking_split
 from flotta_coordinator.core.codec import to_plain
 from flotta_coordinator.core.commands.copy_commands import BeginCopy, RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
@@ -21,7 +22,6 @@ from flotta_coordinator.core.commands.table_commands import (
     SetTableOptions,
     StageTable,
 )
-from flotta_coordinator.core.planner.automatic_splits import blocking_split
 from flotta_coordinator.core.planner.explain import explain
 from flotta_coordinator.core.planner.growth import AUTHOR, choose_factor
 from flotta_coordinator.core.planner.loads import StrainedShard

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.core.commands.shard_commands import MoveReplica
 from flotta_coordinator.core.planner.abandoned_moves import SNAPSHOT_STALL_FACTOR
 from flotta_proto.flotta import cluster_pb2 as pb

@@ -20,17 +20,17 @@ from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import access_pb2_grpc, cluster_pb2
 
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.api.tables_service import (
     check_coordinators,
     check_nodes,
     living_nodes,
     wait_for_nodes_to_follow,
 )
-from flotta_coordinator.api.watch import RETRY_AFTER_MS
 from flotta_coordinator.core.commands import ClusterCommand, access_commands
 from flotta_coordinator.core.credentials import Credential
 from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.map_streams import RETRY_AFTER_MS
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of
 from flotta_coordinator.store import is_set_before
 

@@ -15,8 +15,9 @@ from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
 
+from flotta_coordinator import wire
 from flotta_coordinator.address_probe import AddressProbe
-from flotta_coordinator.api import split_switch, wire
+from flotta_coordinator.api import split_switch
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.commands import node_commands, shard_commands

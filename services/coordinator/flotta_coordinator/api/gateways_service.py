@@ -15,7 +15,7 @@ from flotta_runtime.notice_limits import NOTICE_CHARS_MAX, NOTICES_MAX
 from flotta_runtime.security.loopback import host_of
 from google.protobuf.message import Message
 
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.core.archives.archive_writers import without_writer
 from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.checks import TABLES_MAX

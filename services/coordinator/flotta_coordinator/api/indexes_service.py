@@ -21,7 +21,8 @@ from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta import indexes_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
-from flotta_coordinator.api import tables_service, wire
+from flotta_coordinator import wire
+from flotta_coordinator.api import tables_service
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex
 from flotta_coordinator.core.state import ClusterState, Table
 from flotta_coordinator.member import Context, CoordinatorMember, MemberService, at_leader, reply_of, time_left_ms

@@ -20,7 +20,7 @@ from flotta_cluster.tables.table_options import (
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.api.indexes_service import check_index_level
 from flotta_coordinator.api.space_check import reserve_space
 from flotta_coordinator.api.tables_service import (
@@ -40,7 +40,7 @@ from flotta_coordinator.core.commands.index_commands import MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.copy_space import table_needs
 from flotta_coordinator.core.mirrors import mirror_of
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mirrors
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Copied, OperationKind, Promotion, Table

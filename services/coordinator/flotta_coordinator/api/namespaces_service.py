@@ -17,7 +17,7 @@ from flotta_coordinator.api.tables_service import (
     wait_for_leaders,
 )
 from flotta_coordinator.core.commands import table_commands
-from flotta_coordinator.core.planner.placement import may_take_replicas
+from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.member import Context, TableCreatingService, at_leader, reply_of
 
 

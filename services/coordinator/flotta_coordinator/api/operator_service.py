@@ -18,7 +18,8 @@ from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message
 
-from flotta_coordinator.api import split_switch, wire
+from flotta_coordinator import wire
+from flotta_coordinator.api import split_switch
 from flotta_coordinator.api.indexes_service import check_index_level, has_restored_indexes
 from flotta_coordinator.api.space_check import check_split_space, reserve_space
 from flotta_coordinator.api.tables_service import (
@@ -40,9 +41,9 @@ from flotta_coordinator.core.commands import (
     table_commands,
 )
 from flotta_coordinator.core.copy_space import file_bytes, merge_needs, split_needs, table_needs
+from flotta_coordinator.core.operation_progress import running_copy
 from flotta_coordinator.core.operations.operation_ends import end_of_silent
-from flotta_coordinator.core.operations.operations import running_copy
-from flotta_coordinator.core.planner.placement import may_take_replicas
+from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, CommandRejection, Result
 from flotta_coordinator.core.state import NodeStatus
 from flotta_coordinator.core.transitions import apply

@@ -8,9 +8,9 @@ from flotta_proto.flotta import roster_pb2_grpc
 
 from flotta_coordinator.core.recovery.coordinator_transitions import holder_of
 from flotta_coordinator.core.roster.change_requests import check_arguments
+from flotta_coordinator.known_roster import roster_message
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader
-from flotta_coordinator.roster.known_roster import roster_message
 from flotta_coordinator.roster.roster_changes import RosterChanges
 
 

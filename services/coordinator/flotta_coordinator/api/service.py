@@ -19,7 +19,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc
 from flotta_runtime.release import release
 
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, node_commands, shard_commands, table_commands
 from flotta_coordinator.core.results import Applied, Result

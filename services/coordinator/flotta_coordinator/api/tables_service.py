@@ -30,12 +30,12 @@ from flotta_cluster.tables.table_options import (
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta import tables_pb2_grpc
 
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
+from flotta_coordinator.core.automatic_splits import running_split
 from flotta_coordinator.core.commands import ClusterCommand, table_commands
 from flotta_coordinator.core.commands.operation_commands import CancelOperation
 from flotta_coordinator.core.messages import name_some
-from flotta_coordinator.core.planner.automatic_splits import running_split
-from flotta_coordinator.core.planner.placement import may_take_replicas
+from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
 from flotta_coordinator.core.tables.table_transitions import drop_progress

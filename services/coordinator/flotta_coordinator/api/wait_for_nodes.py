@@ -4,7 +4,7 @@ for storage nodes that are about to join. Other new tables do not wait."""
 from __future__ import annotations
 
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.planner.placement import awaited
+from flotta_coordinator.core.placement import awaited
 from flotta_coordinator.core.results import CommandRejection, Result
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.member import Context, CoordinatorMember, refuse_bad_argument, time_left_ms

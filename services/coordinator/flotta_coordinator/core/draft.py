@@ -21,9 +21,9 @@ from flotta_cluster.permissions import ANONYMOUS
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.credentials import OPEN, Credential
-from flotta_coordinator.core.decisions.arguments import Value, arguments_of
+from flotta_coordinator.core.decision_arguments import Value, arguments_of
 from flotta_coordinator.core.decisions.sentences import as_older_releases_store, sentence_of
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import (
     ACCESS_LOG_MAX,

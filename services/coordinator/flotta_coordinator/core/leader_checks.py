@@ -30,7 +30,7 @@ from flotta_coordinator.core.commands.table_commands import (
     StageTable,
 )
 from flotta_coordinator.core.node_addresses import NodeAddresses
-from flotta_coordinator.core.planner.placement import awaited, candidates
+from flotta_coordinator.core.placement import awaited, candidates
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode
 from flotta_coordinator.core.state import ClusterState, NodeStatus
 from flotta_coordinator.core.transitions import apply

@@ -24,10 +24,10 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import CancelMirror, CommitMirror, FinishMirror, PromoteMirror
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror
-from flotta_coordinator.core.operations.operations import running
-from flotta_coordinator.core.operations.split_transitions import end_preparation
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OperationKind, OperationStatus, Promotion, Table, Takeover
+from flotta_coordinator.core.tables.split_transitions import end_preparation
 from flotta_coordinator.core.tables.table_transitions import check_free
 
 

@@ -20,9 +20,9 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import RejoinMirror
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.mirrors import check_new, check_shards_stay, limit_new, mirror_of
-from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, Promotion, Table
+from flotta_coordinator.core.tables.split_transitions import change_shard_count
 from flotta_coordinator.core.tables.table_transitions import check_stays
 
 UNRECORDED_COPIES: Final = 1_000_000

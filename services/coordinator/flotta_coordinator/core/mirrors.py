@@ -33,10 +33,10 @@ from flotta_coordinator.core.commands.mirror_commands import (
 )
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import count
-from flotta_coordinator.core.operations.operations import running
-from flotta_coordinator.core.operations.split_transitions import change_shard_count
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, OperationKind, Prepare, Promotion, Table
+from flotta_coordinator.core.tables.split_transitions import change_shard_count
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
 from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, close, give, lower
 from flotta_coordinator.core.tables.table_transitions import (

@@ -23,8 +23,7 @@ from flotta_coordinator.core.commands.shard_commands import (
     ShardReport,
 )
 from flotta_coordinator.core.draft import REPLICA_SEQUENCE_BITS, Draft
-from flotta_coordinator.core.operations import merge_transitions, split_transitions
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.state import (
     ClusterState,
@@ -38,7 +37,7 @@ from flotta_coordinator.core.state import (
     ShardPhase,
     ShardSurvivor,
 )
-from flotta_coordinator.core.tables import staged_tables, table_transitions
+from flotta_coordinator.core.tables import merge_transitions, split_transitions, staged_tables, table_transitions
 
 
 def set_shard_replicas(draft: Draft, command: SetShardReplicas) -> Applied:

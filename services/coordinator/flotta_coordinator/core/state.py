@@ -26,10 +26,10 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
 
 from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.credentials import Credential
-from flotta_coordinator.core.decisions.arguments import Argument
-from flotta_coordinator.core.indexes.records import IndexRecord, TableIndexSpec
-from flotta_coordinator.core.planner.quorum import has_quorum
-from flotta_coordinator.core.tables.option_fields import OptionFields
+from flotta_coordinator.core.decision_arguments import Argument
+from flotta_coordinator.core.index_records import IndexRecord, TableIndexSpec
+from flotta_coordinator.core.option_fields import OptionFields
+from flotta_coordinator.core.quorum import has_quorum
 
 FORMER_NAMES_MAX = 1_000  # names of dropped tables that are remembered one by one
 DECISIONS_MAX = 10_000  # the newest are kept; enough for the creation of the largest table

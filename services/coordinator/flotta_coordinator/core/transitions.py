@@ -45,14 +45,20 @@ from flotta_coordinator.core.operations import (
     operation_transitions,
     operator_transitions,
     restore_transitions,
-    split_transitions,
 )
 from flotta_coordinator.core.planner import planner_transitions
 from flotta_coordinator.core.recovery import coordinator_transitions, lost_tables, recovery_transitions
 from flotta_coordinator.core.results import Applied, CommandRefused, Result
 from flotta_coordinator.core.roster import roster_transitions
 from flotta_coordinator.core.state import ClusterState
-from flotta_coordinator.core.tables import growing_tables, namespaces, staged_tables, table_options, table_transitions
+from flotta_coordinator.core.tables import (
+    growing_tables,
+    namespaces,
+    split_transitions,
+    staged_tables,
+    table_options,
+    table_transitions,
+)
 
 
 def apply(state: ClusterState, command: ClusterCommand, now_ms: int) -> Result:

@@ -40,8 +40,8 @@ from flotta_coordinator.core.recovery.recovery_rules import (
 from flotta_coordinator.core.roster.reported_addresses import ReportedAddresses
 from flotta_coordinator.core.state import Recoveries, Roster
 from flotta_coordinator.group import GROUP
+from flotta_coordinator.known_roster import roster_in
 from flotta_coordinator.member import CoordinatorMember
-from flotta_coordinator.roster.known_roster import roster_in
 from flotta_coordinator.store import payload
 
 ASK_TIMEOUT_MS = 1_000

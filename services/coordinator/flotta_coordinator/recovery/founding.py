@@ -19,8 +19,8 @@ from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.server import Channel
 
 from flotta_coordinator.core.recovery.coordinator_transitions import unless_replaced
+from flotta_coordinator.known_roster import KnownRoster, roster_in
 from flotta_coordinator.recovery.coordinator_recovery import ask
-from flotta_coordinator.roster.known_roster import KnownRoster, roster_in
 
 LOST_FILES_REMEDY = "replace the coordinator (see docs/how-to/recover/replace-coordinator.md)"
 _ADMIT_TIMEOUT_MS = 5_000

@@ -12,9 +12,9 @@ from flotta_replica.node.formation import Admitted
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channels, Dial
 
+from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.recovery.coordinator_recovery import ask
 from flotta_coordinator.recovery.founding import admission
-from flotta_coordinator.roster.known_roster import KnownRoster
 
 POLL_MS = 1_000
 

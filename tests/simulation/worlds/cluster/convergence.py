@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flotta_coordinator.core.planner.placement import may_take_replicas
+from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Shard, ShardPhase
 from flotta_storage.replicas.replica_spaces import group_of_space
 

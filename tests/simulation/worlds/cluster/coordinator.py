@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from flotta_consensus.api import Members, replica_id
 from flotta_consensus.levels import LEVEL
-from flotta_coordinator import rows
+from flotta_coordinator import rows, wire
 from flotta_coordinator.address_probe import AddressProbe
 from flotta_coordinator.api import (
     access_service,
@@ -25,18 +25,17 @@ from flotta_coordinator.api import (
     sizes_service,
     staged_tables_service,
     tables_service,
-    wire,
 )
-from flotta_coordinator.api.watch import Watchers
 from flotta_coordinator.app import SPACE
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.group import GROUP, Coordinators
+from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.leadership import Leadership
+from flotta_coordinator.map_streams import Watchers
 from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.planner_loop import PlannerLoop
-from flotta_coordinator.roster.known_roster import KnownRoster
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.store import MetadataStore
 from flotta_proto.flotta import (

@@ -14,7 +14,7 @@ from typing import Any
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_index, shard_name
 from flotta_consensus.api import Members
 from flotta_consensus.failpoints import CONSENSUS_FAILPOINTS
-from flotta_coordinator.core.planner.placement import may_take_replicas
+from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.state import ClusterState
 from flotta_replica.dedup import ROWS as DEDUP_ROWS
 from flotta_replica.dedup import split_row_key

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.indexes.records import TableIndexSpec
+from flotta_coordinator.core.index_records import TableIndexSpec
 
 
 @dataclass(frozen=True, slots=True)

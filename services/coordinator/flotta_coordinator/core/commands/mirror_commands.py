@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.option_fields import OptionFields
 from flotta_coordinator.core.state import Copied
-from flotta_coordinator.core.tables.option_fields import OptionFields
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from typing import Final
 
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.tables.option_fields import OptionChanges, OptionFields
+from flotta_coordinator.core.option_fields import OptionChanges, OptionFields
 
 REPLICAS_DEFAULT: Final = 3  # of commands in which earlier releases left the number out, so it never changes
 

@@ -1,1 +1,1 @@
-"""How decisions are stored, and how they are worded for operators."""
+"""How decisions are worded for operators."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from flotta_coordinator.core.decisions.arguments import Argument
+from flotta_coordinator.core.decision_arguments import Argument
 from flotta_coordinator.core.decisions.older_wording import STORED_SENTENCES
 from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.decisions.templates import fill

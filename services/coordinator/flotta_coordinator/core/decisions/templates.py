@@ -16,7 +16,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from flotta_coordinator.core.decisions.arguments import Argument
+from flotta_coordinator.core.decision_arguments import Argument
 from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.messages import count, name_some
 

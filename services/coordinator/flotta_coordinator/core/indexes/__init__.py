@@ -1,1 +1,1 @@
-"""Secondary indexes: their definitions, and the progress of their builds."""
+"""Secondary indexes: their state transitions, and the progress of their builds."""

@@ -13,7 +13,7 @@ from flotta_proto.flotta.cluster_pb2 import IndexReport
 from flotta_proto.flotta.indexes_pb2 import IndexStatus
 
 from flotta_coordinator.core.commands.index_commands import FinishIndex
-from flotta_coordinator.core.indexes.records import VIOLATIONS, IndexRecord
+from flotta_coordinator.core.index_records import VIOLATIONS, IndexRecord
 from flotta_coordinator.core.state import ClusterState, Note, Table
 
 VIOLATIONS_SHOWN: Final = 3

@@ -15,8 +15,8 @@ from flotta_cluster.namespaces import is_of_namespace
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex, FinishIndex, MirrorIndexes
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.indexes.records import VIOLATIONS, IndexRecord, TableIndexSpec
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.index_records import VIOLATIONS, IndexRecord, TableIndexSpec
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OperationKind, Promotion, Table
 

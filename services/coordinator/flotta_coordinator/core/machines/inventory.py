@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from flotta_cluster.server_names import coordinator_id_of, machine_name_of
 from flotta_runtime.security.loopback import host_of
 
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, OperationKind, Roster
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
 
 from flotta_coordinator.core.machines.inventory import ServerMachine
-from flotta_coordinator.core.planner.placement import may_take_replicas
+from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.roster.change_steps import STUCK_AFTER_MS
 from flotta_coordinator.core.state import Roster
 

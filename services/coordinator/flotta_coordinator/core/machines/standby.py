@@ -9,7 +9,7 @@ from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.copy_commands import AbandonRestore
 from flotta_coordinator.core.commands.table_commands import InitShards
 from flotta_coordinator.core.leader_checks import CreatesTables
-from flotta_coordinator.core.planner.placement import candidates
+from flotta_coordinator.core.placement import candidates
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.state import ClusterState
 

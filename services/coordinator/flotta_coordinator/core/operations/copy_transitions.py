@@ -29,9 +29,9 @@ from flotta_coordinator.core.commands.copy_commands import (
 from flotta_coordinator.core.commands.table_commands import InitShards
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import count
+from flotta_coordinator.core.operation_progress import running, running_copy
 from flotta_coordinator.core.operations.operation_transitions import running_operation, running_restore
-from flotta_coordinator.core.operations.operations import running, running_copy
-from flotta_coordinator.core.planner.placement import awaited, candidates
+from flotta_coordinator.core.placement import awaited, candidates
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OUTSIDE, Operation, OperationKind, OperationStatus
 from flotta_coordinator.core.tables.table_transitions import init_shards, restore_tables

@@ -13,9 +13,9 @@ from flotta_coordinator.core.commands.operation_commands import EndOperation
 from flotta_coordinator.core.commands.planner_commands import SetNotes
 from flotta_coordinator.core.decisions.sentences import sentence_of
 from flotta_coordinator.core.messages import count, name_some
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
+from flotta_coordinator.core.placement import candidates
 from flotta_coordinator.core.planner.balance import is_calm
-from flotta_coordinator.core.planner.placement import candidates
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy
 from flotta_coordinator.core.planner.planner import plan

@@ -11,11 +11,12 @@ from flotta_coordinator.core.commands.node_commands import DrainNode, RemoveNode
 from flotta_coordinator.core.commands.operation_commands import CancelOperation, EndOperation
 from flotta_coordinator.core.commands.shard_commands import CancelMove
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.operations import merge_transitions, operator_transitions, split_transitions
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
+from flotta_coordinator.core.operations import operator_transitions
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.shard_transitions import without_move
 from flotta_coordinator.core.state import OUTSIDE, Operation, OperationKind, OperationStatus, Purpose
+from flotta_coordinator.core.tables import merge_transitions, split_transitions
 
 LEVELLING = (Purpose.ZONES, Purpose.BALANCE)
 

@@ -19,9 +19,8 @@ from flotta_coordinator.core.commands.shard_commands import CancelMove, MoveRepl
 from flotta_coordinator.core.commands.table_commands import SetAllReplicationFactors, SetReplicationFactor
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import count, name_some
-from flotta_coordinator.core.operations.operations import holdings, running, uneven
-from flotta_coordinator.core.operations.split_transitions import check_not_splitting
-from flotta_coordinator.core.planner.placement import candidates
+from flotta_coordinator.core.operation_progress import holdings, running, uneven
+from flotta_coordinator.core.placement import candidates
 from flotta_coordinator.core.results import Applied, CommandRefused, RejectCode
 from flotta_coordinator.core.shard_transitions import (
     check_not_recovered,
@@ -38,6 +37,7 @@ from flotta_coordinator.core.state import (
     ShardPhase,
     Table,
 )
+from flotta_coordinator.core.tables.split_transitions import check_not_splitting
 
 DRAINS = (OperationKind.DRAIN, OperationKind.DECOMMISSION)
 

@@ -34,8 +34,8 @@ from flotta_coordinator.core.commands.copy_commands import (
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.indexes.index_transitions import inherit_indexes
 from flotta_coordinator.core.messages import count, name_some
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.operations.operation_transitions import running_restore
-from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.state import (
     Operation,

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.features import Feature
 
-from flotta_coordinator.core.planner.quorum import has_quorum
+from flotta_coordinator.core.quorum import has_quorum
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Shard
 
 

@@ -19,7 +19,7 @@ from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.planner.plan_view import ClusterView, ShardView
-from flotta_coordinator.core.planner.quorum import has_quorum
+from flotta_coordinator.core.quorum import has_quorum
 from flotta_coordinator.core.state import (
     OUTSIDE,
     ClusterState,

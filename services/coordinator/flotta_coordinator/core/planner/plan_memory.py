@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.planner.load_memory import LoadMemory
 from flotta_coordinator.core.planner.loads import Loads
 from flotta_coordinator.core.planner.node_restrictions import NONE, NodeRestrictions

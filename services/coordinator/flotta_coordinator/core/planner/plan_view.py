@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from flotta_coordinator.core.planner.loads import Loads
 from flotta_coordinator.core.planner.node_restrictions import NONE, NodeRestrictions
-from flotta_coordinator.core.planner.quorum import has_quorum, quorum
+from flotta_coordinator.core.quorum import has_quorum, quorum
 from flotta_coordinator.core.state import NodeStatus, Purpose
 
 FLAP_DOUBLINGS_MAX = 6

@@ -13,12 +13,12 @@ from dataclasses import replace
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard, SetNotes
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.operations.split_transitions import check_not_splitting
-from flotta_coordinator.core.planner.placement import may_take_replicas
-from flotta_coordinator.core.planner.quorum import has_quorum
+from flotta_coordinator.core.placement import may_take_replicas
+from flotta_coordinator.core.quorum import has_quorum
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.shard_transitions import check_not_recovered, without_move
 from flotta_coordinator.core.state import Node, NodeStatus, Note, Purpose, Shard, ShardPhase
+from flotta_coordinator.core.tables.split_transitions import check_not_splitting
 
 OPTIONAL = (Purpose.ZONES, Purpose.BALANCE)
 

@@ -19,11 +19,11 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.table_commands import DropLostTable
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import name_some
-from flotta_coordinator.core.operations.merge_transitions import shards_of
 from flotta_coordinator.core.recovery.recovery_rules import why_shard_keeps_waiting
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import AbandonedGroups, Former, Shard, Table
 from flotta_coordinator.core.tables import table_transitions
+from flotta_coordinator.core.tables.merge_transitions import shards_of
 from flotta_coordinator.core.tables.table_grants import keep_limits_of_name
 
 VERSIONS_SKIPPED: Final = 1 << 44  # a lost shard's last version is unknown; this is 5 years of 100,000 writes a second

@@ -22,7 +22,7 @@ from flotta_proto.flotta.roster_pb2 import CoordinatorIdentity, RosterSurvey
 from flotta_coordinator.core.commands.shard_commands import RecoverShard
 from flotta_coordinator.core.commands.table_commands import DropLostTable
 from flotta_coordinator.core.messages import count, seconds
-from flotta_coordinator.core.planner.quorum import has_quorum, quorum
+from flotta_coordinator.core.quorum import has_quorum, quorum
 from flotta_coordinator.core.recovery.coordinator_transitions import roster_version_floor
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Recoveries, Shard
 

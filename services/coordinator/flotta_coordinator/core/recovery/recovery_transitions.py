@@ -16,7 +16,7 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.shard_commands import RecoverShard
 from flotta_coordinator.core.draft import REPLICA_SEQUENCE_BITS, Draft
 from flotta_coordinator.core.messages import name_some
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.recovery.recovery_rules import is_lost, why_shard_keeps_waiting
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import (

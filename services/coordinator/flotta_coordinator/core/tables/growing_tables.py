@@ -13,9 +13,9 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.planner_commands import GrowTable
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.indexes.index_transitions import why_one_shard
-from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Prepare, Table
+from flotta_coordinator.core.tables.split_transitions import change_shard_count
 from flotta_coordinator.core.tables.table_transitions import check_stays
 
 

@@ -26,8 +26,8 @@ from flotta_coordinator.core.commands.copy_commands import CreateTablesForRestor
 from flotta_coordinator.core.commands.table_commands import CreateTable, DropTable, InitShards
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import count, name_some
-from flotta_coordinator.core.operations.operations import running
-from flotta_coordinator.core.planner.placement import (
+from flotta_coordinator.core.operation_progress import running
+from flotta_coordinator.core.placement import (
     awaited,
     candidates,
     led_from,

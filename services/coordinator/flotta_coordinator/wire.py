@@ -31,9 +31,9 @@ from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.decisions.sentences import sentence_of
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
-from flotta_coordinator.core.indexes.records import VIOLATIONS, IndexedField, IndexRecord, TableIndexSpec
+from flotta_coordinator.core.index_records import VIOLATIONS, IndexedField, IndexRecord, TableIndexSpec
 from flotta_coordinator.core.node_addresses import ClaimedAddress
-from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operation_progress import left
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.results import CommandRejection, Result
 from flotta_coordinator.core.state import (

@@ -3,8 +3,9 @@ residue of the key hash. Merges go from n to a divisor of n, without a split (`m
 is reached by a split to the least common multiple of both, then a merge.
 
 A split is first *prepared*: the command only reserves the children's groups, and the replicas copy their rows. Moves,
-backups and recoveries continue meanwhile. Once the replicas are ready (`split_readiness.py`), the *switch* creates the
-children of all shards in the map as AWAITED. New copies of mirrors, and earlier releases, begin with that step.
+backups and recoveries continue meanwhile. Once the replicas are ready (`core/operations/split_readiness.py`), the
+*switch* creates the children of all shards in the map as AWAITED. New copies of mirrors, and earlier releases, begin
+with that step.
 
 Each shard splits by one entry of its own log, and no node creates children before that entry. Once a shard reports that
 it has split, routers find its children by its own `shard_count`. The table's `num_shards` rises when every shard has
@@ -28,12 +29,11 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.commands.table_commands import SetShardCount
-from flotta_coordinator.core.decisions.arguments import Value
+from flotta_coordinator.core.decision_arguments import Value
 from flotta_coordinator.core.draft import REPLICA_SEQUENCE_BITS, Draft
 from flotta_coordinator.core.indexes.index_transitions import prepare_resharding
 from flotta_coordinator.core.messages import count, name_some
-from flotta_coordinator.core.operations import merge_transitions
-from flotta_coordinator.core.operations.operations import running, running_copy
+from flotta_coordinator.core.operation_progress import running, running_copy
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import (
     ClusterState,
@@ -45,6 +45,7 @@ from flotta_coordinator.core.state import (
     ShardPhase,
     Table,
 )
+from flotta_coordinator.core.tables import merge_transitions
 from flotta_coordinator.core.tables.table_transitions import check_stays
 
 NUMBERS_SHOWN = 4

@@ -24,7 +24,7 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import count
-from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.state import (
     ClusterState,
     Operation,

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from flotta_coordinator.core.planner.placement import candidates
+from flotta_coordinator.core.placement import candidates
 from flotta_coordinator.core.state import (
     COPIES,
     OUTSIDE,

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from flotta_cluster.errors import PreconditionFailed, RateLimited, Unavailable
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
-from flotta_coordinator.api import wire
+from flotta_coordinator import wire
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.store import MetadataStore, is_set_before
