@@ -7,13 +7,14 @@
 //! Invariants, which the caller ensures: each shard owns all its rows, and each step gets views of the states that the
 //! streams show.
 
+mod counting;
+
 use super::block_counter::{BlockCounter, SEEK_KEYS};
 use super::index::IndexEncoder;
 use super::node_scan::NodeScan;
 use super::row_streams::{Bytes, Ranges, Rows};
 use crate::fast_path::node_scan;
 use crate::fast_path::query::after_prefix;
-use crate::kv::block_counts::Span;
 use crate::kv::index::QUEUE_PREFIX;
 use crate::kv::scan::{Capacity, Form, Taken};
 use crate::kv::stored::{data_key, Head, DATA};
@@ -26,9 +27,6 @@ use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyBytes, PyIterator, PyList};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-/// Reading a block of keys takes about as long as looking up this many rows, or copying this many bytes of them.
-const BLOCK_ROWS: usize = 16;
-const BLOCK_BYTES: usize = 64 << 10;
 /// The positions of invalid rows sort before this.
 const FIRST_VALID: &[u8] = b"-";
 const POSITIONS_END: &[u8] = b"\xff";
@@ -305,89 +303,6 @@ impl ScanReader {
 }
 
 impl ScanReader {
-    /// Runs the shards' counters in turn, until one leaves a rest to be read key by key.
-    fn count_blocks(
-        &mut self,
-        chunk: &Bound<'_, PyAny>,
-        views: &[View<'_>],
-        step: &mut Step,
-    ) -> PyResult<()> {
-        let py = chunk.py();
-        while let Some(&place) = self.to_read.last().filter(|_| !step.is_over() && !self.ended) {
-            let shard = &mut self.shards[place];
-            let Some(counter) = &mut shard.counter else { break };
-            let open = |span: &Span| {
-                let stream =
-                    chunk.call_method1(intern!(py, "stream_span"), (place, &span.low, &span.high))?;
-                Ok(Rows::new(stream.try_iter()?))
-            };
-            if !counter.is_done() {
-                step.done.keys += counter.advance(py, self.room.rows, open)?;
-                continue;
-            }
-            if let Some(key) = shard.unlocated.pop() {
-                self.correct_count(place, &views[place], &key, step)?;
-                continue;
-            }
-            let counter = shard.counter.take().expect("it is done");
-            self.room.rows -= counter.count;
-            self.taken.count += counter.count;
-            if let Some(cut) = counter.cut {
-                shard.rows =
-                    Rows::new(chunk.call_method1(intern!(py, "stream_rest"), (place, cut))?.try_iter()?);
-                shard.space_bytes = shard.rows.space_bytes(py);
-            } else {
-                self.to_read.pop();
-            }
-        }
-        Ok(())
-    }
-
-    /// Corrects a count of blocks by one special key. Only its row shows where its entries are, so the count is
-    /// discarded if it is cheaper to read all counted keys than these rows.
-    fn correct_count(&mut self, place: usize, view: &View<'_>, key: &[u8], step: &mut Step) -> PyResult<()> {
-        let py = view.py();
-        let shard = &mut self.shards[place];
-        let counter = shard.counter.as_mut().expect("the shard has unlocated keys");
-        let row_key = data_key(key);
-        if self.encoder.is_none() && !counter.covers(&row_key) {
-            return Ok(());
-        }
-        let cost_in_blocks = 1 + shard.unlocated.len() / BLOCK_ROWS + shard.located_bytes / BLOCK_BYTES;
-        if counter.count < cost_in_blocks * counter.block_keys {
-            counter.discard();
-            shard.unlocated.clear();
-            return Ok(());
-        }
-        step.done.rows += 1;
-        let row = view.getattr(intern!(py, "rows"))?.call_method1(intern!(py, "get"), (&row_key,))?;
-        let Some(row) = row.extract::<Option<Bytes<'_>>>()? else { return Ok(()) };
-        step.done.bytes += row.as_bytes().len();
-        shard.located_bytes += row.as_bytes().len();
-        let mut entries = match &self.encoder {
-            Some(encoder) => {
-                encoder.call_method1(py, intern!(py, "entries"), ([(row_key, row)],))?.extract(py)?
-            }
-            None => vec![row_key],
-        };
-        step.done.keys += entries.len();
-        entries.retain(|entry| counter.covers(entry));
-        match shard.special.expired_ms.get(key) {
-            Some(expire_ms) if *expire_ms <= shard.group_ms => {
-                counter.count = counter.count.saturating_sub(entries.len());
-            }
-            Some(_) if !entries.is_empty() => {
-                self.overdue_shard = Some(place);
-                self.ended = true;
-            }
-            _ => {}
-        }
-        if shard.special.locked.contains(key) {
-            shard.locked.extend(entries);
-        }
-        Ok(())
-    }
-
     /// The next key of one shard. `wanted`: about how many will follow.
     fn next_of(
         &mut self,
