@@ -710,14 +710,14 @@ class Admission:
     def __new__(cls, capacity: int) -> Admission: ...
     def push(
         self,
-        lane: tuple[int, int],
+        flow: tuple[int, int],
         running_max: int | None,
         cost: int,
         timeout_ms: float,
         is_later_page: bool,
         now_ms: float,
     ) -> int:
-        """Add a request, and return its ticket. `running_max` lowers the limit of a new lane."""
+        """Add a request, and return its ticket. `running_max` lowers the limit of a new flow."""
     def pop(self, now_ms: float) -> tuple[int, int | None] | None:
         """The next verdict: a ticket, and None if it starts. A refusal has the wait in milliseconds that caused it."""
     def try_extend(self, ticket: int, cost: int) -> bool:

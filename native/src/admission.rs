@@ -1,15 +1,15 @@
 //! Admission control at a gateway: which waiting request starts next, and which is refused. The gRPC server uses it for
 //! scans and queries, and Python for the pages, snapshots and commits that it runs. It uses no clock.
 //!
-//! Each client has lanes for each table. Lanes take turns, and one lane cannot take all of the capacity. A lane runs
+//! Each client has flows for each table. They are served round-robin, and none can take all the capacity. A flow runs
 //! fewer requests at once while they queue at the nodes.
 //!
-//! A lane starts its requests in order. But once one is late, or a later page of a scan has waited for half of its
-//! time, later pages go first until no first page waits. Otherwise an overloaded lane would begin ever more scans, and
+//! A flow starts its requests in order. But once one is late, or a later page of a scan has waited for half of its
+//! time, later pages go first until no first page waits. Otherwise an overloaded flow would begin ever more scans, and
 //! finish none.
 //!
 //! Load shedding: a request that has waited for 15/16 of its time is *late*. It is refused, because its work would
-//! probably be wasted. That proves its lane overloaded for such timeouts. Until the lane is empty, it then refuses at
+//! probably be wasted. That proves its flow overloaded for such timeouts. Until the flow is empty, it then refuses at
 //! once the requests with a similar or shorter timeout that would wait for over 7/8 of it. So no estimate refuses a
 //! burst that fits in its timeout.
 
@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 /// As many as the calls of a gRPC port.
 const WAITING_MAX: usize = 50_000;
-pub const LANE_RUNNING_MAX: usize = 32;
-const LANE_RUNNING_MIN: usize = 4;
-/// A request that takes this much longer than the fastest of its lane has probably queued at a node.
+pub const FLOW_RUNNING_MAX: usize = 32;
+const FLOW_RUNNING_MIN: usize = 4;
+/// A request that takes this much longer than the fastest of its flow has probably queued at a node.
 const SLOW_US: u64 = 250_000;
 /// The same, as a part of the time that it had left. Nodes cut a page short after a quarter of that.
 const SLOW_PARTS: u64 = 8;
@@ -27,12 +27,12 @@ const SLOW_PARTS: u64 = 8;
 const IN_ORDER_EVERY: u64 = 16;
 
 /// A client, and a table or the counts of one.
-pub type LaneKey = (u64, u64);
+pub type FlowKey = (u64, u64);
 
 #[derive(Debug, Clone, Copy)]
 pub struct Request {
-    pub lane: LaneKey,
-    /// The first request of a lane sets this for all.
+    pub flow: FlowKey,
+    /// The first request of a flow sets this for all.
     pub running_max: usize,
     /// Its part of the capacity. A request that exceeds the capacity runs alone.
     pub cost: u64,
@@ -60,29 +60,29 @@ impl Entry {
     }
 }
 
-/// The first pages that wait in a lane, or the later ones.
+/// The first pages that wait in a flow, or the later ones.
 struct Line<T> {
     /// By ticket, each with `started` at its arrival.
     waiting: BTreeMap<u64, (T, u64)>,
     started: u64,
 }
 
-struct Lane<T> {
+struct Flow<T> {
     /// Indexed by `is_later_page`.
     lines: [Line<T>; 2],
     running: usize,
     running_max: usize,
     used: u64,
     fastest_us: u64,
-    /// The longest wait of a late request since the lane was empty.
+    /// The longest wait of a late request since the flow was empty.
     late_wait_us: u64,
     prefers_later_pages: bool,
     is_in_order: bool,
 }
 
-impl<T> Lane<T> {
-    fn new(running_max: usize) -> Lane<T> {
-        Lane {
+impl<T> Flow<T> {
+    fn new(running_max: usize) -> Flow<T> {
+        Flow {
             lines: [(); 2].map(|()| Line { waiting: BTreeMap::new(), started: 0 }),
             running: 0,
             running_max,
@@ -121,7 +121,7 @@ impl<T> Lane<T> {
         self.fastest_us = self.fastest_us.min(took_us);
         let is_slow = took_us - self.fastest_us > SLOW_US.min(left_us / SLOW_PARTS);
         let wanted = if is_slow { self.running_max - 1 } else { self.running_max + 1 };
-        self.running_max = wanted.max(LANE_RUNNING_MIN).min(entry.request.running_max);
+        self.running_max = wanted.max(FLOW_RUNNING_MIN).min(entry.request.running_max);
     }
 }
 
@@ -132,9 +132,9 @@ pub struct Admission<T> {
     /// By ticket. Tickets are in the order of arrival.
     entries: HashMap<u64, Entry>,
     newest: u64,
-    lanes: HashMap<LaneKey, Lane<T>>,
-    /// Has each lane with waiting requests once. The first one has the next turn.
-    order: VecDeque<LaneKey>,
+    flows: HashMap<FlowKey, Flow<T>>,
+    /// Has each flow with waiting requests once. The first one is served next.
+    order: VecDeque<FlowKey>,
     /// When each waiting request is late, and its ticket.
     timers: BTreeSet<(u64, u64)>,
     refused: Vec<Verdict<T>>,
@@ -147,7 +147,7 @@ impl<T> Admission<T> {
             used: 0,
             entries: HashMap::new(),
             newest: 0,
-            lanes: HashMap::new(),
+            flows: HashMap::new(),
             order: VecDeque::new(),
             timers: BTreeSet::new(),
             refused: Vec::new(),
@@ -177,20 +177,20 @@ impl<T> Admission<T> {
     pub fn push(&mut self, request: Request, item: impl FnOnce(u64) -> T, now_us: u64) -> u64 {
         self.newest += 1;
         let ticket = self.newest;
-        let lane = self.lanes.entry(request.lane).or_insert_with(|| Lane::new(request.running_max));
-        if !std::mem::replace(&mut lane.is_in_order, true) {
-            self.order.push_back(request.lane);
+        let flow = self.flows.entry(request.flow).or_insert_with(|| Flow::new(request.running_max));
+        if !std::mem::replace(&mut flow.is_in_order, true) {
+            self.order.push_back(request.flow);
         }
-        if lane.lines.iter().all(|line| line.waiting.is_empty()) {
-            lane.late_wait_us = 0;
+        if flow.lines.iter().all(|line| line.waiting.is_empty()) {
+            flow.late_wait_us = 0;
         }
-        let wait_us = lane.expected_wait_us(&request, &self.entries, now_us);
-        let is_overloaded = lane.late_wait_us > request.timeout_us / 2;
+        let wait_us = flow.expected_wait_us(&request, &self.entries, now_us);
+        let is_overloaded = flow.late_wait_us > request.timeout_us / 2;
         if self.timers.len() >= WAITING_MAX || (is_overloaded && wait_us > request.timeout_us / 8 * 7) {
             self.refused.push(Verdict::Refuse(item(ticket), wait_us));
             return ticket;
         }
-        let line = &mut lane.lines[usize::from(request.is_later_page)];
+        let line = &mut flow.lines[usize::from(request.is_later_page)];
         line.waiting.insert(ticket, (item(ticket), line.started));
         let entry = Entry { request, arrived_us: now_us, started_us: None };
         self.timers.insert((entry.late_us(), ticket));
@@ -198,14 +198,19 @@ impl<T> Admission<T> {
         ticket
     }
 
-    /// The next verdict. Nothing starts without `may_start`. While `has_turn` is false for its next request, a lane runs
-    /// only one at a time.
-    pub fn pop(&mut self, now_us: u64, may_start: bool, has_turn: impl Fn(&T) -> bool) -> Option<Verdict<T>> {
+    /// The next verdict. Nothing starts without `may_start`. While `is_within_share` is false for its next request,
+    /// a flow runs only one at a time.
+    pub fn pop(
+        &mut self,
+        now_us: u64,
+        may_start: bool,
+        is_within_share: impl Fn(&T) -> bool,
+    ) -> Option<Verdict<T>> {
         if let Some(&(_, ticket)) = self.timers.first().filter(|(late_us, _)| *late_us < now_us) {
-            let (entry, lane, item) = self.stop_waiting(ticket)?;
+            let (entry, flow, item) = self.stop_waiting(ticket)?;
             let waited_us = now_us - entry.arrived_us;
-            lane.late_wait_us = lane.late_wait_us.max(waited_us);
-            lane.prefers_later_pages = true;
+            flow.late_wait_us = flow.late_wait_us.max(waited_us);
+            flow.prefers_later_pages = true;
             return Some(Verdict::Refuse(item, waited_us));
         }
         if !self.refused.is_empty() || !may_start {
@@ -214,16 +219,16 @@ impl<T> Admission<T> {
         let free = self.capacity.saturating_sub(self.used);
         for _ in 0..self.order.len() {
             let key = self.order.pop_front()?;
-            let lane = self.lanes.get_mut(&key).expect("a lane of the order exists");
-            let Some(ticket) = lane.choose(&self.entries, now_us) else {
-                lane.is_in_order = false;
+            let flow = self.flows.get_mut(&key).expect("a flow of the order exists");
+            let Some(ticket) = flow.choose(&self.entries, now_us) else {
+                flow.is_in_order = false;
                 self.remove_if_unused(key);
                 continue;
             };
             let request = self.entries[&ticket].request;
-            let (item, _) = &lane.lines[usize::from(request.is_later_page)].waiting[&ticket];
-            let may_grow = lane.running < lane.running_max && lane.used / 2 <= free && has_turn(item);
-            if lane.running > 0 && !may_grow {
+            let (item, _) = &flow.lines[usize::from(request.is_later_page)].waiting[&ticket];
+            let may_grow = flow.running < flow.running_max && flow.used / 2 <= free && is_within_share(item);
+            if flow.running > 0 && !may_grow {
                 self.order.push_back(key);
             } else if self.used > 0 && request.cost > free {
                 self.order.push_front(key); // cheaper requests must not starve this one
@@ -241,7 +246,7 @@ impl<T> Admission<T> {
         let fits = self.used + cost <= self.capacity;
         let Some(entry) = self.entries.get_mut(&ticket).filter(|_| fits) else { return false };
         entry.request.cost += cost;
-        self.lanes.get_mut(&entry.request.lane).expect("the lane of an entry exists").used += cost;
+        self.flows.get_mut(&entry.request.flow).expect("the flow of an entry exists").used += cost;
         self.used += cost;
         true
     }
@@ -253,35 +258,35 @@ impl<T> Admission<T> {
             return;
         };
         let entry = self.entries.remove(&ticket).expect("it has started");
-        let lane = self.lanes.get_mut(&entry.request.lane).expect("the lane of an entry exists");
-        lane.running -= 1;
-        lane.used -= entry.request.cost;
-        lane.adjust_limit(&entry, started_us, now_us);
+        let flow = self.flows.get_mut(&entry.request.flow).expect("the flow of an entry exists");
+        flow.running -= 1;
+        flow.used -= entry.request.cost;
+        flow.adjust_limit(&entry, started_us, now_us);
         self.used -= entry.request.cost;
-        self.remove_if_unused(entry.request.lane);
+        self.remove_if_unused(entry.request.flow);
     }
 
     fn start(&mut self, ticket: u64, now_us: u64) -> Option<Verdict<T>> {
-        let (entry, lane, item) = self.stop_waiting(ticket)?;
-        lane.lines[usize::from(entry.request.is_later_page)].started += 1;
-        lane.running += 1;
-        lane.used += entry.request.cost;
+        let (entry, flow, item) = self.stop_waiting(ticket)?;
+        flow.lines[usize::from(entry.request.is_later_page)].started += 1;
+        flow.running += 1;
+        flow.used += entry.request.cost;
         self.used += entry.request.cost;
         self.entries.insert(ticket, Entry { started_us: Some(now_us), ..entry });
         Some(Verdict::Start(item))
     }
 
-    fn stop_waiting(&mut self, ticket: u64) -> Option<(Entry, &mut Lane<T>, T)> {
+    fn stop_waiting(&mut self, ticket: u64) -> Option<(Entry, &mut Flow<T>, T)> {
         let entry = self.entries.remove(&ticket)?;
         self.timers.remove(&(entry.late_us(), ticket));
-        let lane = self.lanes.get_mut(&entry.request.lane)?;
-        let (item, _) = lane.lines[usize::from(entry.request.is_later_page)].waiting.remove(&ticket)?;
-        Some((entry, lane, item))
+        let flow = self.flows.get_mut(&entry.request.flow)?;
+        let (item, _) = flow.lines[usize::from(entry.request.is_later_page)].waiting.remove(&ticket)?;
+        Some((entry, flow, item))
     }
 
-    fn remove_if_unused(&mut self, key: LaneKey) {
-        if self.lanes.get(&key).is_some_and(|lane| lane.running == 0 && !lane.is_in_order) {
-            self.lanes.remove(&key);
+    fn remove_if_unused(&mut self, key: FlowKey) {
+        if self.flows.get(&key).is_some_and(|flow| flow.running == 0 && !flow.is_in_order) {
+            self.flows.remove(&key);
         }
     }
 }

@@ -4,17 +4,17 @@ const MS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;
 const TIMEOUT: u64 = 5 * SECOND;
 const BUSY: Request = Request {
-    lane: (1, 0),
-    running_max: LANE_RUNNING_MAX,
+    flow: (1, 0),
+    running_max: FLOW_RUNNING_MAX,
     cost: 1,
     timeout_us: TIMEOUT,
     is_later_page: false,
 };
-const QUIET: Request = Request { lane: (2, 0), ..BUSY };
+const QUIET: Request = Request { flow: (2, 0), ..BUSY };
 const LATER: Request = Request { is_later_page: true, ..BUSY };
 
-/// A client's scans, a lane, and a node that does one step of work each millisecond. Like a real one, the node takes
-/// turns between four pages, and cuts a page short after a quarter of the time that it had left.
+/// A client's scans, a flow, and a node that does one step of work each millisecond. Like a real one, the node
+/// alternates between four pages, and cuts a page short after a quarter of the time that it had left.
 struct Model {
     pages: u32,
     steps_per_page: u32,
@@ -88,7 +88,7 @@ impl Model {
                 send(&mut queue, LATER, scan.steps_left, now_us);
             }
         }
-        assert!(self.endless > 0 || (queue.is_idle() && queue.lanes.is_empty() && queue.entries.is_empty()));
+        assert!(self.endless > 0 || (queue.is_idle() && queue.flows.is_empty() && queue.entries.is_empty()));
         outcomes
     }
 }
@@ -175,7 +175,7 @@ fn late_request_refuses_none_with_a_much_longer_timeout() {
 }
 
 #[test]
-fn long_scans_do_not_delay_a_new_one_in_a_lane_that_keeps_up() {
+fn long_scans_do_not_delay_a_new_one_in_a_flow_that_keeps_up() {
     let mut queue = Admission::new(u64::MAX);
     let tickets = [push(&mut queue, BUSY, 3, 0), push(&mut queue, LATER, 3, 0)].concat();
     assert_eq!(verdicts(&mut queue, 2 * SECOND), tickets.into_iter().map(Verdict::Start).collect::<Vec<_>>());
@@ -194,13 +194,13 @@ fn limit_after(running_max: usize, took_us: impl Fn(u64) -> u64) -> usize {
 
 #[test]
 fn queueing_at_nodes_lowers_the_limit_but_distance_does_not() {
-    assert_eq!(limit_after(LANE_RUNNING_MAX, |n| n * SLOW_US), LANE_RUNNING_MIN);
-    assert_eq!(limit_after(LANE_RUNNING_MAX, |_| 2 * SLOW_US), LANE_RUNNING_MAX);
+    assert_eq!(limit_after(FLOW_RUNNING_MAX, |n| n * SLOW_US), FLOW_RUNNING_MIN);
+    assert_eq!(limit_after(FLOW_RUNNING_MAX, |_| 2 * SLOW_US), FLOW_RUNNING_MAX);
     assert_eq!(limit_after(2, |n| n * SECOND), 2);
 }
 
 #[test]
-fn full_lane_does_not_delay_another_one() {
+fn full_flow_does_not_delay_another_one() {
     let mut queue = Admission::new(30);
     let tickets = push(&mut queue, BUSY, 100, 0);
     assert_eq!(std::iter::from_fn(|| queue.pop(0, true, |_| false)).count(), 1);
@@ -211,7 +211,7 @@ fn full_lane_does_not_delay_another_one() {
     assert_eq!(verdicts(&mut queue, 0), [Verdict::Start(quiet)]);
     tickets.into_iter().for_each(|ticket| queue.leave(ticket, 0));
     assert_eq!((verdicts(&mut queue, 0), queue.used()), (vec![], 1));
-    assert!(!queue.lanes.contains_key(&BUSY.lane));
+    assert!(!queue.flows.contains_key(&BUSY.flow));
 }
 
 #[test]

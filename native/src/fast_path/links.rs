@@ -42,7 +42,7 @@ pub struct Links {
     /// Full frames that are not sent yet.
     closed: Vec<Frame>,
     /// Spreads reads over the replicas of their shards.
-    turn: usize,
+    rotation: usize,
 }
 
 impl Links {
@@ -85,9 +85,9 @@ impl Links {
         if !request.read.any_replica() {
             return self.by_address.get(&route.leader).copied();
         }
-        self.turn = self.turn.wrapping_add(1);
+        self.rotation = self.rotation.wrapping_add(1);
         let replicas = &route.replicas;
-        let first = self.turn % replicas.len().max(1);
+        let first = self.rotation % replicas.len().max(1);
         let mut reached = replicas[first..]
             .iter()
             .chain(&replicas[..first])

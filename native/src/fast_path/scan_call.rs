@@ -13,7 +13,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The same number for all scans and queries of one table, and another for its counts. A count can take long, and a
 /// short page must not wait behind those. Both messages begin with the table's name.
-pub fn lane_hash(method: Method, message: &[u8]) -> u64 {
+pub fn flow_hash(method: Method, message: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     if method.names_table {
         Fields(message).next().flatten().and_then(|(_, name)| name.bytes()).hash(&mut hasher);
@@ -78,7 +78,7 @@ mod tests {
     use crate::proto::{put_bytes, put_number};
 
     #[test]
-    fn lanes_differ_by_table_and_for_counts_but_not_by_page() {
+    fn flows_differ_by_table_and_for_counts_but_not_by_page() {
         let method = Method { kind: Some(Kind::Scan), names_table: true };
         let call = |table: &[u8], count_only: bool, token: &[u8]| {
             let mut scan = Vec::new();
@@ -87,12 +87,12 @@ mod tests {
             let mut message = Vec::new();
             put_bytes(&mut message, table_scan::TABLE, table);
             put_bytes(&mut message, table_scan::SCAN, &scan);
-            (lane_hash(method, &message), has_page_token(method, &message))
+            (flow_hash(method, &message), has_page_token(method, &message))
         };
-        let (lane, is_later) = call(b"posts", false, b"");
+        let (flow, is_later) = call(b"posts", false, b"");
         assert!(!is_later);
-        assert_eq!(call(b"posts", false, b"token"), (lane, true));
-        assert_ne!(call(b"posts", true, b"").0, lane);
-        assert_ne!(call(b"users", false, b"").0, lane);
+        assert_eq!(call(b"posts", false, b"token"), (flow, true));
+        assert_ne!(call(b"posts", true, b"").0, flow);
+        assert_ne!(call(b"users", false, b"").0, flow);
     }
 }

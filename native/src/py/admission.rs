@@ -1,6 +1,6 @@
 //! `Admission`: the rule of `crate::admission` for Python. `flotta_native.pyi` documents its methods.
 
-use crate::admission::{self, Request, Verdict, LANE_RUNNING_MAX};
+use crate::admission::{self, Request, Verdict, FLOW_RUNNING_MAX};
 use pyo3::prelude::*;
 
 #[pyclass(module = "flotta_native")]
@@ -20,16 +20,16 @@ impl Admission {
 
     fn push(
         &mut self,
-        lane: (i64, i64),
+        flow: (i64, i64),
         running_max: Option<usize>,
         cost: u64,
         timeout_ms: f64,
         is_later_page: bool,
         now_ms: f64,
     ) -> u64 {
-        let lane = (lane.0 as u64, lane.1 as u64);
-        let running_max = running_max.unwrap_or(LANE_RUNNING_MAX).clamp(1, LANE_RUNNING_MAX);
-        let request = Request { lane, running_max, cost, timeout_us: micros(timeout_ms), is_later_page };
+        let flow = (flow.0 as u64, flow.1 as u64);
+        let running_max = running_max.unwrap_or(FLOW_RUNNING_MAX).clamp(1, FLOW_RUNNING_MAX);
+        let request = Request { flow, running_max, cost, timeout_us: micros(timeout_ms), is_later_page };
         self.0.push(request, |ticket| ticket, micros(now_ms))
     }
 

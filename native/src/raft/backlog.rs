@@ -1,6 +1,6 @@
 //! Output that did not fit into one poll, in a queue for each group, so that a busy group delays only itself.
 //!
-//! The groups take turns. Those with a short queue go ahead of the others, in a portion of their own, which is applied
+//! The groups rotate. Those with a short queue go ahead of the others, in a portion of their own, which is applied
 //! quickly.
 //!
 //! Invariants:
@@ -40,11 +40,11 @@ struct GroupQueue<A> {
 pub struct Backlog<A> {
     /// No queue is empty.
     queues: BTreeMap<u64, GroupQueue<A>>,
-    /// The groups of `queues`. The first one has the next turn.
+    /// The groups of `queues`. The first one is served next.
     order: VecDeque<u64>,
     bytes: u64,
     entries: usize,
-    /// The portions of short queues since the last turn.
+    /// The portions of short queues since the round robin last advanced.
     overtakes: u32,
 }
 
@@ -96,7 +96,7 @@ impl<A: Default> Backlog<A> {
             self.take_short_queues(&mut portion, bytes_max);
         }
         if portion.is_empty() {
-            self.take_turns(&mut portion, bytes_max);
+            self.take_round_robin(&mut portion, bytes_max);
             self.overtakes = 0;
         } else {
             self.overtakes += 1;
@@ -115,7 +115,7 @@ impl<A: Default> Backlog<A> {
         }
     }
 
-    fn take_turns(&mut self, portion: &mut Out<A>, bytes_max: u64) {
+    fn take_round_robin(&mut self, portion: &mut Out<A>, bytes_max: u64) {
         while let Some(group) = self.order.pop_front() {
             let is_first = portion.applies.is_empty();
             self.take_from(group, portion, bytes_max);
@@ -125,7 +125,7 @@ impl<A: Default> Backlog<A> {
             if is_first {
                 self.order.push_back(group);
             } else {
-                self.order.push_front(group); // it only got what others had left, so it keeps its turn
+                self.order.push_front(group); // it only got what others had left, so it stays first
             }
             return;
         }

@@ -21,7 +21,7 @@ use raft::eraftpb::{Entry, EntryType, HardState, Message, Snapshot};
 use raft::Ready;
 
 /// A group between `collect` and `advance`.
-struct Turn {
+struct Collected {
     group: u64,
     ready: Ready,
     committed: Vec<Entry>,
@@ -51,10 +51,10 @@ impl<R: Responder> Host<R> {
             return Ok(false);
         }
         let mut sync = std::mem::take(&mut self.must_flush);
-        let mut turns = Vec::with_capacity(dirty.len());
+        let mut all_collected = Vec::with_capacity(dirty.len());
         for id in dirty {
-            if let Some(turn) = self.collect(id, &mut sync) {
-                turns.push(turn);
+            if let Some(collected) = self.collect(id, &mut sync) {
+                all_collected.push(collected);
             }
         }
         if !self.out.messages.is_empty() {
@@ -63,23 +63,23 @@ impl<R: Responder> Host<R> {
         }
         if sync {
             self.flush()?;
-            if turns.iter().any(|turn| turn.installed.is_some()) {
+            if all_collected.iter().any(|collected| collected.installed.is_some()) {
                 self.failpoints.pass(points::AFTER_SNAPSHOT_RECORD)?;
             }
         }
         for (group, name, number) in std::mem::take(&mut self.after_sync) {
             self.out.event(group, name, number, "");
         }
-        let worked = sync || !turns.is_empty();
-        for turn in turns {
-            self.advance(turn)?;
+        let worked = sync || !all_collected.is_empty();
+        for collected in all_collected {
+            self.advance(collected)?;
         }
         Ok(worked)
     }
 
     /// Put what a group has ready into the log's next frame and into its store, and send what may leave before the
     /// sync.
-    fn collect(&mut self, id: u64, sync: &mut bool) -> Option<Turn> {
+    fn collect(&mut self, id: u64, sync: &mut bool) -> Option<Collected> {
         // A group that was removed and created again is in the list twice.
         let group = self.groups.get_mut(&id).filter(|group| group.dirty)?;
         group.dirty = false;
@@ -128,12 +128,12 @@ impl<R: Responder> Host<R> {
         *sync |= ready.must_sync();
         let committed = ready.take_committed_entries();
         let after_sync = ready.take_persisted_messages();
-        Some(Turn { group: id, ready, committed, after_sync, installed })
+        Some(Collected { group: id, ready, committed, after_sync, installed })
     }
 
     /// The group's frame is durable: send the messages that waited for it, and deliver committed entries.
-    fn advance(&mut self, turn: Turn) -> Result<(), Fatal> {
-        let Turn { group: id, ready, mut committed, after_sync, installed } = turn;
+    fn advance(&mut self, collected: Collected) -> Result<(), Fatal> {
+        let Collected { group: id, ready, mut committed, after_sync, installed } = collected;
         // Commands remove groups, and none runs inside a round.
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         if !after_sync.is_empty() {

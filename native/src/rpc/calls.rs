@@ -231,13 +231,13 @@ impl Calls {
         }
     }
 
-    /// Start or refuse the scans whose turn has come. Returns when to call this again, by `Server::now_us`.
+    /// Start or refuse waiting scans. Returns when to call this again, by `Server::now_us`.
     pub fn start_scans(&mut self, server: &Server) -> Option<u64> {
         let fast_path = server.fast_path.as_ref()?;
         while !lock(&server.scans).is_idle() {
             let has_capacity = fast_path.lock().pages.admits_routed();
-            let has_turn = |unary: &Unary| unary.conn.share.has_turn(0);
-            let verdict = lock(&server.scans).pop(server.now_us(), has_capacity, has_turn);
+            let is_within_share = |unary: &Unary| unary.conn.share.admits(0);
+            let verdict = lock(&server.scans).pop(server.now_us(), has_capacity, is_within_share);
             match verdict {
                 None => return lock(&server.scans).due_us(),
                 Some(Verdict::Start(unary)) => {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout, Instant, Sleep};
 
-/// A connection may bring this many requests before others have their turn.
+/// A connection may bring this many requests before others are served.
 const ACCEPTS_PER_TURN: usize = 128;
 /// Frames without data that a call needs: its headers, window updates, an empty last frame, a reset.
 const IDLE_FRAMES_PER_CALL: u32 = 8;

@@ -1,16 +1,16 @@
-//! A fair queue: its lanes are served round-robin.
+//! A fair queue: its flows are served round-robin.
 //!
-//! The first item of a lane waits for at most one turn of each other lane, unless the caller holds up the lane.
+//! The first item of a flow waits for at most one quantum of each other flow, unless the caller holds up the flow.
 //!
-//! The items of a lane keep their order, except while the oldest is late. Then the newest goes first (adaptive LIFO):
+//! The items of a flow keep their order, except while the oldest is late. Then the newest goes first (adaptive LIFO):
 //! under lasting overload, each would otherwise start just before its deadline, and none would end in time.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
 
-const TURN_ITEMS: usize = 8;
+const QUANTUM_ITEMS: usize = 8;
 /// The item that passes this limit still goes.
-const TURN_BYTES: usize = 64 << 10;
+const QUANTUM_BYTES: usize = 64 << 10;
 
 struct Waiting<T> {
     item: T,
@@ -19,15 +19,15 @@ struct Waiting<T> {
 }
 
 pub struct FairQueue<T> {
-    lanes: HashMap<u64, VecDeque<Waiting<T>>>,
-    /// The lanes that are not empty. The first one has the next turn.
+    flows: HashMap<u64, VecDeque<Waiting<T>>>,
+    /// The flows that are not empty. The first one is served next.
     order: VecDeque<u64>,
     len: usize,
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> FairQueue<T> {
-        FairQueue { lanes: HashMap::new(), order: VecDeque::new(), len: 0 }
+        FairQueue { flows: HashMap::new(), order: VecDeque::new(), len: 0 }
     }
 }
 
@@ -40,24 +40,24 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
-    pub fn push(&mut self, lane: u64, item: T, bytes: usize, late_at: Option<Instant>) {
-        let waiting = self.lanes.entry(lane).or_default();
+    pub fn push(&mut self, flow: u64, item: T, bytes: usize, late_at: Option<Instant>) {
+        let waiting = self.flows.entry(flow).or_default();
         if waiting.is_empty() {
-            self.order.push_back(lane);
+            self.order.push_back(flow);
         }
         waiting.push_back(Waiting { item, bytes, late_at });
         self.len += 1;
     }
 
-    /// Whether `take` would return an item. `may` gets the first item of a lane and the length of the lane.
+    /// Whether `take` would return an item. `may` gets the first item of a flow and the length of the flow.
     pub fn is_ready(&self, may: impl Fn(&T, usize) -> bool) -> bool {
-        self.order.iter().any(|lane| {
-            let waiting = &self.lanes[lane];
+        self.order.iter().any(|flow| {
+            let waiting = &self.flows[flow];
             waiting.front().is_some_and(|first| may(&first.item, waiting.len()))
         })
     }
 
-    /// Take up to `items_max` items. The turn that reaches `bytes_max` bytes is the last one.
+    /// Take up to `items_max` items. The quantum that reaches `bytes_max` bytes is the last one.
     pub fn take(
         &mut self,
         now: Instant,
@@ -69,27 +69,27 @@ impl<T> FairQueue<T> {
         let mut taken_bytes = 0;
         let mut held_up = 0;
         while held_up < self.order.len() && taken.len() < items_max && taken_bytes < bytes_max {
-            let Some(lane) = self.order.pop_front() else { break };
-            let waiting = self.lanes.get_mut(&lane).expect("a lane of the order is not empty");
+            let Some(flow) = self.order.pop_front() else { break };
+            let waiting = self.flows.get_mut(&flow).expect("a flow of the order is not empty");
             let before = taken.len();
-            let mut turn_bytes = 0;
-            let items_end = items_max.min(before + TURN_ITEMS);
+            let mut quantum_bytes = 0;
+            let items_end = items_max.min(before + QUANTUM_ITEMS);
             while taken.len() < items_end
-                && turn_bytes < TURN_BYTES
+                && quantum_bytes < QUANTUM_BYTES
                 && waiting.front().is_some_and(|first| may(&first.item, waiting.len()))
             {
                 let is_late = waiting[0].late_at.is_some_and(|late_at| late_at < now);
                 let next = if is_late { waiting.pop_back() } else { waiting.pop_front() };
                 let Some(Waiting { item, bytes, .. }) = next else { break };
-                turn_bytes += bytes;
+                quantum_bytes += bytes;
                 taken.push(item);
             }
             held_up = if taken.len() == before { held_up + 1 } else { 0 };
-            taken_bytes += turn_bytes;
+            taken_bytes += quantum_bytes;
             if waiting.is_empty() {
-                self.lanes.remove(&lane);
+                self.flows.remove(&flow);
             } else {
-                self.order.push_back(lane);
+                self.order.push_back(flow);
             }
         }
         self.len -= taken.len();
@@ -97,17 +97,17 @@ impl<T> FairQueue<T> {
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
-        self.lanes.retain(|_, waiting| {
+        self.flows.retain(|_, waiting| {
             waiting.retain(|one| keep(&one.item));
             !waiting.is_empty()
         });
-        self.order.retain(|lane| self.lanes.contains_key(lane));
-        self.len = self.lanes.values().map(VecDeque::len).sum();
+        self.order.retain(|flow| self.flows.contains_key(flow));
+        self.len = self.flows.values().map(VecDeque::len).sum();
     }
 
-    /// The first item of the longest lane.
+    /// The first item of the longest flow.
     pub fn longest(&self) -> Option<&T> {
-        let waiting = self.lanes.values().max_by_key(|waiting| waiting.len())?;
+        let waiting = self.flows.values().max_by_key(|waiting| waiting.len())?;
         waiting.front().map(|first| &first.item)
     }
 }
@@ -116,10 +116,10 @@ impl<T> FairQueue<T> {
 mod tests {
     use super::*;
 
-    fn filled(lanes: &[(u64, usize)]) -> FairQueue<(u64, usize)> {
+    fn filled(flows: &[(u64, usize)]) -> FairQueue<(u64, usize)> {
         let mut fair = FairQueue::default();
-        for (lane, count) in lanes {
-            (0..*count).for_each(|n| fair.push(*lane, (*lane, n), 100, None));
+        for (flow, count) in flows {
+            (0..*count).for_each(|n| fair.push(*flow, (*flow, n), 100, None));
         }
         fair
     }
@@ -129,26 +129,26 @@ mod tests {
     }
 
     #[test]
-    fn long_lane_delays_no_other_and_keeps_its_order() {
+    fn long_flow_delays_no_other_and_keeps_its_order() {
         let mut fair = filled(&[(1, 10_000), (2, 1), (3, 20)]);
         let taken = all(&mut fair, 64);
         assert_eq!(taken.len(), 64);
         assert_eq!(taken[8], (2, 0));
         assert_eq!(taken.iter().filter(|one| one.0 == 3).count(), 20);
-        for lane in 1..=3 {
-            let of_lane: Vec<usize> = taken.iter().filter(|one| one.0 == lane).map(|one| one.1).collect();
-            assert!(of_lane.iter().copied().eq(0..of_lane.len()));
+        for flow in 1..=3 {
+            let of_flow: Vec<usize> = taken.iter().filter(|one| one.0 == flow).map(|one| one.1).collect();
+            assert!(of_flow.iter().copied().eq(0..of_flow.len()));
         }
         assert_eq!(fair.len(), 10_021 - 64);
-        // A new item waits for one turn of the other lanes.
+        // A new item waits for one quantum of the other flows.
         fair.push(4, (4, 0), 100, None);
         assert!(all(&mut fair, 16).contains(&(4, 0)));
         assert_eq!(all(&mut fair, usize::MAX).len(), 10_022 - 80);
-        assert!(fair.is_empty() && fair.lanes.is_empty() && fair.order.is_empty());
+        assert!(fair.is_empty() && fair.flows.is_empty() && fair.order.is_empty());
     }
 
     #[test]
-    fn bytes_end_a_turn_and_a_poll() {
+    fn bytes_end_a_quantum_and_a_poll() {
         let mut fair = FairQueue::default();
         for n in 0..4 {
             fair.push(1, (1, n), 1 << 20, None);
@@ -160,9 +160,9 @@ mod tests {
     }
 
     #[test]
-    fn blocked_lane_is_left_unchanged() {
+    fn blocked_flow_is_left_unchanged() {
         let mut fair = filled(&[(1, 5), (2, 30)]);
-        // No more of lane 2 than leave twenty waiting; nothing of lane 1.
+        // No more of flow 2 than leave twenty waiting; nothing of flow 1.
         let may = |item: &(u64, usize), waiting: usize| item.0 == 2 && waiting > 20;
         assert!(fair.is_ready(may));
         assert_eq!(fair.take(Instant::now(), 100, usize::MAX, may).len(), 10);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_items_leave_all_lanes() {
+    fn cancelled_items_leave_all_flows() {
         let mut fair = filled(&[(1, 5), (2, 1), (3, 2)]);
         fair.retain(|item| item.1 > 0);
         assert_eq!(fair.len(), 5);

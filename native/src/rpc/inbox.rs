@@ -1,11 +1,11 @@
 //! The events that Python polls: new calls, stream events, and calls that ended without an answer.
 //!
 //! The I/O thread adds events, and wakes Python once at the end of its turn, but not again before Python has
-//! polled. Python never hears of a unary call that has ended before its turn to be polled.
+//! polled. Python never hears of a unary call that has ended before it was polled.
 //!
-//! Python takes as many calls at once as it can serve in a short turn. The others wait here, in a lane for each
+//! Python takes as many calls at once as it can serve in a short turn. The others wait here, in a flow for each
 //! connection. The calls of a flood over one connection therefore wait for each other, and the call of a quiet client
-//! waits for at most one turn of each other connection, and for calls that come back from the fast path's router.
+//! waits for at most a quantum of each other connection, and for calls that come back from the fast path's router.
 
 use super::connection::Conn;
 use super::fair::FairQueue;
@@ -79,25 +79,25 @@ pub struct Held {
 }
 
 fn may_go(unary: &Unary, waiting: usize) -> bool {
-    unary.conn.share.has_turn(waiting)
+    unary.conn.share.admits(waiting)
 }
 
 impl Held {
     pub fn push(&mut self, unary: Unary) {
-        let lane = unary.conn.number;
+        let flow = unary.conn.number;
         let bytes = unary.message.len();
         let late_at = unary.deadline.map(|deadline| {
             let left = deadline.saturating_duration_since(Instant::now());
             deadline - left / LATE_PARTS
         });
-        self.waiting.push(lane, unary, bytes, late_at);
+        self.waiting.push(flow, unary, bytes, late_at);
     }
 
     /// Add a call that the fast path's router could not answer. It is never late, so that its further attempts follow it.
     pub fn push_again(&mut self, unary: Unary) {
-        let lane = unary.conn.number;
+        let flow = unary.conn.number;
         let bytes = unary.message.len();
-        self.again.push(lane, unary, bytes, None);
+        self.again.push(flow, unary, bytes, None);
     }
 
     fn has_news(&self) -> bool {

@@ -53,7 +53,7 @@ impl Share {
 
     /// Whether the next call may go to Python or to the fast path's router. `waiting_calls` includes this call.
     /// Callers ask again after each call that ends.
-    pub fn has_turn(&self, waiting_calls: usize) -> bool {
+    pub fn admits(&self, waiting_calls: usize) -> bool {
         let at_work = self.calls.load(Relaxed).saturating_sub(waiting_calls as u64);
         if at_work >= FIRST_CALLS + 2 * self.replies.load(Relaxed) {
             return false;
@@ -76,7 +76,7 @@ mod tests {
     fn begun(share: &Share) -> u64 {
         let mut calls = 0;
         share.begin_call();
-        while share.has_turn(1) && calls < 100_000 {
+        while share.admits(1) && calls < 100_000 {
             calls += 1;
             share.begin_call();
         }

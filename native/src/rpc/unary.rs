@@ -7,9 +7,9 @@ use super::connection::Conn;
 use super::headers::Metadata;
 use super::inbox::Unary;
 use super::server::Server;
-use crate::admission::{Request, LANE_RUNNING_MAX};
+use crate::admission::{Request, FLOW_RUNNING_MAX};
 use crate::fast_path::job::CallAttempts;
-use crate::fast_path::scan_call::{has_page_token, lane_hash};
+use crate::fast_path::scan_call::{flow_hash, has_page_token};
 use crate::locks::lock;
 use bytes::Bytes;
 use std::mem::take;
@@ -55,7 +55,7 @@ impl UnaryRequest {
         }
     }
 
-    /// Start the request. A scan waits for its turn first.
+    /// Start the request. A scan waits for admission first.
     pub fn dispatch(
         &mut self,
         server: &Server,
@@ -71,8 +71,8 @@ impl UnaryRequest {
             Some(method) => {
                 let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
                 let request = Request {
-                    lane: (self.conn.number, lane_hash(method, &unary.message)),
-                    running_max: LANE_RUNNING_MAX,
+                    flow: (self.conn.number, flow_hash(method, &unary.message)),
+                    running_max: FLOW_RUNNING_MAX,
                     cost: 0,
                     timeout_us: left.and_then(|left| left.as_micros().try_into().ok()).unwrap_or(u64::MAX),
                     is_later_page: has_page_token(method, &unary.message),
@@ -86,9 +86,9 @@ impl UnaryRequest {
     pub fn start(&mut self, server: &Server, unary: Unary) {
         self.is_active = true;
         self.conn.share.begin_call();
-        let has_turn = self.conn.share.has_turn(1);
+        let is_within_share = self.conn.share.admits(1);
         let left = match &server.fast_path {
-            Some(fast_path) if has_turn => fast_path.offer(unary),
+            Some(fast_path) if is_within_share => fast_path.offer(unary),
             _ => Some(unary),
         };
         match left {

@@ -2,7 +2,7 @@
 //!
 //! h2 flushes after every larger frame. A flush does nothing here. Instead the connection calls `poll_drain` when h2
 //! has written everything of this turn. At most `GATHER_BYTES` wait here, and count as written. Received bytes pass
-//! through `frames`. A connection reads only a limited amount in a turn, so that others have theirs.
+//! through `frames`. A connection reads only a limited amount in a turn, so that others are read too.
 
 use super::connection::Conn;
 use super::frames::Frames;
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 const GATHER_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 8 << 10;
-/// A connection that has read this much, or so many frames, waits until others had their turn.
+/// A connection that has read this much, or so many frames, waits for the next turn.
 const TURN_BYTES: usize = 64 << 10;
 const TURN_FRAMES: u32 = 1_024;
 

@@ -269,7 +269,7 @@ fn eventual_read_goes_to_a_reachable_replica() {
         (1..=2).for_each(|call| router.forget(call, 0));
         links
     };
-    assert_eq!(links(&mut router, &read(b"")), [7, 8], "in turn");
+    assert_eq!(links(&mut router, &read(b"")), [7, 8], "round-robin");
     assert!(offer(&mut router, 9, PUT, &put(b"a"), 0));
     router.take_frames();
     assert!(offer(&mut router, 3, GET, &read(b"\x10\x02"), 0));
