@@ -42,7 +42,7 @@ impl ReadOptions {
         Some(if options.is_strong() { ReadOptions::default() } else { options })
     }
 
-    /// Whether the read is a STRONG one, as `demand` in `reads/guarantees.py` decides.
+    /// Whether the read is a STRONG one, as `demand` in `requests/guarantees.py` decides.
     fn is_strong(&self) -> bool {
         match (self.consistency, self.mode) {
             (consistency::STRONG, _) => true,

@@ -1,5 +1,5 @@
 //! `ScanReader`: one chunk of a scan, a query or a count, over one or more shards, in bounded steps.
-//! `scans/scan_cursor.py` and `indexes/index_cursor.py` define the result for one shard.
+//! `scans/scan_cursor.py` and `scans/index_cursor.py` define the result for one shard.
 //!
 //! The rows of several shards are merged by position. They are counted one shard after the other, so the `rest` of such
 //! a count only shows that it is incomplete.
@@ -31,7 +31,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 const FIRST_VALID: &[u8] = b"-";
 const POSITIONS_END: &[u8] = b"\xff";
 
-/// A `ShardView` of `reads/read_gate.py`.
+/// A `ShardView` of `replicas/read_gate.py`.
 type View<'py> = Bound<'py, PyAny>;
 /// An `OpenIndex`: the definition, the encoder, whether it skips queues, and whether it has invalid rows.
 type OpenIndex<'py> = (Bound<'py, PyAny>, Py<IndexEncoder>, bool, bool);
