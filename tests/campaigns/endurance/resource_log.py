@@ -21,7 +21,7 @@ RATE_WINDOW_S = 1_200
 RATE_RATIO_MIN = 0.85
 DISK_PER_DATA_BYTE_MAX = 2  # compactions need a second copy
 DISK_SLACK_BYTES = 512 << 20  # for the Raft log and the history files, until they reach their limits
-FILES_PER_REPLICA = 2  # its history file, and RocksDB opens its directory once for each column family
+FILES_PER_REPLICA = 2  # at most: its history file, and RocksDB's directory if it has a column family of its own
 
 
 @dataclass(frozen=True)
