@@ -78,3 +78,26 @@ def test_an_estimate_of_the_cluster_time_follows_the_peers_a_little_late() -> No
     assert stamps.estimate_ms() == clock.wall_ms()
     clock.advance(1)
     assert stamps.estimate_ms() == clock.wall_ms() + 300
+
+
+class PausingClock(ManualClock):
+    pause_ms = 0  # before each reading of the wall clock
+
+    def wall_ms(self) -> int:
+        self.advance(self.pause_ms)
+        return super().wall_ms()
+
+
+def test_pause_during_a_comparison_is_not_reported_as_skew() -> None:
+    clock = PausingClock()
+    peers = PeerClocks()
+    stamps = Stamps(SteadyClock(clock), peers, 500, "node-1")
+    for node_num in (2, 3):
+        peers.heard(node_num, clock.wall_ms(), clock.elapsed_ms())
+    clock.pause_ms = 1_900
+    stamps.now_ms()
+    assert stamps.notice() == ""
+    clock.pause_ms = 0
+    clock.jump_wall(1_900)
+    stamps.now_ms()
+    assert "1.9 s ahead" in stamps.notice()

@@ -113,6 +113,8 @@ class Stamps:
         return max(0, self.of(replica) - (self._looked_ms - self._started_ms))
 
     def _changed(self, wall_ms: int, walls_ms: Sequence[int], apart: bool) -> None:
+        if self._clock.elapsed_ms() - self._looked_ms > RECENT_MS:
+            return  # the process was paused between reading the two clocks, which looks like skew
         if not apart:
             self.problem = ""
             self._log.info("the clock agrees with most peers again")
