@@ -73,7 +73,8 @@ class MachinesWorld(CoordinatorWorld):
         for step in range(STEPS):
             await asyncio.sleep(self._rng.uniform(0, 8))
             if step % 3 == 0:
-                self._spawn(self.attempt(TablesStub, "Create", CreateTableRequest(name=f"table-{step}")))
+                table = CreateTableRequest(name=f"table-{step}", token=f"step-{step}")
+                self._spawn(self.attempt(TablesStub, "Create", table))
             await self._act()
         self._loses_newcomer = False
         self._end_faults()
