@@ -1,4 +1,4 @@
-"""`flotta server` with real processes. The steps share one cluster, because each machine starts five of them."""
+"""`flotta server` with real processes. Each test has many steps, because each machine starts five of them."""
 
 from __future__ import annotations
 
@@ -28,10 +28,9 @@ def machines(tmp_path):
         yield created
 
 
-def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
-    first, second, third = machines
-    (tmp_path / "mount").mkdir()
-    init = ("--init", *first.flags, "--shards", "1", "--archive", tmp_path / "mount")
+def test_interrupted_init_gives_a_secure_cluster_that_can_be_joined(machines, tmp_path):
+    first, second, _ = machines
+    init = ("--init", *first.flags, "--shards", "1")
     first.start(*init)
     wait_until(lambda: any((first.data / "coordinator").glob("*.json")), "the coordinator starts", TIMEOUT_S)
     first.kill()
@@ -41,7 +40,24 @@ def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
         anonymous.get("key")
     first.output("put", "key", "value")
     check_refused_joins(first, second, tmp_path / "foreign")
+    check_secrets_are_private(first)
 
+    (gateway,) = (pid for pid, arguments in first.services().items() if "flotta_gateway" in arguments)
+    os.kill(gateway, signal.SIGKILL)
+    second.start("--join", first.join_file, *second.flags)
+    second.wait_until_running()
+    assert second.output("get", "key", "--raw") == "value"
+    wait_until(lambda: first.run("get", "key", "--raw").stdout == "value", "the gateway is restarted", TIMEOUT_S)
+    check_ordered_stop(first)
+
+
+@pytest.mark.nightly
+def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
+    first, second, third = machines
+    (tmp_path / "mount").mkdir()
+    first.start("--init", *first.flags, "--shards", "1", "--archive", tmp_path / "mount")
+    first.wait_until_running()
+    first.output("put", "key", "value")
     assert "is set up" in second.output("server", "--join", first.join_file, *second.flags, "--setup-only")
     second.start()
     third.start("--join", second.join_file, *third.flags)
@@ -58,9 +74,7 @@ def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
     third.start()
     second.start()
     third.wait_until_running()
-    (gateway,) = (pid for pid, arguments in third.services().items() if "flotta_gateway" in arguments)
-    os.kill(gateway, signal.SIGKILL)
-    wait_until(lambda: third.run("get", "key", "--raw").stdout == "value", "the gateway is restarted", TIMEOUT_S)
+    wait_until(lambda: third.run("get", "key", "--raw").stdout == "value", "two machines serve", TIMEOUT_S)
     wait_until(lambda: third.run("archive").returncode == 0, "the inherited archive is current", TIMEOUT_S)
 
 
