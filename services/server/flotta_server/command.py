@@ -67,7 +67,8 @@ def server(
     if context.invoked_subcommand is not None:
         sources = (context.get_parameter_source(name) for name in context.params)
         if any(source is not None and source.name == "COMMANDLINE" for source in sources):
-            fail(f"options go after `{context.invoked_subcommand}`", Exit.USAGE)
+            hint = f"to select a data directory for any command, set {DATA_VARIABLE}"
+            fail(f"`{context.invoked_subcommand}` takes only its own options, after its name", Exit.USAGE, hint)
         return
     if init and join is not None:
         fail("--init and --join exclude each other", Exit.USAGE)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, Self
 
 from flotta_runtime.config.addresses import all_interfaces, join_address
+from flotta_runtime.config.texts import decode_text
 from flotta_runtime.errors import StartupError
 from flotta_runtime.security.loopback import is_loopback
 from pydantic import BaseModel, ConfigDict, Field
@@ -42,12 +43,13 @@ class Record(Model):
     def read(cls, path: Path) -> Self:
         try:
             with path.open("rb") as file:
-                text = b"".join(file.read(FILE_BYTES_MAX).split())
+                raw = file.read(FILE_BYTES_MAX)
         except OSError as error:
             raise StartupError(f"the {cls.kind} {path} cannot be read: {error.strerror}") from error
         corrupt = StartupError(f"{path} is corrupt, or is not a {cls.kind}")
         try:
-            label, version, payload, checksum = text.split(b":")
+            line = "".join(decode_text(raw).split()).encode()
+            label, version, payload, checksum = line.split(b":")
             if label != cls._label() or checksum != _checksum(payload):
                 raise corrupt
             if version != FORMAT:

@@ -75,6 +75,11 @@ def test_running_machine_needs_three_others_unless_it_has_no_role():
         check_retire(world, "a", "z")
 
 
+def test_machine_is_found_by_its_host_in_upper_case():
+    machines = machines_of(cluster("ab").state, roster_of("a"))
+    assert find_machine(machines, "B").name == "b"
+
+
 def test_retried_retirement_spares_the_replacement_on_the_same_host():
     world = cluster("ab")
     world.observe("node-b", NodeStatus.DEAD)

@@ -13,6 +13,7 @@ import pytest
 from flotta_proto.flotta.machines_pb2 import Machine as Listed
 from flotta_runtime.errors import StartupError
 from flotta_server.app import run_machine
+from flotta_server.command import group
 from flotta_server.data_directory import DataDirectory
 from flotta_server.first_start import claim_directory
 from flotta_server.join_checks import check_clock, choose_name
@@ -21,6 +22,7 @@ from flotta_server.local_checks import prepare_services, require_reachable
 from flotta_server.options import Options, new_machine, updated_machine
 from flotta_server.records import JoinFile, Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
+from typer.testing import CliRunner
 
 from scripts.free_ports import free_base_port
 
@@ -119,6 +121,15 @@ async def test_corrupt_or_outdated_join_file_is_refused(options, tmp_path):
     await assert_refused(joining, "no coordinator in the join file responds.*any running machine")
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_join_file_can_be_pasted_and_saved_on_windows(options, tmp_path, encoding):
+    join_file = join_file_of(new_machine(options, None, {}))
+    line = join_file.encode().decode()
+    path = tmp_path / "join-file"
+    path.write_text(f" {line[:80]}\N{NO-BREAK SPACE}\r\n{line[80:]}", encoding=encoding)
+    assert JoinFile.read(path) == join_file
+
+
 async def test_setup_can_be_repeated_after_a_crash_at_each_sync(options, tmp_path, monkeypatch):
     images: list[Path] = []
     monkeypatch.setattr(
@@ -205,3 +216,9 @@ async def test_unreachable_host_is_refused(options, port, monkeypatch, error, re
     monkeypatch.setattr("flotta_server.local_checks.CONNECT_S", 0.01)
     with pytest.raises(StartupError, match=reason):
         await require_reachable(new_machine(options, None, {}), port, probe)
+
+
+def test_data_flag_before_a_command_names_the_variable(tmp_path):
+    result = CliRunner().invoke(group, ["--data", str(tmp_path), "list"])
+    assert result.exit_code == 2
+    assert "set FLOTTA_DATA" in result.stderr

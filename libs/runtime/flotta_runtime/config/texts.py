@@ -14,11 +14,12 @@ BYTE_ORDER_MARK = "\ufeff"
 
 
 def read_text(path: Path) -> str:
-    """Accepts UTF-8 with or without a byte order mark (Notepad writes one), and UTF-16 with one (PowerShell).
+    """Raises OSError if the file cannot be read, and UnicodeDecodeError if `decode_text` rejects its bytes."""
+    return decode_text(path.read_bytes())
 
-    Raises OSError if the file cannot be read, and UnicodeDecodeError if its bytes are no such text.
-    """
-    raw = path.read_bytes()
+
+def decode_text(raw: bytes) -> str:
+    """Accepts UTF-8 with or without a byte order mark (Notepad writes one), and UTF-16 with one (PowerShell)."""
     wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return raw.decode("utf-16" if wide else "utf-8-sig")
 

@@ -18,10 +18,11 @@ from flotta_coordinator.core.state import ClusterState, Roster
 
 def find_machine(machines: Sequence[ServerMachine], host_or_name: str) -> ServerMachine:
     """A name comes before a host, so that a retried request never retires the replacement on the same host."""
+    spellings = (host_or_name, host_or_name.lower())  # `flotta server` stores its --host in lower case
     for machine in machines:
-        if machine.name == host_or_name:
+        if machine.name in spellings:
             return machine
-    on_host = [machine for machine in machines if machine.host == host_or_name]
+    on_host = [machine for machine in machines if machine.host in spellings]
     if len(on_host) > 1:
         names = name_some([machine.name for machine in on_host])
         raise PreconditionFailed(f"machine: {host_or_name} is the host of {names}: give one of these names")
