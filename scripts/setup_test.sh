@@ -38,6 +38,7 @@ want promtool prometheus
 want chromium-headless-shell chromium-headless-shell
 want systemd-analyze systemd
 want systemd-nspawn systemd-container
+want sudo sudo
 proxies=()
 for proxy in nginx haproxy; do
     command -v "$proxy" >/dev/null 2>&1 || proxies+=("$proxy")

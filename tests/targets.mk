@@ -137,6 +137,10 @@ self-care: build ## test self-healing under load with lost, added and drained no
 kubernetes-test: build ## test the Helm chart on a real kubelet under write load (needs root and micromamba); ARGS=--help lists the steps
 	$(PYTHON) tests/campaigns/kubernetes/run.py $(ARGS)
 
+production-test: build ## follow the guides to production on machines with systemd (needs root); ARGS=--help lists the options
+	scripts/setup_network.sh --systemd
+	$(PYTHON) tests/campaigns/production/run.py $(ARGS)
+
 network-test: build ## check that no call fails while a host has a network fault (needs root); ARGS=--help lists the faults
 	scripts/setup_network.sh
 	$(PYTHON) tests/campaigns/network/run.py $(ARGS)

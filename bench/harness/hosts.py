@@ -13,9 +13,10 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Literal
 
 HOSTS = (1, 2, 3)
 CLIENT = 100
@@ -44,7 +45,7 @@ def enter_sandbox(*programs: str) -> Path:
     if os.geteuid() != 0:
         raise SystemExit("error: network namespaces need root")
     if missing := [name for name in ("ip", "nft", *programs) if not shutil.which(name)]:
-        raise SystemExit(f"error: not installed: {', '.join(missing)}; run scripts/setup_network.sh --bench")
+        raise SystemExit(f"error: not installed: {', '.join(missing)}; run scripts/setup_network.sh --bench --systemd")
     unshare = "setpriv --pdeathsig KILL unshare --net --mount --pid --kill-child --mount-proc"
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # so that the directory is removed
@@ -63,14 +64,18 @@ def _run(command: str, host: int = CLIENT, text: str = "") -> str:
     return subprocess.check_output([*on_host(host), *command.split()], input=text, text=True, timeout=30)
 
 
-def create_hosts() -> None:
+def create_hosts(hosts: Iterable[int] = HOSTS) -> None:
     # Without an address of its own, a bridge takes that of a port, and changes it with its ports.
     _run("ip link add lan address 02:00:00:00:00:01 up type bridge")
     _run(f"ip address add {ip_of(CLIENT)}/24 dev lan")
-    for host in HOSTS:
+    for host in hosts:
         _run(f"ip netns add host{host}")
         _run(f"ip link add port{host} master lan up type veth peer name eth0 netns host{host}")
         _run("ip -batch -", host, f"link set lo up\nlink set eth0 up\naddress add {ip_of(host)}/24 dev eth0\n")
+
+
+def set_link(host: int, state: Literal["up", "down"]) -> None:
+    _run(f"ip link set port{host} {state}")
 
 
 def between(host: int, *others: int, match: str = "") -> dict[int, str]:

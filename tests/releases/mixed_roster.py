@@ -2,7 +2,8 @@
 
     .venv/bin/python tests/releases/mixed_roster.py /path/to/a/checkout/of/the/other/release
 
-Then the first coordinator, the only one in the settings of the other services, is lost.
+It gets two more nodes, and `flotta table replicas --all` raises the factors, also of the other release's queues and
+locks. Then the first node is lost, with the first coordinator, the only one in the settings of the other services.
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ from __future__ import annotations
 import argparse
 import asyncio
 import signal
+import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 from flotta import AsyncClient
@@ -39,18 +42,18 @@ async def restart(cluster: ProcessCluster, *names: str) -> None:
         await cluster.command("start", name)
 
 
-async def is_node_alive(cluster: ProcessCluster) -> bool:
-    _, node = await cluster.admin("GET", "/admin/nodes/node-1")
+async def is_node_alive(cluster: ProcessCluster, name: str = "node-1") -> bool:
+    _, node = await cluster.admin("GET", f"/admin/nodes/{name}")
     return node.get("status") == "ALIVE"
 
 
-async def write(client: AsyncClient, done: asyncio.Event) -> int:
-    """Any failed call ends the test."""
+async def write(client: AsyncClient, grown: asyncio.Event, done: asyncio.Event) -> int:
+    """Any failed call ends the test. New tables need the coordinators while they change."""
     written = 0
     while not done.is_set():
         written += 1
         await client.put(f"key-{written}", "value")
-        if written % 100 == 0:
+        if written % 100 == 0 and not grown.is_set():
             await client.create_table(f"table-{written}", shards=1, replicas=1)
         await asyncio.sleep(0.01)
     return written
@@ -59,6 +62,8 @@ async def write(client: AsyncClient, done: asyncio.Event) -> int:
 async def upgrade(cluster: ProcessCluster, other: Path, add: dict[str, str]) -> None:
     await start_other(cluster, other)
     await cluster.bootstrap()
+    async with AsyncClient(cluster.gateway_address()) as client, client.lock("lock"):
+        await client.queue("jobs", str).put("before the upgrade")
     has_roster = (await cluster.admin("GET", "/admin/coordinators"))[0] == 200
     await restart(cluster, FIRST, "admin")
 
@@ -89,20 +94,44 @@ async def grow(cluster: ProcessCluster, add: dict[str, str]) -> None:
     await until(has_finished, "three coordinators vote")
 
 
+async def replicate(cluster: ProcessCluster) -> None:
+    for _ in NEW:
+        node = await cluster.add_node()
+        await until(partial(is_node_alive, cluster, node), f"{node} has registered")
+    assert {len(shard["replicas"]) for shard in (await cluster.shards()).values()} == {1}
+    command = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "flotta", "table", "replicas", "--all", "3", "--wait", "--wait-max", "5m"),
+        *(
+            "--admin",
+            f"http://127.0.0.1:{cluster.admin_port}",
+            "--admin-key-file",
+            cluster.folder / "data/admin-api-key",
+        ),
+    )
+    assert await command.wait() == 0
+    assert {len(shard["replicas"]) for shard in (await cluster.shards()).values()} == {3}
+
+
 async def main(other: Path, folder: Path) -> None:
     cluster = ProcessCluster(folder, coordinators=1, nodes=1, gateways=1, shards=2)
     add = {name: f"127.0.0.1:{cluster.port(name)}" for name in NEW}
     try:
         await upgrade(cluster, other, add)
         async with AsyncClient(cluster.gateway_address()) as client:
+            grown = asyncio.Event()
             done = asyncio.Event()
             async with asyncio.TaskGroup() as tasks:
-                writer = tasks.create_task(write(client, done))
+                writer = tasks.create_task(write(client, grown, done))
                 await grow(cluster, add)
-                cluster.kill(FIRST)
+                grown.set()
+                await replicate(cluster)
+                cluster.kill(FIRST, "node-1")
+                async with client.lock("lock"):
+                    assert [job.value for job in await client.queue("jobs", str).peek()] == ["before the upgrade"]
+                await until(lambda: is_node_alive(cluster), "the loss is noticed", accept=lambda alive: not alive)
                 await client.create_table("after-the-loss", shards=1, replicas=1)
                 done.set()
-            await restart(cluster, "node-1")
+            await cluster.command("start", "node-1")
             await until(lambda: is_node_alive(cluster), "the node has found the coordinators")
             await client.create_table("after-the-restart", shards=1, replicas=1)
             await client.table("after-the-restart").put("key", b"value")

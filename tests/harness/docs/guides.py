@@ -10,7 +10,8 @@ from pathlib import Path
 GUIDES = Path(__file__).resolve().parents[3] / "docs/how-to"
 STEP = re.compile(r"(?ms)^ *```sh\n(.*?)^ *```\n(?:\n *```text\n(.*?)^ *```)?")
 CHECK = re.compile(
-    r"flotta (status|nodes|shards|ops|check|archive|table list|ready .*|.* --dry-run|recover (?!.*--yes).*)"
+    r"(sudo )?flotta "
+    r"(status|nodes|shards|ops|check|archive|table list|server list|ready .*|.* --dry-run|recover (?!.*--yes).*)"
 )
 """Commands that change nothing."""
 

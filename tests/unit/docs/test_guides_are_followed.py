@@ -7,8 +7,9 @@ import re
 from tests.harness.cluster.process_cluster import ROOT
 from tests.harness.docs.guides import GUIDES
 
-SUBJECTS = ("deploy", "secure", "operate", "back-up", "recover", "troubleshoot")
+SUBJECTS = ("production", "deploy", "secure", "operate", "back-up", "recover", "troubleshoot")
 TESTS = (
+    "tests/campaigns/production/story.py",
     "tests/system/docs/installation.py",
     "tests/system/docs/test_operator_guides.py",
     "tests/system/docs/test_coordinator_guide.py",
@@ -32,6 +33,7 @@ def test_a_test_names_every_guide_with_commands():
 
 def test_guides_that_run_flotta_link_to_its_configuration():
     guides = [guide for guide, commands in COMMANDS.items() if re.search(r"(?m)^ *(\w+\$ )?flotta ", commands)]
+    guides = [guide for guide in guides if guide.parent.name != "production"]  # `flotta server` needs none
     without_link = [guide.name for guide in guides if "connect-command-line.md" not in guide.read_text("utf-8")]
     assert without_link == ["connect-command-line.md"]
 

@@ -1,0 +1,230 @@
+"""Machines that boot systemd, each in a network namespace, on which an unprivileged user with sudo types commands.
+
+A machine starts with this machine's /usr, Flotta in /opt/flotta, a clone's `deploy` and the shared /mnt/backups. Host
+names, ports, paths and users are those of the guides. Call `enter_sandbox` first.
+"""
+
+from __future__ import annotations
+
+import compileall
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import sysconfig
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from bench.harness import hosts
+from tests.harness.docs.documented import check_output
+from tests.harness.docs.guides import Step
+from tests.harness.waiting import wait_until
+
+ROOT = Path(__file__).resolve().parents[3]
+SOURCES = ("clients", "libs", "services")
+NUMBERS = (1, 2, 3, 4)
+TIMEOUT_S = 300
+USER_ID = 1000
+HOME = "/home/ann"
+PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
+PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
+PACKAGES = [f"/opt/sources/{folder.relative_to(ROOT)}" for name in SOURCES for folder in (ROOT / name).iterdir()]
+FILES = {
+    "etc/hosts": "127.0.0.1 localhost\n" + "".join(f"{hosts.ip_of(number)} db{number}\n" for number in NUMBERS),
+    "etc/os-release": "ID=linux\n",
+    "etc/passwd": f"root:x:0:0::/root:/bin/sh\nann:x:{USER_ID}:{USER_ID}::{HOME}:/bin/bash\n",
+    "etc/group": f"root:x:0:\nann:x:{USER_ID}:\n",
+    "etc/login.defs": "USERGROUPS_ENAB yes\n",
+    "etc/sudoers": "ann ALL=(ALL) NOPASSWD: ALL\n",
+    "etc/pam.d/other": "".join(f"{kind} required pam_permit.so\n" for kind in ("auth", "account", "session")),
+    "etc/ld.so.conf": "/opt/python/lib\n",
+    "opt/flotta/pyvenv.cfg": "home = /opt/python/bin\ninclude-system-site-packages = false\n",
+    f"opt/flotta/lib/{PYTHON}/site-packages/flotta.pth": "\n".join([*PACKAGES, "/opt/packages"]),
+    "opt/flotta/bin/flotta": '#!/bin/sh\nexec /opt/flotta/bin/python -P -m flotta "$@"\n',
+}
+LINKS = {
+    **{name: f"usr/{name}" for name in ("bin", "sbin", "lib", "lib64")},
+    "opt/flotta/bin/python": f"/opt/python/bin/{PYTHON}",
+    "etc/systemd/system/console-getty.service": "/dev/null",
+}
+READ_ONLY = {
+    "/usr": "/usr",
+    "/opt/python": sys.base_prefix,
+    "/opt/packages": sysconfig.get_path("purelib"),
+    f"{HOME}/deploy": str(ROOT / "deploy"),
+    **{f"/opt/sources/{name}": str(ROOT / name) for name in SOURCES},
+}
+SSH = re.compile(r"ssh (\w+) (.*?) \| (.*)\n")
+
+
+class Site(ExitStack):
+    """The machines and their network. On exit, it powers them off, and saves their journals in `logs`."""
+
+    def __init__(self, folder: Path, logs: Path) -> None:
+        super().__init__()
+        self._folder = folder
+        self.logs = logs
+        self.running: dict[str, Container] = {}
+        self.backups = folder / "backups"
+        self.backups.mkdir()
+        self.backups.chmod(0o777)
+        hosts.create_hosts(NUMBERS)
+        (folder / "hosts").write_text(FILES["etc/hosts"])
+        subprocess.run(["mount", "--bind", folder / "hosts", "/etc/hosts"], check=True)
+        for name in SOURCES:  # the machines cannot write bytecode
+            compileall.compile_dir(ROOT / name, quiet=1)
+
+    def add(self, name: str) -> Container:
+        """A new machine. It may have the name of one that is off."""
+        machine = Container(self, name, self._folder / f"{name}-{time.strftime('%H%M%S')}")
+        self.callback(machine.save_journal)
+        self.callback(machine.power_off)
+        machine.power_on()
+        machine.run("sudo ldconfig -X")  # finds the library of /opt/python
+        return machine
+
+
+class Container:
+    def __init__(self, site: Site, name: str, root: Path) -> None:
+        self.name = name
+        self.home = root / HOME.removeprefix("/")
+        self._number = int(name.removeprefix("db"))
+        self._site = site
+        self._root = root
+        self._power = ExitStack()
+        self._systemd_pid = 0
+        for folder in (self.home, "usr", "local-bin", "etc/systemd/system", "var/log/journal"):
+            (root / folder).mkdir(parents=True)
+        for file, text in {**FILES, "etc/machine-id": f"{uuid.uuid4().hex}\n"}.items():
+            (root / file).parent.mkdir(parents=True, exist_ok=True)
+            (root / file).write_text(text)
+        for link, target in LINKS.items():
+            (root / link).symlink_to(target)
+        (root / "opt/flotta/bin/flotta").chmod(0o755)
+        shutil.chown(self.home, USER_ID, USER_ID)
+        self.home.chmod(0o700)
+
+    def power_on(self) -> None:
+        unique_name = f"flotta-{uuid.uuid4().hex}"
+        cgroups = self._power.enter_context(_child_cgroups(unique_name))
+        enter_cgroups = "".join(f"echo $$ > '{cgroup}/cgroup.procs'; " for cgroup in cgroups)
+        command = [
+            *("sh", "-ec", f'{enter_cgroups} exec "$@"', "sh"),
+            *("systemd-nspawn", f"--directory={self._root}", "--register=no", "--keep-unit", "--console=pipe"),
+            *(f"--machine={unique_name}", f"--hostname={self.name}", "--resolv-conf=off", "--link-journal=no"),
+            f"--network-namespace-path={hosts.NAMESPACES}/host{self._number}",
+            *(f"--bind-ro={source}:{target}" for target, source in READ_ONLY.items()),
+            *(f"--bind={self._root}/local-bin:/usr/local/bin", f"--bind={self._site.backups}:/mnt/backups"),
+            *("--boot", "systemd.unit=multi-user.target"),
+        ]
+        hosts.set_link(self._number, "up")
+        boot_log = self._site.logs / f"{self._root.name}-boot.log"
+        with boot_log.open("ab") as log:
+            nspawn = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+        self._power.callback(_kill, nspawn)
+
+        def has_booted() -> bool:
+            assert nspawn.poll() is None, boot_log.read_text()
+            for pid in _children(nspawn):
+                if os.path.exists(f"/proc/{pid}/root{HOME}/deploy"):
+                    self._systemd_pid = pid
+                    return self.attempt("sudo systemctl is-active basic.target").returncode == 0
+            return False
+
+        wait_until(has_booted, f"{self.name} boots", max_pause_s=0.5)
+        self._site.running[self.name] = self
+        self._power.callback(self._site.running.pop, self.name)
+        self._power.callback(hosts.set_link, self._number, "down")
+
+    def power_off(self) -> None:
+        """Without a shutdown. The link goes down first, so peers get no TCP reset."""
+        self._power.close()
+
+    def save_journal(self) -> None:
+        with (self._site.logs / f"{self._root.name}.log").open("wb") as log:
+            subprocess.run(["journalctl", "--all", "-D", self._root / "var/log/journal"], stdout=log, check=False)
+
+    def do(self, *steps: Step) -> None:
+        """A check is repeated until it passes, as a reader would wait for it."""
+        for step in steps:
+            if step.is_check:
+                self.wait_for(step)
+            else:
+                self._verify(step)
+
+    def run(self, script: str) -> str:
+        return self._verify(Step(script))
+
+    def start(self, script: str) -> None:
+        """Leaves it running, as in another terminal."""
+        self.run(f"exec >/dev/null 2>&1; ({script}) 2>&1 | systemd-cat &")
+
+    def wait_for(self, step: Step) -> None:
+        def failure() -> AssertionError | None:
+            try:
+                self._verify(step)
+            except AssertionError as error:
+                return error
+            return None
+
+        wait_until(failure, step.script, TIMEOUT_S, accept=lambda error: error is None, max_pause_s=3)
+
+    def attempt(self, script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        if remote := SSH.fullmatch(script):  # the machines have no SSH server
+            host, there, here = remote.groups()
+            return self.attempt(here, self._site.running[host].run(there))
+        enter = ["nsenter", "--all", f"--target={self._systemd_pid}", f"--setuid={USER_ID}", f"--setgid={USER_ID}"]
+        return subprocess.run(
+            [*enter, "bash", "-eo", "pipefail", "-c", f"cd; {script}"],
+            env={"HOME": HOME, "PATH": PATH, "LANG": "C.UTF-8"},
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+
+    def _verify(self, step: Step) -> str:
+        ended = self.attempt(step.script)
+        typed = f"{time.strftime('[%X]')} {self.name}$ {step.script.rstrip()}"
+        transcript = f"{typed}\n{ended.stdout}{ended.stderr}"
+        with (self._site.logs / "commands.log").open("a") as log:
+            print(transcript, file=log)
+        assert ended.returncode == 0, transcript
+        check_output(step.script, step.output.splitlines(), ended.stdout)
+        print(typed)
+        return ended.stdout
+
+
+def _children(process: subprocess.Popen[bytes]) -> list[int]:
+    return [int(pid) for pid in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()]
+
+
+def _kill(nspawn: subprocess.Popen[bytes]) -> None:
+    if nspawn.poll() is None:
+        for pid in _children(nspawn):
+            os.kill(pid, signal.SIGKILL)
+    nspawn.wait(TIMEOUT_S)
+
+
+@contextmanager
+def _child_cgroups(name: str) -> Iterator[list[Path]]:
+    """In a shared cgroup, each machine's systemd would take the others' services for its own."""
+    base = Path("/sys/fs/cgroup")
+    is_hybrid = (base / "unified").exists()
+    mounts = {"name=systemd": base / "systemd", "": base / "unified"} if is_hybrid else {"": base}
+    own = dict(re.findall(r"(?m)^\d+:(.*?):/(.*)", Path("/proc/self/cgroup").read_text()))
+    cgroups = [mount / own[hierarchy] / name for hierarchy, mount in mounts.items()]
+    for cgroup in cgroups:
+        cgroup.mkdir()
+    try:
+        yield cgroups
+    finally:
+        for cgroup in cgroups:
+            for folder, _, _ in os.walk(cgroup, topdown=False):
+                os.rmdir(folder)

@@ -1,0 +1,24 @@
+"""The first chapter of `make production-test`, and planted anomalies for its check."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.campaigns.production.ledger import check_rows
+
+ROWS = {"entry:0/a": 1, "receipt:0/a": 1, "total:0": 1}
+
+
+@pytest.mark.system
+@pytest.mark.timeout(300)
+def test_one_machine_serves_under_systemd(tmp_path):
+    arguments = ["--until", "serve", "--logs", tmp_path]
+    subprocess.run([sys.executable, "-m", "tests.campaigns.production.run", *arguments], check=True)
+
+
+@pytest.mark.parametrize("rows", [{}, ROWS | {"receipt:0/a": 2}, ROWS | {"total:0": 2}, ROWS | {"entry:0/b": 1}])
+def test_lost_or_repeated_write_is_found(rows):
+    check_rows(["0/a"], ROWS)
+    with pytest.raises(AssertionError, match="rows differ"):
+        check_rows(["0/a"], rows)
