@@ -37,8 +37,10 @@ class Story:
         db1.start("echo $BASHPID > dev.pid; exec flotta dev --data flotta-data --gateway-port 0 --admin-port 0")
         db1.wait_for(Step("test -e flotta-data/endpoints.json"))
         db1.run("export FLOTTA_DATA=flotta-data; flotta table create notes; flotta put origin dev --table notes")
-        db1.do(*steps("production/dev-data"))
-        db1.run("kill $(cat dev.pid)")
+        back_up, *restore = steps("production/dev-data")
+        db1.do(back_up)
+        db1.run("kill $(cat dev.pid); tail --pid=$(cat dev.pid) -f /dev/null")
+        db1.do(*restore)
         db1.do(Step("sudo flotta get origin --table notes", "dev"))
         self._check_anonymous_is_refused(db1, "notes")
 
