@@ -20,7 +20,9 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--victim", choices=FIRST_THREE, default="db1", help="the machine that db4 replaces")
     parser.add_argument("--order", nargs=3, metavar="HOST", help="of booting after the power failure; default: random")
-    parser.add_argument("--until", choices=CHAPTERS, default=CHAPTERS[-1], help="the last chapter to run")
+    parser.add_argument(
+        "--chapters", nargs="+", choices=CHAPTERS, default=CHAPTERS, help="some need `grow` and `replace`"
+    )
     parser.add_argument(
         "--logs", type=Path, default=ROOT / "build/production", help="for journals and commands' output"
     )
@@ -52,7 +54,7 @@ def main() -> None:
             "regrow": story.grow,
             "no-root": story.start_over_without_root,
         }
-        for chapter in CHAPTERS[: CHAPTERS.index(options.until) + 1]:
+        for chapter in options.chapters:
             print(f"== {chapter}")
             actions[chapter]()
     print(f"{len(story.ledger.payments)} payments and their jobs took effect once, and no call failed")

@@ -13,7 +13,7 @@ ROWS = {"entry:0/a": 1, "receipt:0/a": 1, "total:0": 1}
 @pytest.mark.system
 @pytest.mark.timeout(300)
 def test_one_machine_serves_under_systemd(tmp_path):
-    arguments = ["--until", "serve", "--logs", tmp_path]
+    arguments = ["--chapters", "serve", "--logs", tmp_path]
     subprocess.run([sys.executable, "-m", "tests.campaigns.production.run", *arguments], check=True)
 
 
