@@ -100,7 +100,7 @@ async def replicate(cluster: ProcessCluster) -> None:
         await until(partial(is_node_alive, cluster, node), f"{node} has registered")
     assert {len(shard["replicas"]) for shard in (await cluster.shards()).values()} == {1}
     command = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "flotta", "table", "replicas", "--all", "3", "--wait", "--wait-max", "5m"),
+        *(sys.executable, "-m", "flotta", "table", "replicas", "--all", "3", "--wait"),
         *(
             "--admin",
             f"http://127.0.0.1:{cluster.admin_port}",
@@ -108,7 +108,7 @@ async def replicate(cluster: ProcessCluster) -> None:
             cluster.folder / "data/admin-api-key",
         ),
     )
-    assert await command.wait() == 0
+    assert await asyncio.wait_for(command.wait(), 300) == 0
     assert {len(shard["replicas"]) for shard in (await cluster.shards()).values()} == {3}
 
 
