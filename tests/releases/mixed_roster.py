@@ -47,6 +47,11 @@ async def is_node_alive(cluster: ProcessCluster, name: str = "node-1") -> bool:
     return node.get("status") == "ALIVE"
 
 
+async def is_node_dead(cluster: ProcessCluster) -> bool:
+    _, node = await cluster.admin("GET", "/admin/nodes/node-1")
+    return node.get("status") == "DEAD"
+
+
 async def write(client: AsyncClient, grown: asyncio.Event, done: asyncio.Event) -> int:
     """Any failed call ends the test. New tables need the coordinators while they change."""
     written = 0
@@ -128,7 +133,7 @@ async def main(other: Path, folder: Path) -> None:
                 cluster.kill(FIRST, "node-1")
                 async with client.lock("lock"):
                     assert [job.value for job in await client.queue("jobs", str).peek()] == ["before the upgrade"]
-                await until(lambda: is_node_alive(cluster), "the loss is noticed", accept=lambda alive: not alive)
+                await until(lambda: is_node_dead(cluster), "the loss is noticed")
                 await client.create_table("after-the-loss", shards=1, replicas=1)
                 done.set()
             await cluster.command("start", "node-1")
