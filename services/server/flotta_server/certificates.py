@@ -17,14 +17,17 @@ from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 from flotta_server.records import CertificateAuthority, CertificateFiles
 
-# A machine whose clock is ahead must not issue a certificate that its peers reject as not yet valid.
-VALID_FROM: Final = datetime(2020, 1, 1, tzinfo=UTC)
+CA_VALID_FROM: Final = datetime(2020, 1, 1, tzinfo=UTC)
 CA_LIFETIME: Final = timedelta(days=20 * 365)
 LIFETIME: Final = timedelta(days=365)
+# A clock that is ahead must not make a certificate that peers reject as not yet valid. Safari rejects one that spans
+# more than 825 days, even from a private CA.
+BACKDATING: Final = timedelta(days=365)
 HANDSHAKE_ROUNDS: Final = 3
 
 
 def create_ca(name: str, now: datetime) -> CertificateAuthority:
+    _require_set_clock(now)
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(f"Flotta CA {name}")
     usage = x509.KeyUsage(
@@ -39,7 +42,7 @@ def create_ca(name: str, now: datetime) -> CertificateAuthority:
         decipher_only=False,
     )
     certificate = (
-        _builder(subject, subject, key, now, CA_LIFETIME)
+        _builder(subject, subject, key, CA_VALID_FROM, now + CA_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .sign(key, hashes.SHA256())
@@ -50,12 +53,13 @@ def create_ca(name: str, now: datetime) -> CertificateAuthority:
 
 def issue(ca: CertificateAuthority, host: str, now: datetime) -> bytes:
     """A certificate and its new key in one PEM text, so that one rename replaces both."""
+    _require_set_clock(now)
     ca_key = serialization.load_pem_private_key(ca.key.encode(), password=None)
     assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
     key = ec.generate_private_key(ec.SECP256R1())
     usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     certificate = (
-        _builder(_name(host), _subject_of(ca), key, now, LIFETIME)
+        _builder(_name(host), _subject_of(ca), key, now - BACKDATING, now + LIFETIME)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName([_alternative_name(host)]), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
@@ -69,6 +73,8 @@ def needs_renewal(pem: bytes, ca: CertificateAuthority, now: datetime) -> bool:
     try:
         certificate = x509.load_pem_x509_certificate(pem)
     except ValueError:
+        return True
+    if CA_VALID_FROM <= now < certificate.not_valid_before_utc:  # it was issued while the clock was far ahead
         return True
     return certificate.issuer != _subject_of(ca) or certificate.not_valid_after_utc - now < LIFETIME / 2
 
@@ -91,19 +97,22 @@ def check_supplied(files: CertificateFiles, host: str) -> None:
         raise StartupError(f"--tls-cert {files.cert} is not valid for {host} under {files.ca}: {reason}") from error
 
 
-def _builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, now: datetime, lifetime: timedelta
-) -> x509.CertificateBuilder:
-    if now < VALID_FROM:
+def _require_set_clock(now: datetime) -> None:
+    if now < CA_VALID_FROM:
         raise StartupError(f"this machine's clock shows {now:%Y-%m-%d}: set it, for example with NTP")
+
+
+def _builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, start: datetime, end: datetime
+) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(VALID_FROM)
-        .not_valid_after(now + lifetime)
+        .not_valid_before(start)
+        .not_valid_after(end)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
 

@@ -6,12 +6,14 @@ from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 import pytest
+from cryptography import x509
+from cryptography.x509.verification import PolicyBuilder, Store
 from flotta.command_line import endpoints
 from flotta.command_line.endpoints import Flags
 from flotta.local_cluster import SERVER_KEYRING, publish
 from flotta_runtime.errors import StartupError
 from flotta_server import keyrings
-from flotta_server.certificates import check_supplied
+from flotta_server.certificates import check_supplied, issue, needs_renewal
 from flotta_server.data_directory import DataDirectory
 from flotta_server.options import Options, new_machine
 from flotta_server.records import CertificateFiles, Keyring, NewSecrets
@@ -41,6 +43,21 @@ def test_certificate_is_renewed_at_half_its_lifetime_and_for_a_new_ca(tmp_path, 
     assert certificate_after(183, SWITCHED) == certificate_after(183, FINISHED) != renewed
     with pytest.raises(StartupError, match="not valid for db2"):
         check_supplied(files, "db2")
+
+
+def test_certificate_meets_the_rules_of_browsers():
+    ca = OLD.current.ca
+    certificate = x509.load_pem_x509_certificate(issue(ca, "db1", datetime.now(UTC)))
+    policy = PolicyBuilder().store(Store([x509.load_pem_x509_certificate(ca.certificate.encode())]))
+    policy.build_server_verifier(x509.DNSName("db1")).verify(certificate, [])
+    assert certificate.not_valid_after_utc - certificate.not_valid_before_utc <= timedelta(days=825)  # Safari's limit
+
+
+@pytest.mark.parametrize("days", [-400, 400])
+def test_certificate_is_renewed_after_the_clock_is_corrected(days):
+    ca = OLD.current.ca
+    now = datetime.now(UTC)
+    assert needs_renewal(issue(ca, "db1", now + timedelta(days=days)), ca, now)
 
 
 def test_neighbouring_steps_accept_each_other_and_the_last_revokes():
