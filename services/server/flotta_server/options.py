@@ -15,7 +15,7 @@ from flotta_runtime.config.addresses import join_address, shown
 from flotta_runtime.errors import StartupError
 
 from flotta_server.records import Archive, CertificateFiles, JoinFile, Machine, Ports
-from flotta_server.service_settings import s3_settings_in
+from flotta_server.service_settings import kept_s3_settings, s3_settings_in
 
 NO_ARCHIVE: Final = "off"
 NAME_CHARS_MAX: Final = 100  # ids have 128, with a prefix and a number
@@ -46,7 +46,7 @@ def new_machine(options: Options, join_file: JoinFile | None, environ: Mapping[s
     ports = Ports.starting_at(options.port)
     archive = join_file.archive if join_file else None
     if options.archive is not None:
-        archive = _parse_archive(options.archive, environ)
+        archive = _parse_archive(options.archive, environ, archive)
     _check_archive(archive)
     return Machine(
         name=host.replace(":", "-").strip("-")[:NAME_CHARS_MAX],
@@ -76,10 +76,8 @@ def updated_machine(machine: Machine, options: Options, environ: Mapping[str, st
         _check_certificate_source(options, has_ca=machine.own_certificate is None)
         changes["own_certificate"] = options.own_certificate
     if options.archive is not None:
-        archive = _parse_archive(options.archive, environ)
-        if archive and machine.archive and archive.location == machine.archive.location:
-            changes["archive"] = archive if archive.s3_settings else machine.archive
-        else:
+        archive = _parse_archive(options.archive, environ, machine.archive)
+        if archive != machine.archive:
             _check_archive(archive)
             changes["archive"] = archive
     return machine.model_copy(update=changes)
@@ -105,14 +103,19 @@ def _check_certificate_source(options: Options, *, has_ca: bool) -> None:
         raise StartupError("this cluster has no CA of its own: pass --tls-cert, --tls-key and --tls-ca")
 
 
-def _parse_archive(text: str, environ: Mapping[str, str]) -> Archive | None:
+def _parse_archive(text: str, environ: Mapping[str, str], known: Archive | None) -> Archive | None:
+    """In the bucket of the `known` archive, S3 settings that the environment lacks are kept."""
     if text == NO_ARCHIVE:
         return None
     if in_s3(text):
         try:
-            return Archive(location=str(parse_s3(text)), s3_settings=s3_settings_in(environ))
+            place = parse_s3(text)
         except ValueError as error:
             raise StartupError(f"--archive {error}") from error
+        settings = s3_settings_in(environ)
+        if known is not None and in_s3(known.location) and parse_s3(known.location).bucket == place.bucket:
+            settings = kept_s3_settings(known.s3_settings, settings) | settings
+        return Archive(location=str(place), s3_settings=settings)
     if not Path(text).is_absolute():
         raise StartupError(f"--archive must be an absolute path, s3://bucket/folder or `{NO_ARCHIVE}`")
     return Archive(location=str(Path(text)))

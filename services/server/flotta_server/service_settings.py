@@ -8,7 +8,7 @@ Invariant: secrets reach a service only through private files.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -137,11 +137,15 @@ class ServiceSettings:
         return values
 
     def _stored_s3_settings(self, machine: Machine) -> Values:
-        """A key that is given now replaces all parts of the stored one."""
         stored = machine.archive.s3_settings if machine.archive else {}
         given = [*self._tables.get("admin", {}), *s3_settings_in(self._environ)]
-        has_key = any(name.startswith(S3_KEY_SETTINGS) for name in given)
-        return {name: value for name, value in stored.items() if not (has_key and name.startswith(S3_KEY_SETTINGS))}
+        return kept_s3_settings(stored, given)
+
+
+def kept_s3_settings(stored: Mapping[str, str], given: Iterable[str]) -> dict[str, str]:
+    """A key among the `given` settings replaces all parts of the stored one."""
+    has_key = any(name.startswith(S3_KEY_SETTINGS) for name in given)
+    return {name: value for name, value in stored.items() if not (has_key and name.startswith(S3_KEY_SETTINGS))}
 
 
 def s3_settings_in(environ: Mapping[str, str]) -> dict[str, str]:

@@ -188,6 +188,19 @@ def test_joining_machine_inherits_the_archive_and_its_key(options, tmp_path):
     assert updated_machine(joined, replace(options, archive="off"), {}).archive is None
 
 
+def test_repeated_archive_flag_keeps_the_s3_settings_that_are_not_given(options):
+    options = replace(options, archive="s3://bucket/folder")
+    founder = new_machine(options, None, S3 | {"AWS_SESSION_TOKEN": "session"})
+    assert new_machine(options, join_file_of(founder), {}).archive == founder.archive
+    region = {"AWS_REGION": "region"}
+    stored = founder.archive.s3_settings
+    assert updated_machine(founder, options, region).archive.s3_settings == stored | {"s3_region": "region"}
+    new_key = region | {"AWS_ACCESS_KEY_ID": "new id", "AWS_SECRET_ACCESS_KEY": "new"}
+    admin = settings_of(options, updated_machine(founder, options, new_key), {})["admin"]
+    assert (admin.s3_endpoint, admin.s3_key()) == (S3["AWS_ENDPOINT_URL"], ("new id", "new", None))
+    assert updated_machine(founder, replace(options, archive="s3://other/folder"), {}).archive.s3_settings == {}
+
+
 def test_host_is_reused_only_after_retirement_and_under_a_new_name(options):
     machine = new_machine(replace(options, host="DB1"), None, {})
     retired = Listed(name="db1", host="db1", state=Listed.RETIRED)
