@@ -14,7 +14,8 @@ from flotta_cluster.errors import OtherCluster, PermissionDenied, ServiceError, 
 from flotta_proto.flotta import machines_pb2
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.errors import StartupError
-from flotta_runtime.security.loopback import is_loopback
+from flotta_runtime.security.credentials import digest_of
+from flotta_runtime.security.loopback import host_of, is_loopback
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.tls.tls_files import TlsFiles
 
@@ -24,6 +25,7 @@ from flotta_server.records import Keyring, Machine
 
 CONNECT_S: Final = 5.0
 DATE_ERRORS: Final = (9, 10)  # OpenSSL's codes for a certificate that is not yet valid, or has expired
+UNKNOWN_ISSUER: Final = 20  # OpenSSL's code
 FRESH_FILE: Final = "copy the current join-file from the data directory of any running machine"
 FOREIGN_FILE: Final = f"the join file is from another cluster, or its secrets were rotated: {FRESH_FILE}"
 
@@ -42,6 +44,7 @@ async def check_join(machine: Machine, keyring: Keyring, tls: TlsFiles, skew_max
         async with connect(keyring.current.internal_token) as cluster:
             listed = await cluster.machines()
             name = choose_name(machine, listed.machines)
+            await _check_rotation(cluster, listed.machines, keyring, tls)
             sent_ms = time.time() * 1000
             cluster_ms = (await cluster.credentials()).date.time_ms
             check_clock(sent_ms, cluster_ms, time.time() * 1000, skew_max_ms)
@@ -85,8 +88,20 @@ def check_clock(sent_ms: float, cluster_ms: float, received_ms: float, skew_max_
             )
 
 
-async def _check_handshakes(addresses: Sequence[str], tls: TlsFiles) -> None:
-    """Distinguishes a foreign CA from a wrong clock and from a lost machine. gRPC has one code for all three."""
+async def _check_rotation(
+    cluster: ClusterClient, listed: Sequence[machines_pb2.Machine], keyring: Keyring, tls: TlsFiles
+) -> None:
+    """The leader may still accept a join file that is two steps of a rotation behind another machine."""
+    if keyring.upcoming and digest_of(keyring.upcoming.operator_token) in await cluster.operator_digests():
+        raise StartupError(FOREIGN_FILE)  # a machine has finished
+    hosts = {machine.host for machine in listed if not has_left(machine)}
+    gateways = [gateway.address for gateway in (await cluster.gateways()).gateways if host_of(gateway.address) in hosts]
+    for address, error in zip(gateways, await _handshakes(gateways, tls), strict=True):
+        if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == UNKNOWN_ISSUER:  # it has switched
+            raise StartupError(f"{address} is not trusted ({error.verify_message}); {FOREIGN_FILE}")
+
+
+async def _handshakes(addresses: Sequence[str], tls: TlsFiles) -> list[OSError | None]:
     context = Tls(tls).client_context()
 
     async def handshake(address: str) -> OSError | None:
@@ -98,7 +113,12 @@ async def _check_handshakes(addresses: Sequence[str], tls: TlsFiles) -> None:
         writer.transport.abort()
         return None
 
-    errors = await asyncio.gather(*map(handshake, addresses))
+    return await asyncio.gather(*map(handshake, addresses))
+
+
+async def _check_handshakes(addresses: Sequence[str], tls: TlsFiles) -> None:
+    """Distinguishes a foreign CA from a wrong clock and from a lost machine. gRPC has one code for all three."""
+    errors = await _handshakes(addresses, tls)
     if None in errors:
         return
     reasons = []

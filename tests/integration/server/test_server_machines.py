@@ -91,15 +91,24 @@ def test_rotation_waits_for_all_machines_and_revokes_old_secrets(machines, tmp_p
     first.output("server", "rotate", "trust", *secrets)
     assert f"{second.host} has not done `rotate trust`" in first.output("server", "rotate", "switch", code=1)
     second.output("server", "rotate", "trust", *secrets)
-    first.output("server", "rotate", "switch")
-    assert f"{second.host} has not done `rotate switch`" in first.output("server", "rotate", "finish", code=1)
+    trusting_file = shutil.copy(first.join_file, tmp_path / "trusting-join-file")
+
+    def check_refused(path):
+        assert "secrets were rotated" in third.output("server", "--join", path, *third.flags, "--setup-only", code=1)
+
+    # The second machine goes ahead, so that the only coordinator still accepts each refused file.
     second.output("server", "rotate", "switch")
-    intermediate_file = shutil.copy(first.join_file, tmp_path / "intermediate-join-file")
-    for machine in (first, second):
-        machine.output("server", "rotate", "finish")
-        second.output("put", "key", "value")
-    for path in (old_file, intermediate_file):
-        assert "secrets were rotated" in third.output("server", "--join", path, *third.flags, code=1)
+    check_refused(old_file)
+    assert f"{first.host} has not done `rotate switch`" in second.output("server", "rotate", "finish", code=1)
+    first.output("server", "rotate", "switch")
+    switched_file = shutil.copy(first.join_file, tmp_path / "switched-join-file")
+    second.output("server", "rotate", "finish")
+    check_refused(trusting_file)
+    first.output("put", "key", "value")
+    first.output("server", "rotate", "finish")
+    second.output("put", "key", "value")
+    check_refused(old_file)
+    check_refused(switched_file)
     with (
         first.client(JoinFile.read(old_file).keyring.current.operator_token) as old,
         pytest.raises(PermissionDeniedError),
