@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
@@ -100,3 +101,15 @@ def test_command_line_uses_the_local_server_only_without_other_addresses(tmp_pat
     assert endpoints.find(Flags(), home).gateway == endpoints.GATEWAY_DEFAULT
     with publish(tmp_path, addresses):  # as `flotta dev` writes it
         assert endpoints.find(Flags(), home).gateway == endpoints.GATEWAY_DEFAULT
+
+
+def test_command_line_finds_the_local_server_from_a_closed_directory(tmp_path, monkeypatch):
+    monkeypatch.setattr(endpoints, "SERVER_DATA_DIR", tmp_path)
+    monkeypatch.chdir(tmp_path)
+    home = {"HOME": str(tmp_path)}
+    (tmp_path / "flotta-data" / "endpoints.json").mkdir(parents=True)  # unreadable even for root
+    with publish(tmp_path, {"gateway": "db1:7000", SERVER_KEYRING: "1"}):
+        with pytest.raises(endpoints.EndpointError, match="cannot be read"):
+            endpoints.find(Flags(), home)
+        monkeypatch.setattr(os, "access", lambda path, _mode: path != os.curdir)
+        assert endpoints.find(Flags(), home).gateway == ("db1:7000",)

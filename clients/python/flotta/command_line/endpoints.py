@@ -128,18 +128,14 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     be there. EndpointError if an address of `needs` ("gateway", "coordinators", "admin") is missing then.
     """
     config = files.load(flags.config, environ)
-    try:
-        directory = data_dir(environ)
-        local = look(directory)
-    except LocalClusterError as error:
-        raise EndpointError(str(error)) from error
     is_named = bool(environ.get(DATA_VARIABLE))
     url = urls.Url() if flags.gateway else _url_in(environ)
     # The local server's TLS and secrets must not be applied to an address that may be another cluster's.
     is_configured = is_named or url.hosts or _has_address(flags, environ, config)
-    if local.missing and not is_configured and (server := _local_server()):
-        directory = SERVER_DATA_DIR
-        local = server
+    try:
+        directory, local = _local_cluster(environ, None if is_configured else _local_server())
+    except LocalClusterError as error:
+        raise EndpointError(str(error)) from error
     path = directory / ENDPOINT_FILE
     written = {} if local.missing else local.addresses  # a stopped cluster's ports may belong to another cluster now
 
@@ -206,6 +202,17 @@ def _has_address(flags: Flags, environ: Mapping[str, str], config: Config) -> bo
     return any(
         getattr(flags, name) or environ.get(f"FLOTTA_{name.upper()}") or config.get(name) for name in ADDRESS_KINDS
     )
+
+
+def _local_cluster(environ: Mapping[str, str], server: Found | None) -> tuple[Path, Found]:
+    """The data directory to use, and its addresses. A running `flotta dev` comes before the `server`."""
+    if server and not os.access(os.curdir, os.X_OK):  # as after `sudo -u flotta` in another user's home
+        return SERVER_DATA_DIR, server
+    directory = data_dir(environ)
+    local = look(directory)
+    if server and local.missing:
+        return SERVER_DATA_DIR, server
+    return directory, local
 
 
 def _local_server() -> Found | None:
