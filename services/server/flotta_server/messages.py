@@ -29,4 +29,7 @@ def welcome(state: str, directory: DataDirectory, machine: Machine, gateways: Se
 
 
 def retired(directory: DataDirectory, machine: Machine) -> str:
-    return f"{machine.host} was retired from its cluster. Empty {directory.root}: it still has the cluster's secrets."
+    text = f"{machine.host} was retired from its cluster. Empty {directory.root}: it still has the cluster's secrets."
+    if any(directory.backups.glob("*")):
+        return f"{text} First save the backups in {directory.backups}, which no other machine has."
+    return text

@@ -148,6 +148,14 @@ async def test_setup_can_be_repeated_after_a_crash_at_each_sync(options, tmp_pat
         assert Machine.read(directory.machine).cluster_id is None
 
 
+async def test_retired_machine_points_out_its_backups(options):
+    directory = DataDirectory(options.data)
+    directory.machine.write_bytes(new_machine(options, None, {}).model_copy(update={"is_retired": True}).encode())
+    await assert_refused(options, r"was retired .* secrets\.$")
+    (directory.backups / "before-upgrade").mkdir(parents=True)
+    await assert_refused(options, "First save the backups")
+
+
 def test_flags_with_existing_data(options, tmp_path):
     machine = new_machine(options, None, {}).model_copy(update={"cluster_id": "ours"})
     joining = replace(options, init=False, join=tmp_path / "join-file")
