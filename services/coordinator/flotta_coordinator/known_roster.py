@@ -25,6 +25,7 @@ from flotta_coordinator.core.state import Roster, RosterMember
 from flotta_coordinator.group import Coordinators
 
 MEMBERS_FILE = "coordinators.json"
+OLDER_COPY_FILE = "older-copy"
 _NAMES_FORMAT = 1
 _ROSTER_FORMAT = 2
 
@@ -42,6 +43,8 @@ class KnownRoster:
         self._configured = dict(configured.members)
         self.own_address = self._configured[self.node_id]
         self._path = data_dir / MEMBERS_FILE
+        self._older_copy_path = data_dir / OLDER_COPY_FILE
+        self._is_older_copy = False
         self._files = files
         self._writing = asyncio.Lock()
 
@@ -78,6 +81,8 @@ class KnownRoster:
 
     def load(self) -> None:
         """Until the first change, `peers` must have the names and order of the directory's first start."""
+        self._is_older_copy = self._files.exists(self._older_copy_path)
+        self.refuse_older_copy()
         names = list(self._configured)
         if not self._files.exists(self._path):
             self._files.replace(self._path, json.dumps({"format": _NAMES_FORMAT, "coordinators": names}).encode())
@@ -106,6 +111,19 @@ class KnownRoster:
                 row = {"format": _ROSTER_FORMAT, "roster": to_plain(roster)}
                 await to_thread(self._files.replace, self._path, json.dumps(row).encode())
                 self._use(roster)
+
+    async def mark_older_copy(self) -> None:
+        """The mark is durable, because the copy has no peer to ask at its next start."""
+        self._is_older_copy = True
+        async with self._writing:
+            await to_thread(self._files.replace, self._older_copy_path, b"")
+
+    def refuse_older_copy(self) -> None:
+        if self._is_older_copy:
+            raise StartupError(
+                "this data directory is an older copy, from before coordinators were added: start the newest one, or "
+                f"replace this coordinator. Only if all others are permanently lost, delete {self._older_copy_path}"
+            )
 
     def peers_warning(self) -> str:
         """Empty if `peers` matches the roster, or a change is in progress."""

@@ -53,6 +53,7 @@ async def run_machine(options: Options, environ: Mapping[str, str], cleanup: Asy
     directory.require_owner()
     cleanup.enter_context(directory.locked())
     if directory.machine.exists():
+        directory.refuse_older_copy()
         directory.discard_staging()
         machine = updated_machine(Machine.read(directory.machine), options, environ)
     else:

@@ -17,6 +17,7 @@ from pathlib import Path
 from flotta.command_line.endpoints import ADMIN_KEY_FILE, OPERATOR_TOKEN_FILE
 from flotta.local_cluster import SERVER_FILE
 from flotta_consensus.durable_files import make_directory, replace_file
+from flotta_coordinator.known_roster import OLDER_COPY_FILE
 from flotta_runtime.errors import StartupError
 from flotta_runtime.tls.tls_files import TlsFiles
 
@@ -62,6 +63,15 @@ class DataDirectory:
         owner = self.root.stat().st_uid
         if os.geteuid() == 0 and owner != 0:
             raise StartupError(f"{self.root} belongs to the user with id {owner}: run this command as that user")
+
+    def refuse_older_copy(self) -> None:
+        """Only the coordinator finds out. The storage node would keep accepting writes as the sole replica."""
+        mark = self.coordinator / OLDER_COPY_FILE
+        if mark.exists():
+            raise StartupError(
+                f"{self.root} is an older copy, from before the cluster grew: start the newest one, or retire this "
+                f"machine and join it with an empty directory. Only if all others are permanently lost, delete {mark}"
+            )
 
     def require_unused(self, given: set[Path]) -> None:
         """Allows the `given` files, the hidden files of a home directory, and what an interrupted setup has left."""

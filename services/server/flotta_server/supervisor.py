@@ -110,6 +110,7 @@ class Supervisor:
 
     async def _watch_processes(self) -> None:
         while True:
+            self._directory.refuse_older_copy()
             for name, service in self._services.items():
                 service.check(time.monotonic())
                 if self._machine.cluster_id is None and service.failures >= FOUNDING_FAILURES_MAX:
@@ -150,7 +151,9 @@ class Supervisor:
     async def _follow_cluster(self) -> None:
         listed = await self._cluster.machines()
         own = next((machine for machine in listed.machines if machine.name == self._machine.name), None)
-        self._coordinators[:] = listed.coordinators
+        # A sole coordinator may be an older copy that is about to exit, so the others must stay reachable.
+        kept = self._coordinators if len(listed.coordinators) == 1 else []
+        self._coordinators[:] = dict.fromkeys((*listed.coordinators, *kept))
         is_retired = own is not None and own.state == own.RETIRED
         changes = {"coordinators": tuple(listed.coordinators), "is_retired": is_retired}
         self._machine = self._machine.model_copy(update=changes)

@@ -98,6 +98,22 @@ async def test_grow_replace_and_remove_the_founder(growing):
     await growing.until_voters("c3")
 
 
+async def test_copy_from_before_the_change_exits_and_stays_refused(growing):
+    await growing.stop("c1")
+    copy = shutil.copytree(growing.root / "c1", growing.root / "copy")
+    await growing.start("c1")
+    await until(growing.grow, "the new coordinators have reported", retry_on=(grpc.aio.AioRpcError,))
+    await growing.until_voters("c1", "c2", "c3")
+    await growing.lose("c1")
+    copy.rename(growing.root / "c1")
+    growing.apps["c1"] = await launch(growing.settings("c1"))
+    with pytest.raises(StartupError, match="from before coordinators were added"):
+        await asyncio.wait_for(growing.apps["c1"].wait(), CALL_S)
+    await growing.stop("c1")
+    with pytest.raises(StartupError, match="from before coordinators were added"):
+        await launch(growing.settings("c1"))
+
+
 async def test_recovery_keeps_the_roster(growing):
     await growing.grow()
     await growing.until_voters("c1", "c2", "c3")

@@ -58,6 +58,10 @@ def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
     first.start("--init", *first.flags, "--shards", "1", "--archive", tmp_path / "mount")
     first.wait_until_running()
     first.output("put", "key", "value")
+    first.kill()
+    snapshot = shutil.copytree(first.data, tmp_path / "snapshot", ignore=shutil.ignore_patterns("*.ballast"))
+    first.start()
+    first.wait_until_running()
     assert "is set up" in second.output("server", "--join", first.join_file, *second.flags, "--setup-only")
     second.start()
     third.start("--join", second.join_file, *third.flags)
@@ -76,6 +80,12 @@ def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
     third.wait_until_running()
     wait_until(lambda: third.run("get", "key", "--raw").stdout == "value", "two machines serve", TIMEOUT_S)
     wait_until(lambda: third.run("archive").returncode == 0, "the inherited archive is current", TIMEOUT_S)
+
+    shutil.rmtree(first.data)
+    snapshot.rename(first.data)
+    first.start()
+    assert first.process.wait(TIMEOUT_S) == 1
+    assert "from before the cluster grew" in first.log.read_text()
 
 
 @pytest.mark.nightly

@@ -29,11 +29,12 @@ from flotta_coordinator.core.recovery.recovery_rules import (
     Answer,
     CoordinatorsSeen,
     is_given_up,
+    is_older_copy,
     why_not_alone,
     why_not_replaced,
 )
 from flotta_coordinator.core.results import Applied, CommandRejection
-from flotta_coordinator.core.state import ClusterState, Recoveries, Seat
+from flotta_coordinator.core.state import ClusterState, Recoveries, Roster, RosterMember, Seat
 from flotta_coordinator.core.transitions import apply, decode_commands, encode_commands
 from flotta_coordinator.group import Coordinators
 from flotta_coordinator.recovery.member_changes import leaving, missing
@@ -288,3 +289,15 @@ def test_replaced_coordinators_leave_before_new_ones_join() -> None:
     assert leaving(recoveries, members) == [three, lost] and missing(recoveries, members) == [new]
     assert next_change([three, lost], [new], members, []) == ("remove", three)
     assert leaving(recoveries, Members((first, second), (new,))) == []
+
+
+def test_only_a_sole_coordinator_is_outdated_by_a_newer_roster():
+    three = tuple(RosterMember(f"c{place}", f"db{place}:9001", place) for place in (1, 2, 3))
+    alone = Roster(4, three[:1])
+    leader = CoordinatorIdentity(cluster_id="x")
+    peer = CoordinatorIdentity(cluster_id="x", roster_version=6)
+    assert is_older_copy(alone, leader, peer)
+    for roster in (Roster(6, three[:1]), Roster(4, three), Roster(5, three[:1], three)):
+        assert not is_older_copy(roster, leader, peer)
+    assert not is_older_copy(alone, CoordinatorIdentity(cluster_id="y"), peer)
+    assert not is_older_copy(alone, CoordinatorIdentity(cluster_id="x", generation=1), peer)

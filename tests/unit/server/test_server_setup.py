@@ -156,6 +156,14 @@ async def test_retired_machine_points_out_its_backups(options):
     await assert_refused(options, "First save the backups")
 
 
+async def test_older_copy_starts_no_service(options):
+    directory = DataDirectory(options.data)
+    await claim_directory(directory, options, {})
+    directory.coordinator.mkdir()
+    (directory.coordinator / "older-copy").touch()
+    await assert_refused(options, "is an older copy")
+
+
 def test_flags_with_existing_data(options, tmp_path):
     machine = new_machine(options, None, {}).model_copy(update={"cluster_id": "ours"})
     joining = replace(options, init=False, join=tmp_path / "join-file")

@@ -35,6 +35,7 @@ from flotta_coordinator.core.recovery.recovery_rules import (
     UNREADABLE,
     Answer,
     is_given_up,
+    is_older_copy,
     why_not_alone,
 )
 from flotta_coordinator.core.roster.reported_addresses import ReportedAddresses
@@ -76,6 +77,9 @@ class QuorumRecovery:
         state = member.store.state()
         await member.coordinators.learn(state.recoveries.roster)
         identity = self._self()
+        is_leader = member.leadership.session is not None  # so it has applied its whole log
+        if is_leader and is_older_copy(member.roster(member.store.state()), identity, asker):
+            await member.coordinators.mark_older_copy()
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
         answer = pb.RosterSurvey(identity=identity, peers=peers, roster=member.coordinators.message(), level=LEVEL)
         self.reported.record(asker.node_id, asker.address)
@@ -112,6 +116,7 @@ class QuorumRecovery:
 
     async def check_objections(self) -> None:
         """StartupError if this data directory was given up, as this coordinator knows or another one answers."""
+        self._member.coordinators.refuse_older_copy()
         mine = self._identity().node_id
         refusal = DirectoryGivenUp if self._member.leadership.auto_grow else StartupError
         if self._is_given_up():

@@ -24,7 +24,7 @@ from flotta_coordinator.core.commands.table_commands import DropLostTable
 from flotta_coordinator.core.messages import count, seconds
 from flotta_coordinator.core.quorum import has_quorum, quorum
 from flotta_coordinator.core.recovery.coordinator_transitions import roster_version_floor
-from flotta_coordinator.core.state import ClusterState, NodeStatus, Recoveries, Shard
+from flotta_coordinator.core.state import ClusterState, NodeStatus, Recoveries, Roster, Shard
 
 
 def is_lost(state: ClusterState, node_id: str, command: RecoverShard | DropLostTable, now_ms: int) -> bool:
@@ -73,6 +73,15 @@ def is_given_up(recoveries: Recoveries, cluster_id: str, directory: CoordinatorI
     mine = (recoveries.generation, recoveries.recovered_ms)
     theirs = (directory.generation, directory.recovered_ms)
     return mine > theirs or (mine == theirs and directory.node_num in recoveries.replaced)
+
+
+def is_older_copy(roster: Roster, leader: CoordinatorIdentity, peer: CoordinatorIdentity) -> bool:
+    """Does this leader run on a copy of its data directory from before coordinators were added? A sole coordinator
+    begins every change itself, so no peer can know a newer roster than the one in its log."""
+    if len(roster.everyone) > 1 or peer.cluster_id != leader.cluster_id:
+        return False
+    is_current = (peer.generation, peer.recovered_ms) >= (leader.generation, leader.recovered_ms)
+    return is_current and peer.roster_version > roster.version
 
 
 def why_not_alone(
