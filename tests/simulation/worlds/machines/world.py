@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from unittest import mock
 
 from flotta_cluster.errors import Unavailable
@@ -20,6 +21,8 @@ from flotta_proto.flotta.roster_pb2 import ReplaceCoordinatorRequest
 from flotta_proto.flotta.roster_pb2_grpc import RosterStub
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.kvdb.coordinator_pb2 import InitShardsRequest
+from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_sim.checkers import SafetyViolation
 
@@ -68,6 +71,8 @@ class MachinesWorld(CoordinatorWorld):
     async def _scenario(self) -> None:
         self._join()
         await self._until(lambda: "" if self.checks.state.nodes else "no cluster is founded")
+        shards = InitShardsRequest(num_shards=1, replication_factor=3)  # `--init` writes no join file before this
+        await self._insist(partial(self.attempt, CoordinatorStub, "InitShards", shards))
         self._spawn(self._stop_retired())
         self._join()
         for step in range(STEPS):
