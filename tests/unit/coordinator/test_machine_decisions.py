@@ -132,3 +132,11 @@ def test_all_factors_include_the_lock_table_and_replace_a_running_change():
     assert [table.replication_factor for table in world.state.tables.values()] == [3, 3]
     assert [operation.status for operation in world.state.operations.values()] == [OperationStatus.CANCELLED]
     assert not world.submit(SetAllReplicationFactors(3)).changed
+
+
+def test_empty_machine_stays_while_another_retirement_needs_it():
+    world = cluster("abcd")
+    check_retire(world, "abc", "d")
+    world.do(DrainNode("node-a", draining=True, remove=True))
+    with pytest.raises(PreconditionFailed, match="take over from a: join another machine first"):
+        check_retire(world, "abc", "d")

@@ -42,11 +42,16 @@ def check_retirement(
             f"machine: {machine.name} is already retired; to retire the machine that has its host now, name "
             f"{successors[0]}"
         )
-    if machine.is_alive and not machine.is_leaving and (missing := missing_machines(state, roster, machines, machine)):
-        raise PreconditionFailed(
-            f"machine: too few running machines would remain to take over from {machine.name}: "
-            f"{join_advice(missing)} first"
-        )
+    if not machine.is_alive or machine.is_leaving:
+        return
+    remaining = [other for other in machines if other is not machine]
+    # A machine without roles may be the one that an earlier retirement counts on.
+    for leaving in (machine, *(other for other in remaining if other.is_leaving)):
+        if missing := missing_machines(state, roster, remaining, leaving):
+            raise PreconditionFailed(
+                f"machine: too few running machines would remain to take over from {leaving.name}: "
+                f"{join_advice(missing)} first"
+            )
 
 
 def missing_machines(
