@@ -18,7 +18,8 @@ from tests.harness.client.fake_admin import FakeAdmin
 pytestmark = pytest.mark.slow
 
 UNREACHABLE = "127.0.0.1:1"
-BY_THEMSELVES = {"dev", "worker"}  # servers: one is the cluster, and the other connects with the application's client
+BY_THEMSELVES = {"dev", "server rotate", "worker"}
+"""They take no address: two work on a server's data directory, and a worker connects with the application's client."""
 ENDLESS = {"watch-map"}
 INPUTS = {"load": '{"key": "k", "value": "v"}\n', "txn": '{"then": [{"get": "k"}]}'}
 """On standard input."""
@@ -85,6 +86,7 @@ READS = (
     "may-restart",
     "mirror list",
     "ops",
+    "server list",
     "why",
 )
 ASK_FIRST = ("mirror copy", "mirror promote", "mirror rejoin")
