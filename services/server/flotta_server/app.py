@@ -60,10 +60,11 @@ async def run_machine(options: Options, environ: Mapping[str, str], cleanup: Asy
         await claim_directory(directory, options, environ)
         machine = Machine.read(directory.machine)
     if machine.is_retired:
-        if options.setup_only:
+        if options.setup_only or options.init or options.join:
             raise StartupError(messages.retired(directory, machine))
         print(messages.retired(directory, machine))
         return
+    directory.require_sole_coordinator(machine)
     keyring = Keyring.read(directory.keyring)
     settings = ServiceSettings(directory, directory.settings, environ, await local_checks.resolve(machine.host))
     loaded = local_checks.prepare_services(directory, settings, machine, keyring)

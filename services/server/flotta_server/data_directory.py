@@ -73,6 +73,15 @@ class DataDirectory:
                 f"machine and join it with an empty directory. Only if all others are permanently lost, delete {mark}"
             )
 
+    def require_sole_coordinator(self, machine: Machine) -> None:
+        """An empty coordinator gets the log from the others. With none, it would wait forever."""
+        is_sole = machine.coordinators == (machine.address(machine.ports.coordinator),)
+        if machine.cluster_id is not None and is_sole and not any(self.coordinator.glob("*")):
+            raise StartupError(
+                f"{self.coordinator} lacks the data of the cluster's only coordinator: put it back, or restore a "
+                "backup into a new cluster. If the cluster has grown, use --join with another machine's join file"
+            )
+
     def require_unused(self, given: set[Path]) -> None:
         """Allows the `given` files, the hidden files of a home directory, and what an interrupted setup has left."""
         allowed = {self.settings, self.staging, self.root / "lost+found", *given}

@@ -27,6 +27,10 @@ def generate_secrets(*, with_ca: bool) -> Secrets:
 
 def trust(keyring: Keyring, new: NewSecrets) -> Keyring:
     if new.secrets == keyring.current:
+        if keyring.previous is None:
+            raise StartupError(
+                "--secrets: the file is from a finished rotation: write a new one with `flotta server rotate create`"
+            )
         return keyring
     if keyring.previous is not None:
         raise StartupError("another rotation is in progress: run `flotta server rotate finish` first")

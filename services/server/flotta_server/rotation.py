@@ -53,7 +53,7 @@ class Rotation:
     def create(self, path: Path) -> str:
         """During a rotation, writes that rotation's secrets again, in case their file was lost."""
         if path.exists():
-            raise StartupError(f"--secrets {path} already exists: use it, or choose another name")
+            raise StartupError(f"--secrets {path} already exists: delete it, or choose another name")
         current = self._keyring.current
         if self._keyring.previous is not None:
             new = NewSecrets(replaces=self._keyring.previous.secrets_id, secrets=current)

@@ -70,8 +70,11 @@ def test_neighbouring_steps_accept_each_other_and_the_last_revokes():
 
 
 def test_steps_can_be_repeated_but_not_skipped_or_reversed():
-    for keyring in (TRUSTING, SWITCHED, FINISHED):
+    for keyring in (TRUSTING, SWITCHED):
         assert keyrings.trust(keyring, NEW) == keyring
+    for keyring in (FINISHED, Keyring(current=NEW.secrets, upcoming=OLD.current)):
+        with pytest.raises(StartupError, match="finished rotation"):
+            keyrings.trust(keyring, NEW)
     assert keyrings.switch(SWITCHED) == SWITCHED
     assert keyrings.finish(FINISHED) == FINISHED
     with pytest.raises(StartupError, match="rotate trust"):

@@ -156,6 +156,28 @@ async def test_retired_machine_points_out_its_backups(options):
     await assert_refused(options, "First save the backups")
 
 
+async def test_retired_machine_fails_only_if_asked_to_set_up(options, tmp_path, capsys):
+    retired = new_machine(options, None, {}).model_copy(update={"is_retired": True})
+    DataDirectory(options.data).machine.write_bytes(retired.encode())
+    start = Options(data=options.data)
+    await assert_refused(replace(start, init=True), "was retired")
+    await assert_refused(replace(start, join=tmp_path / "join-file"), "was retired")
+    async with AsyncExitStack() as cleanup:
+        await run_machine(start, {}, cleanup)
+    assert "was retired" in capsys.readouterr().out
+
+
+async def test_only_coordinator_does_not_start_without_its_data(options):
+    directory = DataDirectory(options.data)
+    founder = new_machine(options, None, {}).model_copy(update={"cluster_id": "ours"})
+    directory.machine.write_bytes(founder.encode())
+    await assert_refused(options, "only coordinator")
+    directory.coordinator.mkdir()
+    await assert_refused(options, "only coordinator")
+    for changes in ({"cluster_id": None}, {"coordinators": (*founder.coordinators, "db2:9001")}):
+        directory.require_sole_coordinator(founder.model_copy(update=changes))
+
+
 async def test_older_copy_starts_no_service(options):
     directory = DataDirectory(options.data)
     await claim_directory(directory, options, {})
