@@ -192,6 +192,9 @@ class Gateway:
             listen = self._server.listen
             plain_http = "" if http_tls else http.listen
             writes = "all keys, unless credentials forbid it"  # they are not known yet
+            if self._tls is not None and self._tls.serves:  # then they alone decide whether to warn
+                writes = ""
+                self._supervisor.spawn("exposure", self._log_anonymous_writes(listen))
             self._server.report(
                 REMARK, exposure.log_exposure("gateway", listen, self._tls, writes=writes, http=plain_http)
             )
@@ -290,6 +293,10 @@ class Gateway:
         if not self._stopped:
             await self._server.share(port)
             get_logger("gateway").info("joined the shared port", port=port)
+
+    async def _log_anonymous_writes(self, listen: str) -> None:
+        await self._credentials.known()
+        exposure.log_open_port("gateway", listen, self._tls, writes=self._credentials.anonymous.writes())
 
     async def _remark(self, listen: str) -> None:
         """Keep up to date what health checks say about this gateway. `flotta status` reads them."""

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from flotta.command_line.overview import gather
 from flotta_gateway.app import start
 from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta.access_pb2 import AccessState, Credential
 
 from tests.harness.gateway.fake_cluster import FakeCluster
 from tests.harness.gateway.fake_node import TOKEN
+from tests.harness.network.certificates import Authority
+from tests.harness.waiting import until
 
 
 async def test_open_gateway_reports_its_exposure(cluster: FakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
@@ -28,3 +33,27 @@ async def test_open_gateway_reports_its_exposure(cluster: FakeCluster, capsys: p
     assert [warning in remark for remark in overview.remarks] == [True]
     log = capsys.readouterr().err
     assert "open to unauthenticated clients" in log and warning in log
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+async def test_tls_gateway_warns_only_if_anonymous_may_write(cluster, capsys, tmp_path, is_open):
+    authority = Authority(tmp_path)
+    pair = authority.sign("server")
+    settings = GatewaySettings(
+        listen="0.0.0.0:0",
+        http_listen="127.0.0.1:0",
+        coordinators=(cluster.coordinator.address,),  # it has no TLS, so only the test supplies credentials
+        internal_token=TOKEN,
+        stop_timeout_ms=500,
+        tls_cert_file=pair.cert,
+        tls_key_file=pair.key,
+        tls_ca_file=authority.cert,
+    )
+    gateway = await start(settings)
+    try:
+        state = AccessState(credentials=[] if is_open else [Credential(name="anonymous")])
+        gateway.core.dispatcher.permissions.credentials.take(state)
+        await until(lambda: not any(task.get_name().endswith(".exposure") for task in asyncio.all_tasks()), "the check")
+    finally:
+        await gateway.stop()
+    assert ("set tls_client_ca_file" in capsys.readouterr().err) == is_open

@@ -1,8 +1,8 @@
 """Logs at a service's startup if anyone on the network can write keys through its port, or read what others send.
 
 By default, ports accept connections from the whole network, so that the processes of a cluster reach each other. The
-operator should know what that allows. A gateway does not know the permissions of clients at startup, and assumes that
-there are no limits.
+operator should know what that allows. A gateway does not know the permissions of clients at startup. With TLS it waits
+for them, and without TLS it assumes that there are no limits.
 """
 
 from __future__ import annotations
@@ -47,12 +47,18 @@ def plaintext_notices(tls: Tls | None) -> dict[str, str]:
     return {PLAINTEXT_ACCEPTED: f"{mode}still accepts plaintext, {tls.plaintext_clients.summary()}"}
 
 
+def log_open_port(service: str, listen: str, tls: Tls | None, *, writes: str) -> str:
+    """Logs and returns the risk from `exposure_of`."""
+    if reason := exposure_of(listen, tls, writes=writes):
+        get_logger("exposure", service=service).warning("open to unauthenticated clients", reason=reason)
+    return reason
+
+
 def log_exposure(service: str, listen: str, tls: Tls | None, *, writes: str = "", http: str = "") -> str:
     """Logs the risks, and returns the one from `exposure_of`. `http`: the address that serves probes and metrics
     without TLS, if any."""
     log = get_logger("exposure", service=service)
-    if found := exposure_of(listen, tls, writes=writes):
-        log.warning("open to unauthenticated clients", reason=found)
+    found = log_open_port(service, listen, tls, writes=writes)
     if tls is not None and tls.is_optional:
         unchecked = ", and so without a client certificate" if tls.content.client_ca else ""
         reason = f"tls_mode {tls.mode} accepts connections without TLS{unchecked}; the last step is tls_mode require"
