@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from flotta_cluster.features import Feature
@@ -317,7 +318,7 @@ class CoordinatorApp:
         await self.node.run(host)
         tasks.spawn("log size", stats.follow_log(host), critical=False)
         tasks.spawn("pipeline", self._pipeline.run())
-        tasks.spawn("leadership", self._leadership.run())
+        tasks.spawn("leadership", self._run_until_refused(self._leadership.run))
         tasks.spawn("planner_loop", self._planner_loop.run())
         tasks.spawn("addresses", self._address_probe.run())
         tasks.spawn("background checks", self.checker.run(), critical=False)
@@ -331,7 +332,7 @@ class CoordinatorApp:
         tasks.spawn("roster changes", self._roster_changes.run())
         if self.settings.auto_grow:
             tasks.spawn("auto grow", AutoGrow(self.member, self._recovery, self._roster_changes).run())
-        tasks.spawn("objections", self._watch_objections())
+        tasks.spawn("objections", self._run_until_refused(self._recovery.watch_objections))
         self.node.formed.set()
         identity = directory.identity
         self._log.info("formed", cluster_id=identity.cluster_id, number=identity.node_num)
@@ -367,9 +368,9 @@ class CoordinatorApp:
     def _map(self) -> ClusterState:
         return self.member.messages.of(self.store.state(), wire.MapScope.ALL)
 
-    async def _watch_objections(self) -> None:
+    async def _run_until_refused(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await self._recovery.watch_objections()
+            await work()
         except StartupError as error:
             self.node.refuse(error)
 

@@ -7,7 +7,7 @@ with the leadership. Each has a failure detector of its own, so every node gets 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from flotta_cluster.errors import NotLeader, ServiceError, Unavailable
 from flotta_cluster.health.findings import ClusterFinding
@@ -177,6 +177,7 @@ class Leadership:
         auto_grow: bool = False,
     ) -> None:
         self.auto_grow = auto_grow
+        self.before_session: Callable[[], Awaitable[None]] | None = None  # runs once the whole log is applied
         self._store = store
         self._pipeline = pipeline
         self._role = role
@@ -315,6 +316,8 @@ class Leadership:
             await self.wait_turn(RETRY_MS)
             return
         expect_applied(result)  # refused: the log belongs to another cluster
+        if self.before_session is not None:
+            await self.before_session()
         if self._role.leads(term):
             now_ms = self._clock.monotonic_ms()
             self._session = LeaderSession(term, FailureDetector(self._timeouts, now_ms), now_ms)

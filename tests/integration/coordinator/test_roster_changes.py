@@ -10,6 +10,7 @@ from unittest import mock
 import grpc.aio
 import pytest
 from flotta_coordinator.app import launch
+from flotta_coordinator.core.roster.change_steps import Wait
 from flotta_proto.flotta import cluster_pb2, gateways_pb2
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
@@ -112,6 +113,23 @@ async def test_copy_from_before_the_change_exits_and_stays_refused(growing):
     await growing.stop("c1")
     with pytest.raises(StartupError, match="from before coordinators were added"):
         await launch(growing.settings("c1"))
+
+
+async def test_copy_from_during_the_change_never_leads(growing):
+    with mock.patch("flotta_coordinator.core.roster.change_steps.next_step", return_value=Wait("paused")):
+        await growing.grow()
+        await growing.stop("c1")
+    copy = shutil.copytree(growing.root / "c1", growing.root / "copy")
+    await growing.start("c1")
+    await growing.until_voters("c1", "c2", "c3")
+    await until(lambda: growing.apps["c2"].store.state().recoveries.roster.version == 2, "c2 has the new roster")
+    await growing.lose("c1")
+    copy.rename(growing.root / "c1")
+    app = await launch(growing.settings("c1"))
+    growing.apps["c1"] = app
+    with pytest.raises(StartupError, match="from before coordinators were added"):
+        await asyncio.wait_for(app.wait(), CALL_S)
+    assert app.member.leadership.session is None
 
 
 async def test_recovery_keeps_the_roster(growing):

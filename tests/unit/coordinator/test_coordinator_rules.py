@@ -296,8 +296,13 @@ def test_only_a_sole_coordinator_is_outdated_by_a_newer_roster():
     alone = Roster(4, three[:1])
     leader = CoordinatorIdentity(cluster_id="x")
     peer = CoordinatorIdentity(cluster_id="x", roster_version=6)
-    assert is_older_copy(alone, leader, peer)
-    for roster in (Roster(6, three[:1]), Roster(4, three), Roster(5, three[:1], three)):
-        assert not is_older_copy(roster, leader, peer)
-    assert not is_older_copy(alone, CoordinatorIdentity(cluster_id="y"), peer)
-    assert not is_older_copy(alone, CoordinatorIdentity(cluster_id="x", generation=1), peer)
+    sole = Members(voters=(1,))
+    growing = Roster(5, three[:1], three)
+    assert is_older_copy(alone, sole, leader, peer)
+    assert is_older_copy(growing, Members(voters=(1,), learners=(2, 3)), leader, peer)
+    for roster in (Roster(6, three[:1]), Roster(4, three), Roster(6, three[:1], three)):
+        assert not is_older_copy(roster, sole, leader, peer)
+    for members in (Members(voters=(1, 2, 3)), Members(voters=(1,), outgoing=(1, 2, 3))):
+        assert not is_older_copy(growing, members, leader, peer)
+    assert not is_older_copy(alone, sole, CoordinatorIdentity(cluster_id="y"), peer)
+    assert not is_older_copy(alone, sole, CoordinatorIdentity(cluster_id="x", generation=1), peer)

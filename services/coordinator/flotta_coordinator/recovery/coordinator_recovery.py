@@ -34,6 +34,7 @@ from flotta_coordinator.core.recovery.recovery_rules import (
     SILENT,
     UNREADABLE,
     Answer,
+    decides_alone,
     is_given_up,
     is_older_copy,
     why_not_alone,
@@ -66,6 +67,7 @@ class QuorumRecovery:
 
     def attach(self, host: Groups) -> None:
         self._host = host
+        self._member.leadership.before_session = self.check_before_leading
 
     async def close(self) -> None:
         await self._channels.close()
@@ -77,9 +79,8 @@ class QuorumRecovery:
         state = member.store.state()
         await member.coordinators.learn(state.recoveries.roster)
         identity = self._self()
-        is_leader = member.leadership.session is not None  # so it has applied its whole log
-        if is_leader and is_older_copy(member.roster(member.store.state()), identity, asker):
-            await member.coordinators.mark_older_copy()
+        if member.leadership.session is not None:
+            await self._mark_if_older_than(asker)
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
         answer = pb.RosterSurvey(identity=identity, peers=peers, roster=member.coordinators.message(), level=LEVEL)
         self.reported.record(asker.node_id, asker.address)
@@ -125,6 +126,24 @@ class QuorumRecovery:
         for name, answer in (await self.ask_others()).items():
             if isinstance(answer, pb.RosterSurvey) and answer.given_up:
                 raise refusal(_why_given_up(mine, name, roster_in(answer.roster)))
+
+    async def check_before_leading(self) -> None:
+        """StartupError for a copy from during the growth. It needs no vote to lead, but knows whom to ask."""
+        assert self._host is not None
+        member = self._member
+        roster = member.roster(member.store.state())
+        if roster.target and decides_alone(roster, self._host.machine(GROUP).members()):
+            for answer in (await self.ask_others()).values():
+                if isinstance(answer, pb.RosterSurvey):
+                    await self._mark_if_older_than(answer.identity)
+            member.coordinators.refuse_older_copy()
+
+    async def _mark_if_older_than(self, peer: pb.CoordinatorIdentity) -> None:
+        """Only for a leader that has applied its whole log."""
+        assert self._host is not None
+        member = self._member
+        if is_older_copy(member.roster(member.store.state()), self._host.machine(GROUP).members(), self._self(), peer):
+            await member.coordinators.mark_older_copy()
 
     async def watch_objections(self) -> None:
         """Ends only with StartupError. A follower need not ask: its leader does, and informs it through the log. But a

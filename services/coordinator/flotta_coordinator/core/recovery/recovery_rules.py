@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
+from flotta_consensus.api import Members
 from flotta_proto.flotta.roster_pb2 import CoordinatorIdentity, RosterSurvey
 
 from flotta_coordinator.core.commands.shard_commands import RecoverShard
@@ -75,10 +76,15 @@ def is_given_up(recoveries: Recoveries, cluster_id: str, directory: CoordinatorI
     return mine > theirs or (mine == theirs and directory.node_num in recoveries.replaced)
 
 
-def is_older_copy(roster: Roster, leader: CoordinatorIdentity, peer: CoordinatorIdentity) -> bool:
+def decides_alone(roster: Roster, members: Members) -> bool:
+    """Is there one coordinator, while any that are being added do not vote yet?"""
+    return len(roster.members) == 1 and len(members.voters) == 1 and not members.outgoing
+
+
+def is_older_copy(roster: Roster, members: Members, leader: CoordinatorIdentity, peer: CoordinatorIdentity) -> bool:
     """Does this leader run on a copy of its data directory from before coordinators were added? A sole coordinator
-    begins every change itself, so no peer can know a newer roster than the one in its log."""
-    if len(roster.everyone) > 1 or peer.cluster_id != leader.cluster_id:
+    commits every entry itself, so no peer can know a newer roster than the one in its log."""
+    if not decides_alone(roster, members) or peer.cluster_id != leader.cluster_id:
         return False
     is_current = (peer.generation, peer.recovered_ms) >= (leader.generation, leader.recovered_ms)
     return is_current and peer.roster_version > roster.version
