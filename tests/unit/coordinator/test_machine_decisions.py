@@ -13,6 +13,7 @@ from flotta_coordinator.core.commands.table_commands import (
     SetReplicationFactor,
 )
 from flotta_coordinator.core.machines.inventory import machines_of, retired_hosts
+from flotta_coordinator.core.machines.machine_findings import MACHINE_DOWN, machine_findings
 from flotta_coordinator.core.machines.retirement import check_retirement, find_machine, retired_archives
 from flotta_coordinator.core.machines.roster_plan import PlannedChange, eligible_spares, plan_change
 from flotta_coordinator.core.machines.standby import avoid_standby
@@ -73,6 +74,17 @@ def test_running_machine_needs_three_others_unless_it_has_no_role():
         check_retire(world, "a", "a")
     with pytest.raises(NotFound, match="the cluster has a, b"):
         check_retire(world, "a", "z")
+
+
+def test_machine_with_the_only_coordinator_is_not_lost():
+    world = cluster("abc")
+    for name in "ab":
+        world.observe(f"node-{name}", NodeStatus.DEAD)
+    check_retire(world, "abc", "a")
+    with pytest.raises(PreconditionFailed, match="too few running machines"):
+        check_retire(world, "a", "a")
+    findings = machine_findings(world.state, machines_of(world.state, roster_of("a")), "")
+    assert [finding.subject for finding in findings if finding.kind == MACHINE_DOWN] == ["b"]
 
 
 def test_machine_is_found_by_its_host_in_upper_case():

@@ -10,7 +10,7 @@ from flotta_cluster.health.findings import ClusterFinding
 from flotta_runtime.security.loopback import host_of
 
 from flotta_coordinator.core.machines.inventory import ServerMachine, retired_hosts
-from flotta_coordinator.core.machines.retirement import join_advice
+from flotta_coordinator.core.machines.retirement import has_only_coordinator, join_advice
 from flotta_coordinator.core.machines.standby import has_grown
 from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.state import ClusterState
@@ -33,7 +33,7 @@ def machine_findings(state: ClusterState, machines: Sequence[ServerMachine], wai
         if machine.is_leaving and not machine.is_retired:
             text = f"machine {name} is being retired: `flotta server list` shows what it waits for"
             yield ClusterFinding(MACHINE_RETIRING, name, text, is_problem=False)
-        elif not (machine.is_alive or machine.is_leaving):
+        elif not (machine.is_alive or machine.is_leaving or has_only_coordinator(machines, machine)):
             text = f"if machine {name} is permanently lost, run `flotta server retire {name}`"
             yield ClusterFinding(MACHINE_DOWN, name, text, is_problem=False)
 

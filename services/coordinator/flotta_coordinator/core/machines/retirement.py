@@ -42,7 +42,8 @@ def check_retirement(
             f"machine: {machine.name} is already retired; to retire the machine that has its host now, name "
             f"{successors[0]}"
         )
-    if not machine.is_alive or machine.is_leaving:
+    is_running = machine.is_alive or has_only_coordinator(machines, machine)
+    if not is_running or machine.is_leaving:
         return
     remaining = [other for other in machines if other is not machine]
     # A machine without roles may be the one that an earlier retirement counts on.
@@ -52,6 +53,11 @@ def check_retirement(
                 f"machine: too few running machines would remain to take over from {leaving.name}: "
                 f"{join_advice(missing)} first"
             )
+
+
+def has_only_coordinator(machines: Sequence[ServerMachine], machine: ServerMachine) -> bool:
+    """Such a machine runs this code, so it is not lost even if its node is DEAD."""
+    return [other.name for other in machines if other.is_in_roster] == [machine.name]
 
 
 def missing_machines(
