@@ -280,7 +280,7 @@ def test_commit_timeout_includes_the_router_attempt(client, monkeypatch):
         begin(port, (*unary[:6], *[(age_ms + 3_600_000, attempts) for age_ms, attempts in unary[6:]]))
 
     async def note_the_deadline(commits, request, deadline_ms, home_in_doubt, client, *, is_counted):
-        is_over.append(deadline_ms < commits._gateway.clock.monotonic_ms())
+        is_over.append(deadline_ms < commits._routing.clock.monotonic_ms())
         raise InvalidArgument("noted")
 
     done, begin, is_over = replies.done, NativePort._begin, []
