@@ -143,6 +143,8 @@ async def _form(cluster: MatrixCluster, page: str) -> dict[str, str]:
         case "table-shards" | "drop-table":
             table = await cluster.new_table()
             return {"name": table, "typed": table, "table_id": cluster.table_id(table), "number": "2"}
+        case "table-replicas":  # the preview refuses the current factor, and other rows set that of all tables to 1
+            return {"name": await cluster.new_table(), "number": "1"}
         case "credential" | "rotate-token" | "set-right" | "drop-credential":
             name = await cluster.new_credential()
             return {"name": name, "typed": name, "table": TABLE, "right": "admin"}
@@ -166,7 +168,6 @@ async def _form(cluster: MatrixCluster, page: str) -> dict[str, str]:
         "table": {"name": TABLE},
         "create-table": {"name": cluster.unique(), "shards": "1"},
         "create-credential": {"name": cluster.unique()},
-        "table-replicas": {"name": TABLE, "number": "1"},
         "table-options": {"name": TABLE, "largest": str(100_000 + cluster.number())},
         "back-up-now": {"name": cluster.unique(), "tables": TABLE},
     }.get(page, {})
