@@ -334,13 +334,15 @@ async def test_slow_client_applies_backpressure_to_its_handler(serve: Serve) -> 
             written += 1
 
     served = await serve(Pour=(SERVER_STREAM, pour))
-    call = served.channel.unary_stream(path("Pour"))(b"")
-    await call.read()
-    await until(blocked.is_set)
-    assert written < chunks / 2
-    rest = 0
-    while await call.read() is not grpc.aio.EOF:
-        rest += 1
+    fixed_window = [("grpc.http2.bdp_probe", 0)]  # or the client would enlarge its window, depending on timing
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{served.server.port}", options=fixed_window) as channel:
+        call = channel.unary_stream(path("Pour"))(b"")
+        await call.read()
+        await until(blocked.is_set)
+        assert written < chunks / 2
+        rest = 0
+        while await call.read() is not grpc.aio.EOF:
+            rest += 1
     assert rest == chunks - 1
 
 
