@@ -41,7 +41,7 @@ from bench.queues import run as queues
 from bench.reporting import headline
 from bench.reporting.charts import draw
 from bench.reporting.goals import GOALS, goal_table
-from bench.reporting.provenance import peer_versions, start_run
+from bench.reporting.provenance import check_commit, peer_versions, start_run
 from bench.reporting.records import EARLIER_NAMES, QUICK, RESULTS, Result, load_all, merged_facts, save
 from bench.request_path import links
 from bench.storage import deletions
@@ -189,7 +189,9 @@ def main(words: Sequence[str]) -> int:
     for part in given.parts.split(","):
         print(f"part {part}", file=sys.stderr, flush=True)
         began_s = time.monotonic()
-        result = replace(run_part(part, given), run=run)
+        result = run_part(part, given)
+        run = check_commit(run)
+        result = replace(result, run=run)
         results[part] = result = save(replace(result, part=QUICK) if given.quick else result, given.results)
         print(f"\n{result.text()}\n\npart {part} took {time.monotonic() - began_s:.0f} s", flush=True)
         if result.tables and (chart := draw(result, given.results)):

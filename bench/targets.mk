@@ -11,9 +11,10 @@ bench: bench-tools build-release ## compare with PostgreSQL and etcd, and measur
 	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS))
 
-bench-page: build-release ## measure only what the Performance page shows (about 25 minutes); PARTS=a,b selects parts
+bench-page: build-release ## measure and write the Performance page (about 25 minutes); PARTS=a,b only measures those parts
 	scripts/setup_bench.sh --page
 	$(PYTHON) -m bench run --page $(if $(PARTS),--parts $(PARTS))
+	$(if $(PARTS),,$(PYTHON) -m bench publish)
 
 bench-full: bench-tools build-release ## run all benchmark parts (over an hour); PARTS=sdk,core selects parts
 	scripts/setup_bench.sh  # PySyncObj is installed into the built environment

@@ -110,6 +110,12 @@ def ratios(ours: Sequence[Measure], theirs: Sequence[Measure], figure: str) -> S
     return spread(found) if found else None
 
 
+def ratio_of_medians(ours: Sequence[float], theirs: Sequence[float]) -> Spread:
+    """The ratio to publish beside both medians, with the min and max of the rounds' ratios, which always enclose it."""
+    by_round = [our / their for our, their in zip(ours, theirs, strict=True)]
+    return Spread(median(ours) / median(theirs), min(by_round), max(by_round))
+
+
 def slope_per_hour(seconds: Sequence[float], values: Sequence[float]) -> float:
     """The least-squares slope of values over time, per hour; 0 if all times are equal."""
     if len(seconds) != len(values) or not seconds:

@@ -19,7 +19,7 @@ from statistics import median
 
 from flotta import AsyncClient
 
-from bench.harness.stats import spread
+from bench.harness.stats import ratio_of_medians, spread
 from bench.harness.systems import Flotta, flotta, redis
 from bench.queues import workloads
 from bench.queues.workloads import BATCH_JOBS, IDLE_CONSUMERS, PAUSE_S, Round
@@ -61,9 +61,9 @@ def result_of(rounds: Rounds, idle: int, waiting: int, finished: int) -> Result:
         a, b = ([getattr(each, metric) for each in rounds[name]] for name in (ours, base))
         facts[label] = spread([our / their for our, their in zip(a, b, strict=True)])
         unit = "{:,.0f}/s" if metric == "rate" else "{:.2f} ms"
-        rows.append([label, facts[label].text(), unit.format(median(a)), unit.format(median(b))])
+        rows.append([label, unit.format(median(a)), unit.format(median(b)), ratio_of_medians(a, b).text()])
         rates |= {name: _medians(rounds[name]) for name in (base, ours) if metric == "rate"}
-    header = ["", "median (min–max)", "measured", "compared with"]
+    header = ["", "measured", "compared with", "ratio (min–max)"]
     note = f"The long queue has {waiting:,} waiting jobs, of which {finished:,} are then finished."
     costs = [[name, f"{each.server_us:,.0f}", f"{each.client_us:,.0f}"] for name, each in rates.items()]
     tables = [

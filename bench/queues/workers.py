@@ -20,7 +20,7 @@ from flotta import Client
 from flotta_cluster.queue_rows import QueueKeys
 
 from bench.harness.machine import cpu_s
-from bench.harness.stats import spread
+from bench.harness.stats import ratio_of_medians, spread
 from bench.harness.systems import Flotta, Target, flotta, processes
 from bench.postgres.cluster import Postgres, postgres
 from bench.queues.workloads import Round, Stopwatch
@@ -124,18 +124,23 @@ def run(given: Namespace, folder: Path) -> Result:
         their_settings = _find_best("Procrastinate", start_theirs, PROCRASTINATE_SETTINGS[:tried], jobs)
         with start_ours(our_settings) as ours, start_theirs(their_settings) as theirs:
             pairs = [(ours.measure(jobs), theirs.measure(jobs)) for _ in range(given.rounds)]
-    ratio = spread([our.rate / their.rate for our, their in pairs])
-    header = ["", "processes × concurrency", "jobs a second", "server CPU, µs", "workers' CPU, µs"]
-    rows = [
-        _row("`flotta worker`", our_settings, [our for our, _ in pairs]),
-        _row("Procrastinate", their_settings, [their for _, their in pairs]),
-    ]
-    return Result("worker", [Table("Workers", header, rows, f"The ratio is {ratio.text()}.")], {RATE: ratio})
+    return result_of(our_settings, their_settings, pairs)
 
 
-def _row(name: str, settings: Settings, rounds: list[Round]) -> list[str]:
+def result_of(our_settings: Settings, their_settings: Settings, pairs: Sequence[tuple[Round, Round]]) -> Result:
+    ours = [our for our, _ in pairs]
+    theirs = [their for _, their in pairs]
+    ratio = ratio_of_medians([our.rate for our in ours], [their.rate for their in theirs])
+    header = ["", "processes × concurrency", "jobs a second", "ratio (min–max)", "server CPU, µs", "workers' CPU, µs"]
+    rows = [_row("`flotta worker`", our_settings, ours, ratio.text()), _row("Procrastinate", their_settings, theirs)]
+    facts = {RATE: spread([our.rate / their.rate for our, their in pairs])}
+    return Result("worker", [Table("Workers", header, rows)], facts)
+
+
+def _row(name: str, settings: Settings, rounds: list[Round], ratio: str = "") -> list[str]:
     medians = Round(*map(median, zip(*rounds, strict=True)))
-    return [name, settings.describe(), f"{medians.rate:,.0f}", f"{medians.server_us:,.0f}", f"{medians.client_us:,.0f}"]
+    costs = [f"{medians.server_us:,.0f}", f"{medians.client_us:,.0f}"]
+    return [name, settings.describe(), f"{medians.rate:,.0f}", ratio, *costs]
 
 
 def _find_best(name: str, start: StartWorkers, candidates: Sequence[Settings], jobs: int) -> Settings:

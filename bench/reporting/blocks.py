@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from statistics import median
 
 from bench.clients.everyday import ROWS
 from bench.conduit import run as conduit
-from bench.harness.rounds import Cell
-from bench.harness.stats import Measure, ratios
 from bench.postgres import run as postgres
 from bench.queues import run as queues
-from bench.reporting.records import Result, Table
-from bench.reporting.tables import by_cell, quietness
+from bench.reporting.comparisons import Comparison, compare, comparison_tables
+from bench.reporting.records import Result, Run, Table
+from bench.reporting.tables import quietness
 from bench.soak.minutes import GETS, HEADER, IDS, QUEUE, RATE
 from bench.throughput import kvdb
 
@@ -24,40 +21,48 @@ OF_SOAK = {
     IDS: "keys/s with request ids ÷ without",
     QUEUE: "time to poll an empty queue at the end ÷ after 1,000 jobs",
 }
+CONDUIT_SECURITY = (
+    "Both databases require TLS, also between their servers. Flotta requires a token, and PostgreSQL a password."
+)
+README_OPERATIONS = {"get": "get", "put": "put", "a job's life": "put, take and acknowledge a job"}
 
 
 def of_page(results: Mapping[str, Result]) -> dict[str, str]:
     """The blocks by name. `results` has the parts of `make bench-page`."""
     (failover,) = results["failover"].tables
+    operations = {row.label: compare(results["postgres"], row.cell, "postgres") for row in postgres.ROWS}
+    endpoints = {label: compare(results["conduit"], cell, "postgres") for label, cell in conduit.CELLS.items()}
+    etcd = {f"{row.label}, {row.cell.concurrency}": compare(results["everyday"], row.cell, "etcd") for row in ROWS}
     return {
         "run": describe_run([*results.values()]),
-        **of_postgres(results["postgres"]),
-        **of_conduit(results["conduit"]),
-        **_of_etcd(results["everyday"]),
-        **of_queue(results["queue"]),
-        **of_worker(results["worker"]),
+        "readme": _readme_table(endpoints, operations, _measured([results["conduit"], results["postgres"]])),
+        "postgres": comparison_tables(operations, "PostgreSQL"),
+        "conduit": f"{CONDUIT_SECURITY}\n\n{comparison_tables(endpoints, 'PostgreSQL')}",
+        "etcd": comparison_tables(etcd, "etcd"),
+        **_of_queue(results["queue"]),
+        "worker": "\n\n".join(_untitled(results["worker"])),
         "fail-over": _failover(failover),
     }
 
 
 def of_more(results: Mapping[str, Result]) -> dict[str, str]:
     """`results` has the other parts of `make bench`."""
-    by_ghz = [
-        (f"{cell.operation}, {label}, {cell.concurrency}", results[part], cell)
+    by_ghz = {
+        f"{cell.operation}, {label}, {cell.concurrency}": compare(results[part], cell, "etcd")
         for part, label, cells in (
             ("gets", "8 shards", kvdb.GETS),
             ("sizes", "64 shards", kvdb.SMALL),
             ("sizes", "8 shards, 256 KiB", kvdb.LARGE),
         )
         for cell in cells
-    ]
+    }
     (scale_out,) = results["scale-out"].tables
     (requests,) = results["requests"].tables
     return {
         "more-run": describe_run([*results.values()]),
         "scale-out": replace(scale_out, note="").markdown() if scale_out.rows else scale_out.note,
         "requests": _columns(requests, "client", "request", "rate ÷ plain", "CPU ÷ plain"),
-        "ghz": _versus(by_ghz, "etcd", "etcd"),
+        "ghz": comparison_tables(by_ghz, "etcd"),
         "cross-shard": "\n\n".join(_untitled(results["cross-shard"])),
         **dict(zip(("scans", "redis"), _untitled(results["sharded"]), strict=True)),
     }
@@ -68,11 +73,7 @@ def _untitled(result: Result) -> list[str]:
 
 
 def describe_run(results: Sequence[Result]) -> str:
-    """Counts the runs, since a part can be repeated alone. A record of an earlier release names no run."""
-    starts = {result.run.began or result.when for result in results}
-    runs = "One run" if len(starts) == 1 else f"{len(starts)} separate runs"
-    commits = sorted({f"`{result.run.commit or 'unknown'}`" for result in results})
-    lines = [f"{runs} of commit {' and '.join(commits)}. {_measured(results)}"]
+    lines = [f"{_origin(results)} {_measured(results)}"]
     if peers := dict.fromkeys(peer for result in results for peer in result.peers):
         lines.append(f"Versions: {', '.join(peers)}.")
     if measures := [measure for result in results for measure in result.measures]:
@@ -81,45 +82,37 @@ def describe_run(results: Sequence[Result]) -> str:
     return "\n".join(lines)
 
 
-def of_postgres(result: Result) -> dict[str, str]:
-    table = _versus([(row.label, result, row.cell) for row in postgres.ROWS], "postgres", "PostgreSQL")
-    cells = [row.cell for row in postgres.ROWS]
-    summary = (
-        f"On rows, index queries and jobs, Flotta reaches {_ratio_range(result, cells, 32)} times the rate of a "
-        f"replicated PostgreSQL with 32 concurrent requests,\n"
-        f"and {_ratio_range(result, cells, 1)} times with one request at a time.\n"
-        f"{_concurrent_rates(result)} {_measured([result])}"
-    )
-    return {"postgres": table, "readme-postgres": summary}
+def _origin(results: Sequence[Result]) -> str:
+    """A part can be repeated alone, and the checkout can change during a run. An old record names no run."""
+    parts_by_run: dict[Run, list[str]] = {}
+    for result in results:
+        run = replace(result.run, began=result.run.began or result.when)
+        parts_by_run.setdefault(run, []).append(f"`{result.part}`")
+    if len(parts_by_run) == 1:
+        return f"One run of {_code_of(results[0].run)}."
+    origins = [f"{', '.join(parts)} from {_code_of(run)}" for run, parts in parts_by_run.items()]
+    return f"The parts come from different runs or commits: {'; '.join(origins)}."
 
 
-def of_conduit(result: Result) -> dict[str, str]:
-    table = _versus([(label, result, cell) for label, cell in conduit.CELLS.items()], "postgres", "PostgreSQL")
-    summary = (
-        f"The main endpoints of the example blog reach {_ratio_range(result, [*conduit.CELLS.values()], 32)} times "
-        "their rate on PostgreSQL, with 32 concurrent requests."
-    )
-    setup = "Both databases require TLS, also between their servers, and a token or a password."
-    return {"conduit": f"{table}\n\n{setup}", "readme-conduit": summary}
+def _code_of(run: Run) -> str:
+    if not run.commit:
+        return "an unknown commit"
+    if run.changed_to:
+        return f"a checkout that changed from `{run.commit}` to `{run.changed_to}`"
+    return f"commit `{run.commit}`"
 
 
-def _ratio_range(result: Result, cells: Sequence[Cell], callers: int) -> str:
-    """The min and max of the table's ratios to PostgreSQL."""
-    texts = [_rate_ratio(result, cell, "postgres") for cell in cells if cell.concurrency == callers]
-    return f"{min(texts, key=float)} to {max(texts, key=float)}"
+def _readme_table(endpoints: Mapping[str, Comparison], operations: Mapping[str, Comparison], note: str) -> str:
+    comparisons = {**endpoints, **operations}
+    titles = {name: f"Conduit: {name}" for name in conduit.ENDPOINTS.values()} | README_OPERATIONS
+    rows = [
+        [title, *(comparisons[f"{name}, {callers}"].equation() for callers in (1, 32))]
+        for name, title in titles.items()
+    ]
+    return Table("", ["per second, Flotta ÷ PostgreSQL", "1 caller", "32 callers"], rows, note).markdown()
 
 
-def _of_etcd(result: Result) -> dict[str, str]:
-    """The summary has only the ratio of an operation whose rate is in PostgreSQL's table."""
-    shown = [row.cell for row in postgres.ROWS]
-    workloads = [(f"{row.label}, {row.cell.concurrency}", result, row.cell) for row in ROWS]
-    return {
-        "programs": _versus(workloads, "etcd", "etcd"),
-        "etcd-summary": _versus(workloads, "etcd", "etcd", ratios_only=shown),
-    }
-
-
-def of_queue(result: Result) -> dict[str, str]:
+def _of_queue(result: Result) -> dict[str, str]:
     """The summary omits puts and single jobs, whose rates are in PostgreSQL's table."""
     table = result.tables[0]
     rows = {row[0]: row for row in table.rows}
@@ -127,10 +120,6 @@ def of_queue(result: Result) -> dict[str, str]:
     delivery = rows[queues.DELIVERY][table.header.index("measured")]
     summary = Table("", table.header, kept, f"{table.note} A job reaches a waiting consumer in {delivery}.")
     return {"queue": "\n\n".join(_untitled(result)), "queue-summary": summary.markdown()}
-
-
-def of_worker(result: Result) -> dict[str, str]:
-    return {"worker": "\n\n".join(_untitled(result))}
 
 
 def of_soak(result: Result) -> dict[str, str]:
@@ -141,41 +130,6 @@ def of_soak(result: Result) -> dict[str, str]:
         outcome = f"The run failed: {'; '.join(result.errors)}."
     table = Table("", [f"{len(minutes.rows)} minutes", "ratio"], rows)
     return {"soak": f"{table.markdown()}\n\n{outcome} {_measured([result])}"}
-
-
-def _concurrent_rates(result: Result) -> str:
-    cells = by_cell(result.measures)
-    puts = cells["put c=32"]
-    gets = cells["read c=32"]
-    put_rate = rounded(_median(puts["flotta"], "rate"))
-    get_rate = rounded(_median(gets["flotta"], "rate"))
-    return f"With 32, one Python program writes {put_rate} values per second and reads {get_rate}."
-
-
-def _rate_ratio(result: Result, cell: Cell, peer: str) -> str:
-    """The median of the rounds' ratios, which can differ from the ratio of the median rates."""
-    systems = by_cell(result.measures)[cell.name]
-    ratio = ratios(systems["flotta"], systems[peer], "rate")
-    return f"{ratio.middle:.2f}" if ratio else "–"
-
-
-def _versus(
-    workloads: Sequence[tuple[str, Result, Cell]], peer: str, title: str, ratios_only: Sequence[Cell] = ()
-) -> str:
-    rows = []
-    for label, result, cell in workloads:
-        systems = by_cell(result.measures)[cell.name]
-        ours = systems["flotta"]
-        theirs = systems[peer]
-        cpu = ratios(ours, theirs, "servers_cpu_us")
-        rate = rounded(_median(ours, "rate"))
-        details = [_latency(ours), _latency(theirs), rounded(_median(ours, "servers_cpu_us"))]
-        if cell in ratios_only:
-            rate = ""
-            details = [""] * len(details)
-        rows.append([label, rate, _rate_ratio(result, cell, peer), *details, f"{cpu.middle:.2f}" if cpu else "–"])
-    header = ["per second", f"rate ÷ {title}", "latency, ms", f"{title}'s latency", "server CPU, µs", f"CPU ÷ {title}"]
-    return Table("", ["operation, callers", *header], rows).markdown()
 
 
 def _failover(table: Table) -> str:
@@ -193,23 +147,3 @@ def _columns(table: Table, *names: str) -> str:
 def _measured(results: Sequence[Result]) -> str:
     days, machine = sorted({result.when[:10] for result in results}), results[0].machine
     return f"Measured on {' and '.join(days)}, on {machine['cores']} cores ({machine['model']})."
-
-
-def _median(rounds: Sequence[Measure], figure: str) -> float:
-    return float(median(getattr(measure, figure) for measure in rounds))
-
-
-def _latency(rounds: Sequence[Measure]) -> str:
-    return " / ".join(milliseconds(_median(rounds, figure)) for figure in ("p50_ms", "p99_ms"))
-
-
-def rounded(value: float) -> str:
-    """Rounded to hundreds from 1,000 on, and to tens from 100 on."""
-    step = 100 if value >= 1_000 else 10 if value >= 100 else 1
-    return f"{math.floor(value / step + 0.5) * step:,}"
-
-
-def milliseconds(value: float) -> str:
-    if value < 0.05:
-        return "< 0.1"
-    return f"{value:.1f}" if value < 9.95 else rounded(value)

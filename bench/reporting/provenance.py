@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from importlib import metadata
 
@@ -23,13 +24,25 @@ PEERS = {
     "sizes": ("etcd",),
 }
 SERVERS = {"etcd": "etcd", "Redis": "redis-server"}
+WITHOUT_PAGES = (":!*.md", ":!bench/*.svg")  # publishing changes these, but not what is measured
 
 
 def start_run() -> Run:
-    began = datetime.now(UTC).isoformat(timespec="seconds")
+    return Run(datetime.now(UTC).isoformat(timespec="seconds"), _commit())
+
+
+def check_commit(run: Run) -> Run:
+    """Each part starts its servers from the checkout, so a pull or an edit during the run changes what is measured."""
+    commit = _commit()
+    return run if commit == run.commit else replace(run, changed_to=commit)
+
+
+def _commit() -> str:
     if not (ROOT / ".git").exists():
-        return Run(began)
-    return Run(began, _output(["git", "describe", "--always", "--dirty", "--abbrev=9", "--exclude=*"]))
+        return ""
+    commit = _output(["git", "rev-parse", "--short=9", "HEAD"])
+    edits = _output(["git", "status", "--porcelain", "--untracked-files=no", "--", *WITHOUT_PAGES])
+    return f"{commit}-dirty" if edits else commit
 
 
 def peer_versions(part: str) -> list[str]:

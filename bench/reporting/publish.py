@@ -1,11 +1,11 @@
 """Writes the results of `make bench` and `make soak` to docs/reference/performance.md, its chart and the READMEs.
 
     python -m bench publish
-    python -m bench publish --only queue      one section that states its own date and machine
+    python -m bench publish --only soak      only that section, which states its own date and machine
 
 It replaces the text between `<!-- results: NAME -->` and `<!-- end of results -->`. It needs a record of every part of
 `make bench-page`, all from one machine. The other results of `make bench` change only if all of them have records, and
-those of `make soak` only if it has one.
+those of `make soak` only if it has one. The Performance page is always written whole, since it names its run once.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from pathlib import Path
 
 from bench import ROOT
 from bench.commands import command_parser
-from bench.reporting.blocks import describe_run, of_conduit, of_more, of_page, of_postgres, of_queue, of_soak, of_worker
+from bench.reporting.blocks import of_more, of_page, of_soak
 from bench.reporting.charts import CHART, everyday_chart
 from bench.reporting.records import RESULTS, Result, load_all
 from bench.suite import MORE_PARTS, PAGE_PARTS
 
 PAGES = ("docs/reference/performance.md", "README.md", "bench/README.md")
-SECTIONS = {"postgres": of_postgres, "conduit": of_conduit, "queue": of_queue, "worker": of_worker, "soak": of_soak}
+SECTIONS = {"soak": of_soak}
 MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 
 
@@ -46,12 +46,7 @@ def publish(results: Mapping[str, Result], root: Path) -> list[str]:
 def publish_part(part: str, results: Mapping[str, Result], root: Path) -> list[str]:
     if _missing([part], results):
         raise SystemExit(f"error: part {part} has no results")
-    blocks = SECTIONS[part](results[part])
-    if part in PAGE_PARTS:
-        for name in blocks:
-            if not name.startswith("readme-"):
-                blocks[name] += f"\n\nThis section was measured separately. {describe_run([results[part]])}"
-    return _fill_pages(blocks, root)
+    return _fill_pages(SECTIONS[part](results[part]), root)
 
 
 def _missing(parts: Sequence[str], results: Mapping[str, Result]) -> str:

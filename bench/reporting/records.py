@@ -57,6 +57,7 @@ class Run:
 
     began: str = ""
     commit: str = ""
+    changed_to: str = ""  # the checkout's commit at the end of a part, once that has differed from `commit`
 
 
 @dataclass(frozen=True)

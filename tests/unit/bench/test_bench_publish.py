@@ -1,5 +1,6 @@
 """From the results of the parts to the last table of `make bench`, the Performance page and the README."""
 
+import subprocess
 from dataclasses import replace
 
 import pytest
@@ -12,11 +13,14 @@ from bench.conduit import run as conduit
 from bench.harness.stats import Measure
 from bench.postgres import run as postgres
 from bench.queues import run as queues
+from bench.queues import workers
 from bench.queues.workloads import Round
-from bench.reporting.blocks import OF_SOAK, milliseconds, of_page, rounded
+from bench.reporting import provenance
+from bench.reporting.blocks import OF_SOAK, of_page
+from bench.reporting.comparisons import milliseconds, rounded
 from bench.reporting.goals import GOALS
 from bench.reporting.headline import headline_table
-from bench.reporting.publish import MARKED, PAGES, publish, publish_part
+from bench.reporting.publish import MARKED, PAGES, SECTIONS, publish, publish_part
 from bench.reporting.records import Result, Run, Table, load_all, once
 from bench.soak.minutes import HEADER
 from bench.throughput import kvdb, request_costs
@@ -114,7 +118,8 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
     assert "EMPTY" not in text
     for expected in (
         "Measured on 2026-01-02, on 2 cores (m).",
-        "| scan of 100 rows, 8 | 2,500 | 2.00 | 0.9 / 13 | 0.9 / 13 | 70 | 0.70 |",
+        "| scan of 100 rows, 8 | 2,468 | 1,234 | 2.00 (2.00–2.00) |",
+        "| scan of 100 rows, 8 | 0.9 / 13 | 0.9 / 13 | 70 | 100 |",
         "| 9 | 2,700 | 2,700 to 2,700 | 1.80 | 30.0 | 900 | 100% |",
         "| 10 | 0.81 | 0.95 |",
         "| latency | 1.70 |",
@@ -122,7 +127,7 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
         "| 64 | 500 | 730 | 7.30 |",
         "| put, 50 | 1,100 | 1.10 | 999 | 999 |",
         "| SDK | delete | 1.00 | 1.20 |",
-        "| put, 8 shards, 256 KiB, 50 | 2,500 |",
+        "| put, 8 shards, 256 KiB, 50 | 2,468 |",
         "| keys/s at the end ÷ in minute 2 | 0.97 |",
     ):
         assert expected in text
@@ -143,23 +148,95 @@ def test_the_page_needs_only_its_own_parts_and_names_its_run_once(results, root)
         assert page.count(expected) == 1
 
 
-def test_a_repeated_part_counts_as_another_run(results):
-    results["queue"] = replace(results["queue"], run=Run("04:00", "def"))
-    assert of_page(results)["run"].startswith("2 separate runs of commit `abc` and `def`.")
+@pytest.mark.parametrize(
+    ("run", "origin"),
+    [
+        (Run("04:00", "abc"), "commit `abc`"),
+        (Run("04:00", "def"), "commit `def`"),
+        (Run("03:00", "abc", "def"), "a checkout that changed from `abc` to `def`"),
+        (Run(), "an unknown commit"),
+    ],
+)
+def test_a_part_from_another_run_or_commit_is_named(results, run, origin):
+    results["queue"] = replace(results["queue"], run=run)
+    text = of_page(results)["run"]
+    assert "One run" not in text
+    assert f"from commit `abc`; `queue` from {origin}." in text
 
 
-def test_summaries_repeat_no_rate_of_the_postgresql_table(results):
+@pytest.mark.system
+def test_a_run_records_changes_of_the_code_but_not_of_pages(tmp_path, monkeypatch):
+    def git(*words):
+        command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false", *words]
+        return subprocess.check_output(command, cwd=tmp_path, text=True)
+
+    steps = {
+        "conduit": lambda: (tmp_path / "README.md").write_text("edited"),
+        "queue": lambda: (tmp_path / "code.py").write_text("edited"),
+        "worker": lambda: git("commit", "-am", "second"),
+    }
+
+    def run_part(part, given):
+        steps[part]()
+        return Result(part, [], {})
+
+    (tmp_path / "README.md").touch()
+    (tmp_path / "code.py").touch()
+    git("init")
+    git("add", ".")
+    git("commit", "-m", "first")
+    monkeypatch.setattr(provenance, "ROOT", tmp_path)
+    monkeypatch.setattr(suite, "run_part", run_part)
+    suite.main(["--parts", ",".join(steps), "--results", str(tmp_path)])
+    second, first = git("log", "--format=%h", "--abbrev=9").split()
+    runs = [result.run for result in load_all(tmp_path).values()]
+    assert [(run.commit, run.changed_to) for run in runs] == [(first, ""), (first, f"{first}-dirty"), (first, second)]
+
+
+def test_each_table_has_the_rates_of_its_own_part(results):
     blocks = of_page(results)
-    assert "| put, 32 |  | 2.00 |  |  |  | 0.70 |" in blocks["etcd-summary"]
-    assert "| compare-and-swap, 32 | 2,500 | 2.00 |" in blocks["etcd-summary"]
-    assert queues.CELERY in blocks["queue-summary"]
+    assert "| put, 32 | 2,468 | 1,234 | 2.00 (2.00–2.00) |" in blocks["etcd"]
+    assert "| put, 32 | 2,000 | 1,500 | 1.33 (1.33–1.33) |" in blocks["postgres"]
+    assert "| put | 450 ÷ 1,500 = **0.30** | 2,000 ÷ 1,500 = **1.33** |" in blocks["readme"]
     assert "put" not in blocks["queue-summary"]
 
 
-def test_losses_of_conduit_are_published(results):
+def test_a_ratio_divides_the_rates_beside_it_and_has_the_range_of_the_rounds(results):
+    """The median of these rounds' ratios is 0.75, which the median rates would not explain."""
+    rates = {"flotta": (100, 200, 600), "etcd": (400, 100, 800)}
+    measures = [
+        replace(template, round=number, rate=rate)
+        for template in results["everyday"].measures
+        for number, rate in enumerate(rates[template.system])
+    ]
+    ours = [Round(rate, 1, 1, 1) for rate in rates["flotta"]]
+    theirs = [Round(rate, 1, 1, 1) for rate in rates["etcd"]]
+    jobs = {name: ours for name, _, _ in queues.RATIOS.values()}
+    jobs |= {name: theirs for _, name, _ in queues.RATIOS.values()}
+    settings = workers.Settings(1, 8)
+    results["everyday"] = replace(results["everyday"], measures=measures)
+    results["queue"] = replace(queues.result_of(jobs, 0, 1, 1), **STAMP)
+    results["worker"] = replace(workers.result_of(settings, settings, [*zip(ours, theirs, strict=True)]), **STAMP)
     blocks = of_page(results)
-    assert "| feed, 32 | 160 | 0.08 |" in blocks["conduit"]
-    assert "0.04 to 0.16 times" in blocks["readme-conduit"]
+    assert "| get, 1 | 200 | 400 | 0.50 (0.25–2.00) |" in blocks["etcd"]
+    assert f"| {queues.CELERY} | 200/s | 400/s | 0.50 (0.25–2.00) |" in blocks["queue-summary"]
+    assert "| 200 | 0.50 (0.25–2.00) | 1 | 1 |\n| Procrastinate | 1 × 8 | 400 |" in blocks["worker"]
+
+
+def test_conduit_is_published_with_its_write_and_its_security(results, root):
+    publish(results, root)
+    page, readme, _ = ((root / name).read_text() for name in PAGES)
+    assert "| add a favorite, 32 | 320 | 2,000 | 0.16 (0.16–0.16) |" in page
+    assert "Both databases require TLS" in page
+    assert "| Conduit: add a favorite | 280 ÷ 2,000 = **0.14** | 320 ÷ 2,000 = **0.16** |" in readme
+
+
+@pytest.mark.parametrize("systems", [{"postgres"}, {"flotta", "postgres"}])
+def test_a_record_that_lacks_rounds_is_not_published(results, root, systems):
+    kept = [row for row in results["conduit"].measures if "favorite" not in row.cell or row.system not in systems]
+    results["conduit"] = replace(results["conduit"], measures=kept)
+    with pytest.raises(SystemExit, match="part conduit lacks rounds of `favorite c=1`"):
+        publish(results, root)
 
 
 def test_different_responses_fail_the_conduit_part():
@@ -167,37 +244,27 @@ def test_different_responses_fail_the_conduit_part():
         conduit.require_equal({"GET /a": "1", "GET /b": "2"}, {"GET /a": "1", "GET /b": "3"})
 
 
-def test_the_queue_is_judged_and_published_alone(results, root):
+def test_the_queue_is_judged(results):
     facts = results["queue"].facts
     verdicts = [goal.verdict(facts[goal.fact].middle) for goal in GOALS if goal.fact in facts]
     assert verdicts == ["met", "NOT MET", "aim met", "met", "met", "NOT MET"]
-    (root / PAGES[0]).write_text("<!-- results: queue -->\n<!-- end of results -->")
-    publish_part("queue", {"queue": results["queue"]}, root)
-    for expected in (
-        "| 0.30 (0.30–0.30) | 1,500/s | 5,000/s |",
-        "of which 900",
-        "separately",
-        "on 2026-01-02",
-        "EMPTY",
-    ):
-        assert expected in pages(root)
+
+
+@pytest.mark.parametrize("part", SECTIONS)
+def test_a_section_published_alone_is_not_on_the_performance_page(results, root, part):
+    before = {page: (root / page).read_text() for page in PAGES}
+    publish_part(part, {part: results[part]}, root)
+    assert [page for page in PAGES if (root / page).read_text() != before[page]] == ["bench/README.md"]
     with pytest.raises(SystemExit, match="no results"):
-        publish_part("queue", {}, root)
+        publish_part(part, {}, root)
 
 
-def test_losses_to_postgresql_are_judged_and_published(results, root):
+def test_losses_to_postgresql_are_judged(results):
     facts = results["postgres"].facts
     verdicts = {goal.what: goal.verdict(facts[goal.fact].middle) for goal in GOALS if goal.fact in facts}
     assert len(verdicts) == 14
     assert verdicts["put, 1: rate ÷ PostgreSQL's"] == "NOT MET"
     assert verdicts["index page of 20, 32: rate ÷ PostgreSQL's"] == "aim met"
-    (root / PAGES[0]).write_text("<!-- results: postgres -->\n<!-- end of results -->")
-    (root / PAGES[1]).write_text("<!-- results: readme-postgres -->\n<!-- end of results -->")
-    publish_part("postgres", results, root)
-    assert "| put, 1 | 450 | 0.30 | 0.9 / 13 | 0.9 / 13 | 300 | 3.00 |" in pages(root)
-    assert "1.33 to 1.33 times the rate of a replicated PostgreSQL" in pages(root)
-    assert "writes 2,000 values per second and reads 2,000. Measured on 2026-01-02" in pages(root)
-    assert "0.30 to 0.30 times with one request at a time" in pages(root)
 
 
 def test_errors_of_a_run_are_published(results, root):
@@ -236,6 +303,7 @@ def test_a_failed_part_fails_the_run_but_the_others_are_saved(results, tmp_path,
         raise failure
 
     monkeypatch.setattr(suite, "start_run", iter([Run("05:00"), Run("06:00")]).__next__)
+    monkeypatch.setattr(suite, "check_commit", lambda run: run)
     monkeypatch.setattr(suite, "peer_versions", lambda part: ["etcd 3.4"])
     monkeypatch.setitem(suite.PARTS, "everyday", fail)
     monkeypatch.setitem(suite.PARTS, "gets", lambda given, folder: results["gets"])
