@@ -11,10 +11,12 @@ from pathlib import Path
 import pytest
 from flotta_runtime.config.setting_types import Transport
 
+from tests.harness.clock_steps import ClockSteps
 from tests.harness.cluster.conformance_support import Endpoints
 from tests.harness.cluster.process_cluster import ProcessCluster, until
 
 SURPRISES = ('"level": "error"', '"level": "critical"', "Traceback")
+SKEW_MS_MAX = 500
 
 
 @pytest.fixture
@@ -29,7 +31,13 @@ def endpoints(all_endpoints: Endpoints, transport: Transport) -> Endpoints:
 
 
 @pytest.fixture(scope="package")
-def all_endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Endpoints]:
+def clock_steps() -> ClockSteps:
+    """Since before the cluster started."""
+    return ClockSteps()
+
+
+@pytest.fixture(scope="package")
+def all_endpoints(tmp_path_factory: pytest.TempPathFactory, clock_steps: ClockSteps) -> Iterator[Endpoints]:
     folder = Path(tmp_path_factory.mktemp("conformance"))
     over_grpcio = {"gateway-2": {"FLOTTA_TRANSPORT": "grpcio"}}
     cluster = ProcessCluster(folder, shards=2, gateways=2, transport="native", variables=over_grpcio)
@@ -50,4 +58,6 @@ def all_endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Endpoint
         asyncio.run(cluster.command("stop"))
     lines = [line for log in (cluster.folder / "logs").glob("*.log") for line in log.read_text().splitlines()]
     surprised = [line for line in lines if any(word in line for word in SURPRISES)]
+    if abs(clock_steps.total_ms()) > SKEW_MS_MAX:  # the nodes are right to report that
+        surprised = [line for line in surprised if '"ahead_of_peers_ms"' not in line]
     assert lines and not surprised, surprised[:3]

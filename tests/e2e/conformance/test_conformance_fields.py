@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from flotta_proto.kvdb import gateway_pb2 as pb
 
+from tests.harness.clock_steps import ClockSteps
 from tests.harness.cluster.conformance_support import GATEWAY, Endpoints, Http, names
 from tests.harness.waiting import wait_until
 
@@ -40,13 +41,13 @@ def once(request_id: str) -> dict[str, Any]:
     return {"ctx": pb.RequestContext(request_id=request_id), "options": pb.WriteOptions(require_idempotency=True)}
 
 
-def test_row_reports_its_version_and_times(endpoints: Endpoints) -> None:
+def test_row_reports_its_version_and_times(endpoints: Endpoints, clock_steps: ClockSteps) -> None:
     key = fresh("times")
     first = done(endpoints, "Put", key, value=b"1")
     created = done(endpoints, "Get", key).kv
     assert (created.key, created.value, created.version) == (key, b"1", first.version)
     assert created.create_time_ms == created.update_time_ms and created.expire_time_ms == 0
-    assert abs(created.create_time_ms - time.time() * 1000) < 60_000
+    assert abs(created.create_time_ms - time.time() * 1000) < 60_000 + abs(clock_steps.total_ms())
     second = done(endpoints, "Put", key, value=b"2", options=pb.WriteOptions(ttl_ms=3_600_000))
     changed = done(endpoints, "Get", key).kv
     assert first.version < second.version == changed.version
