@@ -7,6 +7,7 @@ from collections.abc import Hashable
 from flotta._async.batching import CallBatcher
 from flotta._async.permit_queues import PermitQueue
 from flotta._async.single_flight import SingleFlight
+from flotta._async.start_queue import StartQueue
 from flotta._core.queues.queue_state import RECENT_CHECK_S, SharedQueueState
 from flotta._core.transactions.extended_puts import OlderTables
 
@@ -14,6 +15,7 @@ from flotta._core.transactions.extended_puts import OlderTables
 class ClientState:
     def __init__(self, *, has_one_credential: bool = True) -> None:
         self.batcher = CallBatcher(has_one_credential=has_one_credential)
+        self.start_queue = StartQueue()
         self.position_reads: SingleFlight[int] = SingleFlight()
         self.table_checks: SingleFlight[bool] = SingleFlight(RECENT_CHECK_S)
         self.job_queues = SharedQueueState()

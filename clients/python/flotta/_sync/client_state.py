@@ -10,11 +10,13 @@ from flotta._core.transactions.extended_puts import OlderTables
 from flotta._sync.batching import CallBatcher
 from flotta._sync.permit_queues import PermitQueue
 from flotta._sync.single_flight import SingleFlight
+from flotta._sync.start_queue import StartQueue
 
 
 class ClientState:
     def __init__(self, *, has_one_credential: bool = True) -> None:
         self.batcher = CallBatcher(has_one_credential=has_one_credential)
+        self.start_queue = StartQueue()
         self.position_reads: SingleFlight[int] = SingleFlight()
         self.table_checks: SingleFlight[bool] = SingleFlight(RECENT_CHECK_S)
         self.job_queues = SharedQueueState()

@@ -18,6 +18,7 @@ from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import cancellations
+from flotta._async.start_queue import STARTS_PER_TURN
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._async.transactions.transaction import AsyncTransaction, call_function
 from flotta._core import arguments
@@ -58,10 +59,13 @@ async def transact(
         raise InvalidArgumentError(f"request_id is {size} bytes long; the limit is {REQUEST_ID_BYTES_MAX}")
     attempts = calls.attempts(timeout_ms)
     handled = sys.exception()
+    cluster = calls.cluster
+    batcher = cluster.batcher
+    if batcher.open_commits >= STARTS_PER_TURN:
+        await cluster.start_queue.wait(attempts)
     run = AsyncFunctionRun(calls, attempts, request_id, function)
     conflicts = 0
     losses = ""
-    batcher = run.cluster.batcher
     batcher.open_commits += 1
     try:
         while True:

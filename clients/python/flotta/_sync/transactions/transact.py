@@ -25,6 +25,7 @@ from flotta._interruptions import is_interruption
 from flotta._observers.running_calls import note_rerun
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import cancellations
+from flotta._sync.start_queue import STARTS_PER_TURN
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta._sync.transactions.transaction import Transaction, call_function
 from flotta.errors import FlottaError, InvalidArgumentError, UnavailableError
@@ -59,10 +60,13 @@ def transact(
         raise InvalidArgumentError(f"request_id is {size} bytes long; the limit is {REQUEST_ID_BYTES_MAX}")
     attempts = calls.attempts(timeout_ms)
     handled = sys.exception()
+    cluster = calls.cluster
+    batcher = cluster.batcher
+    if batcher.open_commits >= STARTS_PER_TURN:
+        cluster.start_queue.wait(attempts)
     run = FunctionRun(calls, attempts, request_id, function)
     conflicts = 0
     losses = ""
-    batcher = run.cluster.batcher
     batcher.open_commits += 1
     try:
         while True:
