@@ -1,14 +1,15 @@
 """Reading a row that lacks a field warns if the field's default differs on each read."""
 
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Annotated, Any, Literal, NamedTuple
 from uuid import UUID, uuid4
 
 import pytest
 from flotta import FlottaWarning
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.values import Values
-from pydantic import BaseModel, Field, create_model
+from pydantic import BaseModel, Field, PlainValidator, create_model
+from typing_extensions import TypeAliasType
 
 OLD = b'{"name":"pear"}'
 
@@ -78,3 +79,39 @@ def test_other_member_of_a_union_is_silent():
 
 def test_job_is_silent():
     assert QueueSpec("products", Product, None, None, None).decode("1", OLD).name == "pear"
+
+
+class Upload(NamedTuple):
+    content: bytes
+
+
+@pytest.mark.parametrize(
+    ("shared", "stored", "expected"),
+    [
+        (TypeAliasType("Blob", bytes), b'"abcd"', b"abcd"),
+        (TypeAliasType("Code", str), b'"AB"', "ab"),
+        (Upload, b'["hello"]', Upload(b"hello")),
+    ],
+)
+def test_type_that_is_used_twice_keeps_the_settings_of_its_model(shared, stored, expected):
+    class Pair(Product, str_to_lower=True):
+        first: shared
+        second: shared
+
+    row = b'{"name":"pear","public_id":"%s","first":%s,"second":%s}' % (b"0" * 32, stored, stored)
+    assert Values(Pair).decode(b"k", row).first == expected
+
+
+def test_value_that_cannot_be_compared_is_read():
+    class Array:
+        def __init__(self, items):
+            self.items = items
+
+        def __ne__(self, other):
+            raise ValueError("ambiguous")
+
+    class Embedding(BaseModel):
+        vector: Annotated[Any, PlainValidator(Array)]
+        model: str = Field(default_factory=lambda: "small")
+
+    assert Values(Embedding).decode(b"k", b'{"vector":[1,2]}').vector.items == [1, 2]

@@ -29,10 +29,17 @@ class FactoryWatch:
 
     def build_validator(self, config: CoreConfig) -> SchemaValidator:
         build: Callable[..., SchemaValidator] = SchemaValidator
+        if not self._can_rebuild_models():
+            return build(self._schema, config)
         try:
             return build(self._schema, config, _use_prebuilt=False)  # a model's own validator has the plain factories
         except TypeError:  # before pydantic 2.13, only the factories of dataclasses and TypedDicts can be watched
             return build(self._schema, config)
+
+    def _can_rebuild_models(self) -> bool:
+        """pydantic moves a type that is used twice out of its model, into the schema's definitions. Rebuilt from there,
+        it would lose the model's settings, such as the encoding of bytes. Only a model brings its own."""
+        return all(shared["type"] == "model" for shared in self._schema.get("definitions", ()))
 
     def suspect_all(self) -> None:
         """A factory has given different results, so the next calls all count."""

@@ -21,8 +21,9 @@ from flotta._core.misfits import (
     describe_redefined,
     describe_unsupported,
 )
-from flotta._core.round_trips import first_change
+from flotta._core.round_trips import Change, first_change
 from flotta._core.unknown_fields import UnknownFields, typed_dicts_in
+from flotta._interruptions import is_from_outside
 from flotta.errors import FlottaWarning, InvalidArgumentError
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
@@ -63,12 +64,22 @@ class JsonCodec:
     def _read_watched(self, data: bytes) -> Any:
         suspect_calls = self._factories.suspect_calls
         value = self._validate_watched(data, by_name=True)
-        if self._factories.suspect_calls != suspect_calls and (change := first_change(value, self.decode(data))):
+        if self._factories.suspect_calls != suspect_calls and (change := self._change_on_reread(value, data)):
             self._factories.suspect_all()
             field = describe_path(change.path, self.names.stored)
             problem = f"{field} of {type(value).__name__} differs on each read, because the stored row lacks it"
             warn(FlottaWarning(f"{problem}. Store the generated defaults with the table's rewrite(lambda row: row)"))
         return value
+
+    def _change_on_reread(self, value: Any, data: bytes) -> Change | None:
+        """None also if the values cannot be compared, as with numpy's arrays: the read itself has succeeded."""
+        reread = self.decode(data)
+        try:
+            return first_change(value, reread)
+        except Exception as error:
+            if is_from_outside(error):
+                raise
+            return None
 
     def encode(self, value: Any) -> bytes:
         try:
