@@ -220,6 +220,20 @@ def test_hook_that_removes_itself_does_not_skip_the_next(call):
     assert calls == ["once", "always", "job", "always", "job"]
 
 
+def test_hook_that_another_one_registers_runs_too(call, run):
+    calls = []
+    hooks.on_start(lambda: hooks.on_start(lambda: calls.append("start")))
+
+    @hooks.around_job
+    def load_plugin(job):
+        hooks.around_job(lambda job: calls.append("around") or nullcontext())
+        yield
+
+    run_start_hooks(run)
+    call(calls.append)
+    assert calls == ["start", "around", "job"]
+
+
 def test_hook_can_suppress_an_exception(call, events):
     @hooks.around_job
     async def ignore(job):

@@ -1,5 +1,7 @@
 """Which handlers and hooks remain after the application has been set up again."""
 
+from functools import partial
+
 import pytest
 from flotta import Client, hooks
 from flotta._hooks.calls import run_start_hooks
@@ -54,3 +56,17 @@ def test_only_hooks_that_a_new_setup_repeats_are_removed(steps, expected):
         remove_earlier_setups()
     run_start_hooks(None)
     assert calls == expected.split()
+
+
+def test_lambdas_and_partials_replace_only_their_own_copies():
+    calls = []
+    hooks.on_start(lambda: calls.append("app"))
+    hooks.on_start(partial(calls.append, "app"))
+    CLIENT.queue("Q").handler()(id)
+    for _ in range(2):
+        hooks.on_start(lambda: calls.append("test"))
+        hooks.on_start(partial(calls.extend, ["test"]))
+        CLIENT.queue("Q").handler()(id)
+    remove_earlier_setups()
+    run_start_hooks(None)
+    assert calls == ["app", "app", "test", "test"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack
 from functools import partial
 from typing import Any
@@ -12,7 +12,7 @@ from typing import Any
 from flotta._core.caller_warnings import warn
 from flotta._core.function_inspection import is_body_of
 from flotta._hooks.async_blocks import RunOnLoop, call_inside
-from flotta._hooks.registry import HOOKS, Hook
+from flotta._hooks.registry import HOOKS, Hook, iterate_hooks
 from flotta._interruptions import is_signal_exit
 from flotta._observers.running_calls import observe_job
 from flotta.errors import FlottaWarning, InvalidArgumentError
@@ -21,7 +21,7 @@ from flotta.models import JobInfo
 
 def run_start_hooks(run: RunOnLoop) -> None:
     """Stops at the first that raises."""
-    for hook in HOOKS.start.copy():
+    for hook in iterate_hooks(HOOKS.start):
         _call(hook, run)
 
 
@@ -42,7 +42,7 @@ def run_dead_hooks(queue: str, job: JobInfo[Any], run: RunOnLoop) -> None:
 def call_with_hooks(handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
     """Call a synchronous handler in this thread."""
     with observe_job(job):
-        _call_nested(HOOKS.around_job.copy(), handler, job, run)
+        _call_nested(iterate_hooks(HOOKS.around_job), handler, job, run)
 
 
 async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
@@ -56,7 +56,7 @@ async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: obj
 
 async def _await_nested(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     async with AsyncExitStack() as stack:
-        for hook in HOOKS.around_job.copy():
+        for hook in iterate_hooks(HOOKS.around_job):
             manager = hook.call(job)
             if isinstance(manager, AbstractAsyncContextManager):
                 await stack.enter_async_context(manager)
@@ -67,13 +67,13 @@ async def _await_nested(handler: Callable[[Any], Awaitable[object]], job: object
         await _await_handler(handler, job)
 
 
-def _call_nested(hooks: list[Hook], handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
-    if not hooks:
+def _call_nested(hooks: Iterator[Hook], handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
+    hook = next(hooks, None)
+    if hook is None:
         _call_handler(handler, job)
         return
-    hook = hooks[0]
     manager = hook.call(job)
-    call_rest = partial(_call_nested, hooks[1:], handler, job, run)
+    call_rest = partial(_call_nested, hooks, handler, job, run)
     if isinstance(manager, AbstractContextManager):
         with manager:
             call_rest()

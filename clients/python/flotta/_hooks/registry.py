@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from flotta._core.registrations import Registration
@@ -18,7 +18,7 @@ class Hook(Registration):
 
 @dataclass
 class RegisteredHooks:
-    """A hook may change these lists, so callers iterate over a copy."""
+    """A hook may change these lists, so callers iterate over a copy, or use `iterate_hooks`."""
 
     start: list[Hook] = field(default_factory=list)
     stop: list[Hook] = field(default_factory=list)
@@ -46,3 +46,11 @@ def check_plain_hook(kind: str, function: Callable[..., object], *names: str) ->
     inner = inspect.unwrap(function)
     if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
         raise InvalidArgumentError(f"an {kind} hook must not be a generator, because calling it would not run its code")
+
+
+def iterate_hooks(hooks: list[Hook]) -> Iterator[Hook]:
+    """Includes those that are registered meanwhile, as by a module that a hook imports. A removal skips no other."""
+    seen: set[int] = set()
+    while pending := [hook for hook in hooks.copy() if hook.number not in seen]:
+        seen.update(hook.number for hook in pending)
+        yield from pending

@@ -9,9 +9,11 @@ from __future__ import annotations
 import inspect
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import TypeVar
 
+from flotta._core.function_inspection import identity_of
 from flotta._core.queues.handlers import REGISTERED, JobHandler
 from flotta._core.registrations import Registration
 from flotta._hooks.registry import HOOKS, Hook
@@ -63,4 +65,8 @@ def _identify_handler(handler: JobHandler) -> object:
 
 def _identify_hook(kind: str, hook: Hook) -> object:
     function = inspect.unwrap(hook.function)
-    return kind, getattr(function, "__module__", None), getattr(function, "__qualname__", type(function).__qualname__)
+    if isinstance(function, partial):
+        function = inspect.unwrap(function.func)
+    name = getattr(function, "__qualname__", type(function).__qualname__)
+    definition = identity_of(function) if name.endswith("<lambda>") else name
+    return kind, getattr(function, "__module__", None), definition
