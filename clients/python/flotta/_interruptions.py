@@ -84,7 +84,18 @@ def is_from_signal_handler(error: BaseException) -> bool:
     handlers = filter(callable, map(signal.getsignal, signal.valid_signals()))
     # A decorator's code also runs for the other functions that it wraps.
     installed = {getattr(inspect.unwrap(handler), "__code__", None) for handler in handlers}
-    return any(frame.f_code in installed or _has_handler_arguments(frame, caller) for caller, frame in pairwise(frames))
+    return any(
+        (frame.f_code in installed and not _has_empty_arguments(frame)) or _has_handler_arguments(frame, caller)
+        for caller, frame in pairwise(frames)
+    )
+
+
+def _has_empty_arguments(frame: FrameType) -> bool:
+    """A program may call its signal handler itself, as `shut_down()` or `shut_down(None, None)`."""
+    names, star_name, _, values = inspect.getargvalues(frame)
+    if star_name and values.get(star_name) != ():
+        return False
+    return all(name in values and values[name] is None for name in names if name != "self")
 
 
 def _has_handler_arguments(frame: FrameType, caller: FrameType) -> bool:

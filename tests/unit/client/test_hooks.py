@@ -9,7 +9,7 @@ import sys
 from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
-from flotta import FlottaWarning, InvalidArgumentError, hooks
+from flotta import AsyncJob, FlottaWarning, InvalidArgumentError, hooks
 from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks, run_start_hooks, run_stop_hooks
 
 from tests.harness.queues.registrations import no_registrations
@@ -129,6 +129,23 @@ def test_exit_after_a_handled_alarm_is_the_handlers_own(call, events):
     assert events == ["c", "b", "a"]
 
 
+def exit_without_arguments(number=None, frame=None):
+    del number, frame
+    sys.exit(0)
+
+
+def test_exit_of_a_signal_handler_that_deletes_its_arguments_is_an_error(call):
+    with signal_handler(signal.SIGTERM, exit_without_arguments), pytest.raises(SystemExit):
+        call(lambda job: signal.raise_signal(signal.SIGTERM))
+
+
+@pytest.mark.parametrize("shut_down", [lambda *_: sys.exit(0), lambda number=None, frame=None: sys.exit(0)])
+def test_handler_may_call_a_signal_handler_itself(call, events, shut_down):
+    with signal_handler(signal.SIGTERM, shut_down):
+        call(lambda job: shut_down())
+    assert events == ["c", "b", "a"]
+
+
 def test_handler_may_share_a_decorator_with_a_signal_handler(call, events):
     def traced(function):
         return functools.wraps(function)(lambda *arguments: function(*arguments))
@@ -168,6 +185,13 @@ def test_generator_that_was_not_given_the_job_only_warns(call, events):
     with pytest.warns(FlottaWarning, match="returned a generator"):
         call(lambda job: generate())
     assert events == ["c", "b", "a"]
+
+
+async def test_returned_acknowledgement_may_lack_its_await():
+    async def acknowledge(job):
+        return job.ack()
+
+    await await_with_hooks(acknowledge, object.__new__(AsyncJob))
 
 
 async def test_returned_task_warns():

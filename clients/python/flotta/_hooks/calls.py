@@ -96,7 +96,7 @@ def _call_handler(handler: Callable[[Any], object], job: object) -> None:
 async def _await_handler(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     try:
         if (result := await handler(job)) is not None:
-            _refuse_coroutine(result, handler)
+            _refuse_coroutine(result, handler, job)
             _refuse_generator(result, handler, job)
     except SystemExit as error:
         if not _is_success(error):
@@ -134,10 +134,12 @@ def _refuse_awaitable(result: object) -> None:
         raise InvalidArgumentError("the handler returned an awaitable; make its outermost function an `async def`")
 
 
-def _refuse_coroutine(result: object, handler: object) -> None:
+def _refuse_coroutine(result: object, handler: object, job: object) -> None:
     """An asynchronous decorator has omitted its `await`. A returned task runs, so it may be meant."""
     if inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
         result.close()
+        if result.__qualname__ == _name_of(getattr(job, "ack", None)):  # no work is missing: the worker does that
+            return
         raise InvalidArgumentError("the handler returned a coroutine, whose code has not run; `await` it")
     if asyncio.isfuture(result) and not result.done():
         problem = f"handler {_name_of(handler)} returned a running task, and its job is acknowledged without it"
