@@ -192,3 +192,16 @@ def test_error_does_not_deny_the_writes(table, has_written):
         table.transact(fail)
     assert ("nothing was done" in str(caught.value)) != has_written
     assert ("outside of the transaction remain" in str(caught.value)) == has_written
+
+
+def test_error_of_the_programs_own_class_is_unchanged(table):
+    class OutOfStockError(flotta.FlottaError):
+        pass
+
+    def fail(t):
+        with outside_transaction():
+            table.increment("k")
+        raise OutOfStockError("pear")
+
+    with pytest.raises(OutOfStockError, match=r"^pear$"):
+        table.transact(fail)

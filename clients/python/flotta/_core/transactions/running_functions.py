@@ -174,6 +174,8 @@ def _warn_of_bypass(call: str) -> None:
 
 def mention_bypass(error: FlottaError) -> None:
     """Correct the error of a transaction whose function has written without it."""
+    if type(error).__module__ != FlottaError.__module__:  # the program's own class, whose arguments are its data
+        return
     text = _NO_EFFECT.sub("the transaction wrote nothing", str(error))
     error.args = (f"{text}; any writes that its function made outside of the transaction remain",)
     if notes := getattr(error, "__notes__", None):
