@@ -146,3 +146,20 @@ def test_timeout_inside_a_codec_is_not_a_value_error():
                 convert(b"k", b"v")
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+def test_time_limit_in_a_serializer_fails_the_write():
+    signals = [signal.SIGUSR1]
+
+    def serialize(number):
+        if signals:
+            signal.raise_signal(signals.pop())
+        return number
+
+    values = Values(Annotated[int, pydantic.PlainSerializer(serialize)])
+    before = signal.signal(signal.SIGUSR1, lambda *_: 1 / 0)
+    try:
+        with pytest.raises(InvalidArgumentError):
+            values.encode("k", 1)
+    finally:
+        signal.signal(signal.SIGUSR1, before)

@@ -85,10 +85,19 @@ class JsonCodec:
         try:
             data = self._dump(value, warnings="error")
         except PydanticSerializationError:
+            if self._can_dump(value):  # so a signal has interrupted a serializer; pydantic keeps no cause to show that
+                raise
             data = self._dump(self._as_declared(value), warnings="error")
         if change := first_change(value, self.decode(data)):
             raise TypeError(describe_change(change, self.names.stored))
         return data
+
+    def _can_dump(self, value: Any) -> bool:
+        try:
+            self._dump(value, warnings="error")
+        except PydanticSerializationError:
+            return False
+        return True
 
     def _as_declared(self, value: Any) -> Any:
         """A copy whose parts have the declared types, so that equal values are stored alike."""
