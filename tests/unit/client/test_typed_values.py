@@ -163,3 +163,9 @@ def test_time_limit_in_a_serializer_fails_the_write():
             values.encode("k", 1)
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+def test_refused_write_names_the_missing_field():
+    values = Values(pydantic.create_model("Ticket", title=str, owner=str))
+    with pytest.raises(InvalidArgumentError, match="does not fit Ticket: owner: Field required"):
+        values.encode("k", {"title": "A"})

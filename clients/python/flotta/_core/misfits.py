@@ -67,7 +67,10 @@ def describe_invalid(value: Any, errors: Iterable[Mapping[str, Any]], declared: 
     problems: dict[str, str] = {}
     for error in errors:
         path, part = _follow(value, error["loc"])
-        problems.setdefault(_describe_part(path, part, declared), error["msg"])
+        subject = _describe_part(path, part, declared)
+        if error["type"] == "missing":
+            subject = describe_path((*path, *error["loc"][-1:]), declared)
+        problems.setdefault(subject, error["msg"])
         if len(problems) == PROBLEMS_MAX:
             break
     return "; ".join(f"{part}: {problem}" for part, problem in problems.items())
