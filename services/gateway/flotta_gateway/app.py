@@ -304,8 +304,9 @@ class Gateway:
             problems = (notice.text for notice in self._notices() if notice.kind == CERTIFICATE_ENDS)
             self._server.report(PROBLEM, "; ".join(problems))
             await asyncio.sleep(REMARK_S)
-            are_missing = self._credentials.are_known and not self._credentials.is_enforced
-            self._server.report(CREDENTIALS, "none" if are_missing else "")
+            if not self._credentials.are_known:  # it serves no client yet
+                continue
+            self._server.report(CREDENTIALS, "" if self._credentials.is_enforced else "none")
             exposed = exposure.exposure_of(listen, self._tls, writes=self._credentials.anonymous.writes())
             self._server.report(REMARK, "; ".join(filter(None, (self._credentials.remark(), exposed))))
 

@@ -6,9 +6,11 @@ import asyncio
 
 import pytest
 from flotta.command_line.overview import gather
+from flotta_cluster.health.health_call import PROBLEM, REMARK
 from flotta_gateway.app import start
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.access_pb2 import AccessState, Credential
+from flotta_runtime.rpc.server import GrpcServer
 
 from tests.harness.gateway.fake_cluster import FakeCluster
 from tests.harness.gateway.fake_node import TOKEN
@@ -36,7 +38,10 @@ async def test_open_gateway_reports_its_exposure(cluster: FakeCluster, capsys: p
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-async def test_tls_gateway_warns_only_if_anonymous_may_write(cluster, capsys, tmp_path, is_open):
+async def test_tls_gateway_warns_only_if_anonymous_may_write(cluster, capsys, tmp_path, monkeypatch, is_open):
+    reports = []
+    monkeypatch.setattr("flotta_gateway.app.REMARK_S", 0.01)
+    monkeypatch.setattr(GrpcServer, "report", lambda _, trailer, text: reports.append((trailer, text)))
     authority = Authority(tmp_path)
     pair = authority.sign("server")
     settings = GatewaySettings(
@@ -51,6 +56,8 @@ async def test_tls_gateway_warns_only_if_anonymous_may_write(cluster, capsys, tm
     )
     gateway = await start(settings)
     try:
+        await until(lambda: reports.count((PROBLEM, "")) > 1, "a round of remarks without credentials")
+        assert not any(text for trailer, text in reports if trailer == REMARK)
         state = AccessState(credentials=[] if is_open else [Credential(name="anonymous")])
         gateway.core.dispatcher.permissions.credentials.take(state)
         await until(lambda: not any(task.get_name().endswith(".exposure") for task in asyncio.all_tasks()), "the check")
