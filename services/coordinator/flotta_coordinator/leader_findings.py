@@ -34,4 +34,5 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
         return findings
     machines = member.machines(state)
     wait = session.roster_wait or session.growth_wait
-    return [*without_retired(findings, machines), *machine_findings(state, machines, wait)]
+    admins = session.admins.running(now_ms)
+    return [*without_retired(findings, machines), *machine_findings(state, machines, admins, wait)]

@@ -120,7 +120,7 @@ async def test_grow_under_load_then_retire_a_running_and_a_lost_machine(machines
         await db4.start(founder)
         await until_states(db2, db4="ACTIVE")
         assert (await run(db2, machine_commands.retire, db1.host, "--wait")).stdout == "db1 is retired\n"
-        with pytest.raises(DirectoryGivenUp):
+        with pytest.raises(DirectoryGivenUp, match="`flotta server` handles this itself"):
             await asyncio.wait_for(db1.coordinator.wait(), TIMEOUT_S)
 
         await lose(db1, db3)

@@ -1,5 +1,7 @@
 """The decisions of a leader with `auto_grow`, and the command that sets all replication factors."""
 
+from dataclasses import replace
+
 import pytest
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.health.cluster_counts import count_cluster
@@ -13,7 +15,13 @@ from flotta_coordinator.core.commands.table_commands import (
     SetReplicationFactor,
 )
 from flotta_coordinator.core.machines.inventory import machines_of, retired_hosts
-from flotta_coordinator.core.machines.machine_findings import MACHINE_DOWN, machine_findings
+from flotta_coordinator.core.machines.machine_findings import (
+    MACHINE_DOWN,
+    NO_ARCHIVE,
+    NOT_FAULT_TOLERANT,
+    machine_findings,
+)
+from flotta_coordinator.core.machines.node_refusals import machine_refusal
 from flotta_coordinator.core.machines.retirement import check_retirement, find_machine, retired_archives
 from flotta_coordinator.core.machines.roster_plan import PlannedChange, eligible_spares, plan_change
 from flotta_coordinator.core.machines.standby import avoid_standby
@@ -83,7 +91,7 @@ def test_machine_with_the_only_coordinator_is_not_lost():
     check_retire(world, "abc", "a")
     with pytest.raises(PreconditionFailed, match="too few running machines"):
         check_retire(world, "a", "a")
-    findings = machine_findings(world.state, machines_of(world.state, roster_of("a")), "")
+    findings = machine_findings(world.state, machines_of(world.state, roster_of("a")), [], "")
     assert [finding.subject for finding in findings if finding.kind == MACHINE_DOWN] == ["b"]
 
 
@@ -152,3 +160,31 @@ def test_empty_machine_stays_while_another_retirement_needs_it():
     world.do(DrainNode("node-a", draining=True, remove=True))
     with pytest.raises(PreconditionFailed, match="take over from a: join another machine first"):
         check_retire(world, "abc", "d")
+
+
+def grown(world):
+    return replace(world.state, recoveries=replace(world.state.recoveries, roster=roster_of("abc")))
+
+
+@pytest.mark.parametrize(("archives", "is_noted"), [([], False), (["", "/mount"], False), ([""], True)])
+def test_missing_archive_is_noted_only_once_an_admin_service_reports_it(archives, is_noted):
+    findings = machine_findings(cluster("a").state, [], [AdminService(archive=place) for place in archives], "")
+    assert (NO_ARCHIVE in [finding.kind for finding in findings]) == is_noted
+
+
+@pytest.mark.parametrize(("holders", "kinds"), [("a", [NOT_FAULT_TOLERANT]), ("abc", [])])
+def test_three_coordinators_are_not_fault_tolerant_until_the_data_is_copied(holders, kinds):
+    world = cluster(holders)
+    world.create(1, 3)
+    assert [finding.kind for finding in machine_findings(grown(world), [], [], "")] == kinds
+
+
+def test_refused_node_gets_advice_for_its_machine():
+    world = cluster("abc")
+    assert "restore the archive" in machine_refusal(world.state, "node-a", "wiped")
+    assert "`flotta server retire b`" in machine_refusal(world.state, "node-b", "wiped")
+    assert "`flotta server retire a`" in machine_refusal(grown(world), "node-a", "wiped")
+    assert machine_refusal(world.state, "node-a", "store-a") == ""
+    world.observe("node-b", NodeStatus.DEAD)
+    world.do(RemoveNode("node-b"))
+    assert "being retired" in machine_refusal(world.state, "node-b", "store-b")

@@ -21,6 +21,7 @@ from flotta_coordinator.api import split_switch
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.commands import node_commands, shard_commands
+from flotta_coordinator.core.machines.node_refusals import machine_refusal
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.shard_transitions import shard_after_report
 from flotta_coordinator.core.state import ClusterState, Node, Shard
@@ -73,9 +74,12 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         state = self._member.store.state()
         if not isinstance(result, Applied):
             gone = state.gone.get(request.node_id)
+            advice = (
+                machine_refusal(state, request.node_id, request.store_id) if self._member.leadership.auto_grow else ""
+            )
             return pb.NodeHelloResponse(
                 accepted=False,
-                message=result.message,
+                message=advice or result.message,
                 map_version=state.map_version,
                 removed=gone is not None and gone.store_id == request.store_id,
             )

@@ -119,13 +119,21 @@ class QuorumRecovery:
         """StartupError if this data directory was given up, as this coordinator knows or another one answers."""
         self._member.coordinators.refuse_older_copy()
         mine = self._identity().node_id
-        refusal = DirectoryGivenUp if self._member.leadership.auto_grow else StartupError
         if self._is_given_up():
             roster = self._member.store.state().recoveries.roster
-            raise refusal(_why_given_up(mine, mine, roster))
+            raise self._refusal(mine, roster)
         for name, answer in (await self.ask_others()).items():
             if isinstance(answer, pb.RosterSurvey) and answer.given_up:
-                raise refusal(_why_given_up(mine, name, roster_in(answer.roster)))
+                raise self._refusal(name, roster_in(answer.roster))
+
+    def _refusal(self, source: str, roster: Roster) -> StartupError:
+        mine = self._identity().node_id
+        if self._member.leadership.auto_grow:
+            # No advice to delete anything: the machine's data directory may hold the only replica of a shard.
+            return DirectoryGivenUp(
+                f"the coordinators continued without {mine}, as {source} reports; `flotta server` handles this itself"
+            )
+        return StartupError(_why_given_up(mine, source, roster))
 
     async def check_before_leading(self) -> None:
         """StartupError for a copy from during the growth. It needs no vote to lead, but knows whom to ask."""

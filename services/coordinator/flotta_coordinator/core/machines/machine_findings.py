@@ -7,6 +7,7 @@ from typing import Final
 
 from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
 from flotta_cluster.health.findings import ClusterFinding
+from flotta_proto.flotta.gateways_pb2 import AdminService
 from flotta_runtime.security.loopback import host_of
 
 from flotta_coordinator.core.machines.inventory import ServerMachine, retired_hosts
@@ -21,11 +22,14 @@ MACHINE_DOWN: Final = "machine-down"
 MACHINE_RETIRING: Final = "machine-retiring"
 
 
-def machine_findings(state: ClusterState, machines: Sequence[ServerMachine], wait: str) -> Iterator[ClusterFinding]:
-    """`wait`: why a roster change has not begun or finished, if that is known."""
+def machine_findings(
+    state: ClusterState, machines: Sequence[ServerMachine], admins: Sequence[AdminService], wait: str
+) -> Iterator[ClusterFinding]:
+    """`admins`: those that run. `wait`: why a roster change has not begun or finished, if that is known."""
     if text := _why_not_fault_tolerant(state, machines, wait):
         yield ClusterFinding(NOT_FAULT_TOLERANT, "", text, is_problem=False)
-    if not state.archives:
+    # Only an admin service knows of a new archive, and the state has it a little later.
+    if admins and not state.archives and not any(admin.archive for admin in admins):
         text = "there is no archive, so changes are not backed up continuously: run `flotta server` with --archive"
         yield ClusterFinding(NO_ARCHIVE, "", text, is_problem=False)
     for machine in machines:
@@ -57,4 +61,7 @@ def _why_not_fault_tolerant(state: ClusterState, machines: Sequence[ServerMachin
             f"the replication factor of {name_some(names)} is too low to survive the loss of a machine: unless that "
             f"is intended, run `flotta table replicas --all {FAULT_TOLERANT_MACHINES}`"
         )
+    shards = (shard for shard in state.shards.values() if not state.tables[shard.table].dropping)
+    if any(len(shard.members) < FAULT_TOLERANT_MACHINES for shard in shards):
+        return "the cluster is not fault tolerant yet: some shards have not been copied to three machines"
     return ""
