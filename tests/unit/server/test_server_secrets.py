@@ -11,6 +11,7 @@ from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store
 from flotta.command_line import endpoints
 from flotta.command_line.endpoints import Flags
+from flotta.command_line.support import start_hint
 from flotta.local_cluster import SERVER_KEYRING, publish
 from flotta_runtime.errors import StartupError
 from flotta_server import keyrings
@@ -116,3 +117,14 @@ def test_command_line_finds_the_local_server_from_a_closed_directory(tmp_path, m
             endpoints.find(Flags(), home)
         monkeypatch.setattr(os, "access", lambda path, _mode: path != os.curdir)
         assert endpoints.find(Flags(), home).gateway == ("db1:7000",)
+
+
+def test_hint_on_a_server_machine_does_not_suggest_flotta_dev(tmp_path, monkeypatch):
+    monkeypatch.setattr(endpoints, "SERVER_DATA_DIR", tmp_path)
+    assert "flotta dev" in start_hint(endpoints.FROM_DEFAULT, "one")
+    DataDirectory(tmp_path).machine.touch()
+    assert "stopped or still starting" in start_hint(endpoints.FROM_DEFAULT, "one")
+    assert "stopped or still starting" in start_hint(str(tmp_path / "endpoints.json"), "one")
+    monkeypatch.setattr(os, "access", lambda _path, _mode: False)
+    assert "use sudo" in start_hint(endpoints.FROM_DEFAULT, "one")
+    assert "flotta dev" in start_hint("--gateway", "one")

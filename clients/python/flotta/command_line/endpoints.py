@@ -34,6 +34,7 @@ from flotta.local_cluster import (
     DATA_VARIABLE,
     ENDPOINT_FILE,
     SERVER_DATA_DIR,
+    SERVER_FILE,
     SERVER_KEYRING,
     Found,
     LocalClusterError,
@@ -222,6 +223,17 @@ def _local_server() -> Found | None:
     except LocalClusterError:
         return None
     return server if SERVER_KEYRING in server.addresses and not server.missing else None
+
+
+def local_server_hint(source: str) -> str:
+    """What to do if an address from `source` is unreachable because of this machine's `flotta server`, or else ""."""
+    if source not in (FROM_DEFAULT, str(SERVER_DATA_DIR / ENDPOINT_FILE)):
+        return ""
+    if os.path.isdir(SERVER_DATA_DIR) and not os.access(SERVER_DATA_DIR, os.X_OK):
+        return f"this user cannot read {SERVER_DATA_DIR}: use sudo if this machine runs `flotta server`"
+    if os.path.exists(SERVER_DATA_DIR / SERVER_FILE):
+        return "this machine's `flotta server` may be stopped or still starting: see `systemctl status flotta-server`"
+    return ""
 
 
 def _is_blank(source: str, name: str, flags: Flags, environ: Mapping[str, str]) -> bool:

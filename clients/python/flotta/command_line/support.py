@@ -163,8 +163,13 @@ def print_warning(text: str) -> None:
 
 def gateway_hint(where: endpoints.Endpoints) -> str:
     """The hint for when no gateway answers."""
-    source = f"(gateway address from {where.gateway_from})"
-    return f"see `flotta status`; start a cluster with `flotta dev`, or specify one with --gateway {source}"
+    return start_hint(where.gateway_from, f"one with --gateway (gateway address from {where.gateway_from})")
+
+
+def start_hint(source: str, what: str) -> str:
+    """The hint for an unreachable address from `source`. `what` the user can specify instead."""
+    general = f"see `flotta status`; start a cluster with `flotta dev`, or specify {what}"
+    return endpoints.local_server_hint(source) or general
 
 
 def start_command(flags: endpoints.Flags) -> None:

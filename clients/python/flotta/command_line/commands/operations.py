@@ -19,7 +19,16 @@ from typer import Argument, Option
 from flotta._core.plain_text import printable
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.commands.keys import Json, Timeout, with_parameters
-from flotta.command_line.support import NOT_FOUND_HINT, Exit, complete_from_map, duration_ms, explained, fail, find
+from flotta.command_line.support import (
+    NOT_FOUND_HINT,
+    Exit,
+    complete_from_map,
+    duration_ms,
+    explained,
+    fail,
+    find,
+    start_hint,
+)
 from flotta.command_line.tables import PlainConsole, coloured, console, joined, table
 from flotta.command_line.times import local_time
 from flotta.errors import FlottaError, NotFoundError, RateLimitedError, UnavailableError
@@ -62,8 +71,8 @@ class Service:
         self.prints_json = prints_json
         where = find(admin=admin, admin_key_file=key_file)
         self.url = where.admin
-        named = f"specify an admin service with --admin (this address is from {where.admin_from})"
-        self.unreachable = f"see `flotta status`; start a cluster with `flotta dev`, or {named}"
+        named = f"an admin service with --admin (this address is from {where.admin_from})"
+        self.unreachable = start_hint(where.admin_from, named)
         self.unknown = "it may have started: check `flotta ops` before retrying"
         self.about = about or NOT_FOUND_HINT
         self.not_now = about or "nothing was done; `flotta why SHARD|NODE` and `flotta ops` show what is blocking it"

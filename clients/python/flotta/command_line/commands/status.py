@@ -23,10 +23,19 @@ from typer import Option
 
 from flotta.command_line.certificates import reasons
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
-from flotta.command_line.endpoints import Endpoints
+from flotta.command_line.endpoints import Endpoints, local_server_hint
 from flotta.command_line.overview import gather, with_mirror_reports
 from flotta.command_line.sizes import no_sizes, read_sizes
-from flotta.command_line.support import CERTIFICATE_HINT, Exit, complete_from_map, duration_ms, fail, find, run
+from flotta.command_line.support import (
+    CERTIFICATE_HINT,
+    Exit,
+    complete_from_map,
+    duration_ms,
+    fail,
+    find,
+    run,
+    start_hint,
+)
 from flotta.command_line.tables import coloured, console, joined, node_table, shard_table, table
 
 Coordinators = Annotated[
@@ -35,7 +44,7 @@ Coordinators = Annotated[
         "--coordinators", "-c", metavar="HOST:PORT,...", help="Coordinator addresses. Environment: FLOTTA_COORDINATORS."
     ),
 ]
-NO_MAP_HINT = "see `flotta status`; start a cluster with `flotta dev`, or specify one with --coordinators"
+
 TLS_HINT = "compare --tls-ca, --tls-cert and --tls-key with the TLS settings of these processes"
 SHARDS_SHOWN_MAX = 24
 """If there are more shards, `status` shows only those without a leader or in a change, and no more than this number."""
@@ -77,12 +86,13 @@ def status(
     elif overview.reachable:
         _print(overview, console())
     if not overview.reachable:
-        _fail_for_tls("the cluster is unreachable", (*overview.gateways, *overview.coordinators))
+        _fail_for_tls("the cluster is unreachable", (*overview.gateways, *overview.coordinators), where)
         fail(
             f"no response from gateway {', '.join(where.gateway)} (from {where.gateway_from}) or coordinators "
             f"{', '.join(where.coordinators)} (from {where.coordinators_from})",
             Exit.UNAVAILABLE,
-            "start a cluster with `flotta dev`, or specify one with --gateway and --coordinators",
+            local_server_hint(where.gateway_from)
+            or "start a cluster with `flotta dev`, or specify one with --gateway and --coordinators",
         )
     raise typer.Exit(Exit.NOT_FOUND if overview.problems else Exit.OK)
 
@@ -187,21 +197,26 @@ def _map(coordinators: str | None, timeout: str) -> Overview:
         if finding.kind == CLUSTERS_MIXED:
             fail(f"{where.coordinators_from}: {finding.text}", Exit.USAGE)
     if not found.has_map:
-        _fail_for_tls("no coordinator returned the shard map", found.coordinators)
+        _fail_for_tls("no coordinator returned the shard map", found.coordinators, where)
         states = ", ".join(f"{peer.address} {peer.state}" for peer in found.coordinators)
         fail(
             f"no coordinator returned the shard map (addresses from {where.coordinators_from}): {states}",
             Exit.UNAVAILABLE,
-            NO_MAP_HINT,
+            no_map_hint(where),
         )
     return found
 
 
-def _fail_for_tls(what: str, peers: Sequence[Peer]) -> None:
+def no_map_hint(where: Endpoints) -> str:
+    return start_hint(where.coordinators_from, "one with --coordinators")
+
+
+def _fail_for_tls(what: str, peers: Sequence[Peer], where: Endpoints) -> None:
     """End the command if certificates or TLS settings explain why these processes are not reached."""
     if text := reasons(peers):
         is_mismatch = any(peer.state == OTHER_TLS for peer in peers)
-        fail(f"{what}: {text}", Exit.UNAVAILABLE, TLS_HINT if is_mismatch else CERTIFICATE_HINT)
+        server_hint = local_server_hint(where.gateway_from) if all(where.guesses) else ""
+        fail(f"{what}: {text}", Exit.UNAVAILABLE, (server_hint or TLS_HINT) if is_mismatch else CERTIFICATE_HINT)
 
 
 def _print(overview: Overview, out: Console) -> None:

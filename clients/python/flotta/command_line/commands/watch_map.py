@@ -16,7 +16,7 @@ from flotta._async.map_watch import AsyncMapWatch
 from flotta._core import cluster_guard
 from flotta._core.arguments import tls_of
 from flotta.command_line.commands.keys import Json
-from flotta.command_line.commands.status import NO_MAP_HINT, Coordinators
+from flotta.command_line.commands.status import Coordinators, no_map_hint
 from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.map_changes import changes
 from flotta.command_line.support import find, run
@@ -37,7 +37,7 @@ def watch_map(count: Count = None, coordinators: Coordinators = None, json_: Jso
     """
     where = find(coordinators=coordinators)
     with contextlib.suppress(KeyboardInterrupt):
-        run(_follow(where, count, json_), where, NO_MAP_HINT)
+        run(_follow(where, count, json_), where, no_map_hint(where))
 
 
 async def _follow(where: Endpoints, count: int | None, json_: bool) -> None:
