@@ -7,7 +7,9 @@ import os
 import signal
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
+from typing import Final
 
+from flotta.command_line.support import print_warning
 from flotta_consensus.durable_files import make_directory
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import buffer_stderr, configure
@@ -19,6 +21,9 @@ from flotta_server.options import Options, updated_machine
 from flotta_server.records import Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
 from flotta_server.supervisor import Supervisor
+
+QUIET_SERVICES: Final = {"FLOTTA_COORDINATOR_LOG_LEVEL": "error", "FLOTTA_STORAGE_LOG_LEVEL": "error"}
+"""For `--setup-only`, whose result their logs would bury."""
 
 
 async def main(options: Options) -> None:
@@ -66,8 +71,12 @@ async def run_machine(options: Options, environ: Mapping[str, str], cleanup: Asy
         return
     directory.require_sole_coordinator(machine)
     keyring = Keyring.read(directory.keyring)
+    if options.setup_only:
+        environ = {**QUIET_SERVICES, **environ}
     settings = ServiceSettings(directory, directory.settings, environ, await local_checks.resolve(machine.host))
     loaded = local_checks.prepare_services(directory, settings, machine, keyring)
+    if options.setup_only and (problem := await local_checks.s3_archive_problem(machine, loaded["admin"])):
+        print_warning(f"{problem}. Correct that, and repeat this command")
     write(directory.machine, machine.encode())
     make_directory(directory.backups)
     supervisor = Supervisor(directory, machine, keyring, settings, loaded)

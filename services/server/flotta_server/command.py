@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,8 +11,9 @@ from typing import Annotated, Literal
 
 import typer
 from flotta.command_line.commands import machines
+from flotta.command_line.commands.keys import Json
 from flotta.command_line.help_pages import GroupWithHelp
-from flotta.command_line.support import Exit, fail
+from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.local_cluster import DATA_VARIABLE, SERVER_DATA_DIR
 from flotta_cluster.errors import ServiceError
 from flotta_runtime.config.texts import expanded
@@ -105,6 +107,10 @@ def rotate(
     step: Annotated[Step, Argument(metavar="STEP", help="create, trust, switch or finish.")],
     secrets: Annotated[str | None, Option(metavar="FILE", help="The new secrets, for `create` and `trust`.")] = None,
     data: Data = DATA_DEFAULT,
+    timeout: Annotated[
+        str, Option("--timeout", metavar="TIME", help="How long to wait until a restart is safe, and then for it.")
+    ] = "5m",
+    json_: Json = False,
 ) -> None:
     """Replace the cluster's CA and secrets.
 
@@ -119,22 +125,24 @@ def rotate(
     """
     if (secrets is not None) != (step in ("create", "trust")):
         fail("`create` and `trust` need --secrets FILE, and the other steps do not take it", Exit.USAGE)
+    timeout_ms = duration_ms(timeout, "--timeout")
     with _importing_server():
         import asyncio
 
         from flotta_server.data_directory import DataDirectory
         from flotta_server.rotation import Rotation
     with _reporting_errors():
-        rotation = Rotation(DataDirectory(_path(data, "--data")))
+        rotation = Rotation(DataDirectory(_path(data, "--data")), timeout_ms)
         match step:
             case "create":
-                print(rotation.create(_path(secrets, "--secrets")))
+                message = rotation.create(_path(secrets, "--secrets"))
             case "trust":
-                print(asyncio.run(rotation.trust(_path(secrets, "--secrets"))))
+                message = asyncio.run(rotation.trust(_path(secrets, "--secrets")))
             case "switch":
-                print(asyncio.run(rotation.switch()))
+                message = asyncio.run(rotation.switch())
             case "finish":
-                print(asyncio.run(rotation.finish()))
+                message = asyncio.run(rotation.finish())
+    print(json.dumps({"host": rotation.host, "step": step, "message": message}, indent=2) if json_ else message)
 
 
 def _path(text: str | None, flag: str) -> Path:

@@ -53,7 +53,7 @@ class DataDirectory:
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                raise StartupError(f"another `flotta server` already runs in {self.root}") from None
+                raise StartupError(f"another `flotta server` already runs in {self.root}: stop it first") from None
             yield
         finally:
             os.close(descriptor)
@@ -62,7 +62,11 @@ class DataDirectory:
         """The owner could not read files that root writes."""
         owner = self.root.stat().st_uid
         if os.geteuid() == 0 and owner != 0:
-            raise StartupError(f"{self.root} belongs to the user with id {owner}: run this command as that user")
+            try:
+                user = self.root.owner()
+            except KeyError:
+                user = f"with id {owner}"
+            raise StartupError(f"{self.root} belongs to the user {user}: run this command as that user")
 
     def refuse_older_copy(self) -> None:
         """Only the coordinator finds out. The storage node would keep accepting writes as the sole replica."""

@@ -37,8 +37,8 @@ async def claim_directory(directory: DataDirectory, options: Options, environ: M
     given = {options.join} if options.join else set()
     if own := options.own_certificate:
         given |= {own.cert, own.key, own.ca}
-    directory.require_unused(given)
     join_file = JoinFile.read(options.join) if options.join else None
+    directory.require_unused(given)
     machine = new_machine(options, join_file, environ)
     keyring = join_file.keyring if join_file else Keyring(current=generate_secrets(with_ca=own is None))
     own_ips = await local_checks.resolve(machine.host)

@@ -17,6 +17,7 @@ from flotta_runtime.config.addresses import split_address
 from flotta_runtime.config.settings import GrpcSettings, TokenSettings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.launch import ports
+from flotta_runtime.threads import to_thread
 
 from flotta_server.certificates import check_supplied
 from flotta_server.data_directory import DataDirectory
@@ -65,6 +66,20 @@ def require_new_archive(machine: Machine) -> None:
                 f"{folder} has the archive of another cluster: use --join if that still runs, or else rename the "
                 "folder, and restore from it under its new name"
             )
+
+
+async def s3_archive_problem(machine: Machine, admin: TokenSettings) -> str:
+    """Empty if there is none. It is no reason to refuse a setup: the bucket may come later, or be unreachable."""
+    assert isinstance(admin, AdminSettings)
+    if not (admin.archive and in_s3(admin.archive)):
+        return ""
+    try:
+        files = await to_thread(open_s3(parse_s3(admin.archive), admin).files)
+    except OSError as error:
+        return f"{admin.archive} cannot be read: {error.strerror}"
+    if files and machine.cluster_id is None:
+        return f"{admin.archive} is not empty, but a new cluster needs a new folder"
+    return ""
 
 
 async def resolve(host: str) -> list[str]:

@@ -12,11 +12,19 @@ from flotta_server.data_directory import DataDirectory
 from flotta_server.records import Machine
 
 
-def welcome(state: str, directory: DataDirectory, machine: Machine, gateways: Sequence[str]) -> str:
+def set_up(directory: DataDirectory, machine: Machine) -> str:
+    if directory.root == SERVER_DATA_DIR:
+        start = "`systemctl enable --now flotta-server`, or with `flotta server`"
+    else:
+        start = f"`flotta server --data {shlex.quote(str(directory.root))}`"
+    return f"Flotta is set up on {machine.host}. Data: {directory.root}\nIt is not running yet. Start it with {start}."
+
+
+def welcome(directory: DataDirectory, machine: Machine, gateways: Sequence[str]) -> str:
     hosts = ",".join(sorted({machine.address(machine.ports.gateway), *gateways}))
     export = f"  export {DATA_VARIABLE}={shlex.quote(str(directory.root))}\n"
     return (
-        f"Flotta is {state} on {machine.host}. Data: {directory.root}\n"
+        f"Flotta is running on {machine.host}. Data: {directory.root}\n"
         "To add a machine, copy the join file there. It gives full access, so keep it secret:\n"
         f"  {directory.join_file}\n"
         "To connect an application, create its token, and give it a copy of the CA file:\n"

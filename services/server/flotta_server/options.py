@@ -126,6 +126,7 @@ def _check_archive(archive: Archive | None) -> None:
     if archive is None or in_s3(archive.location):
         return
     if not (Path(archive.location).is_dir() and os.access(archive.location, os.W_OK | os.X_OK)):
+        advice = "let this user write to it" if Path(archive.location).is_dir() else "mount it"
         raise StartupError(
-            f"the archive's directory {archive.location} is missing or not writable: mount it, or change --archive"
+            f"the archive's directory {archive.location} is missing or not writable: {advice}, or change --archive"
         )

@@ -31,7 +31,6 @@ from flotta_server.records import Keyring, Machine, NewSecrets, Secrets
 
 POLL_S: Final = 0.25
 PEERS_S: Final = 10.0  # admin services announce themselves to a new leader within this time
-RESTART_S: Final = 300.0
 REQUEST_MS: Final = 15_000
 
 
@@ -40,15 +39,18 @@ class NotYet(Exception):
 
 
 class Rotation:
-    """Each step returns its message."""
+    """Each step returns its message. `timeout_ms` limits each of its waits."""
 
-    def __init__(self, directory: DataDirectory) -> None:
+    def __init__(self, directory: DataDirectory, timeout_ms: int) -> None:
+        self._timeout_s = timeout_ms / 1000
+        self._request_ms = min(timeout_ms, REQUEST_MS)
         self._directory = directory
         self._machine = Machine.read(directory.machine)
         directory.require_owner()
         self._keyring = Keyring.read(directory.keyring)
         self._tls = directory.tls_files(self._machine)
         self._own_admin = self._machine.address(self._machine.ports.admin)
+        self.host = self._machine.host
 
     def create(self, path: Path) -> str:
         """During a rotation, writes that rotation's secrets again, in case their file was lost."""
@@ -69,15 +71,13 @@ class Rotation:
             await self._require_of_all("has switched to other secrets", accepted=keyring.current)
         await self._apply(keyring)
         advice = f"give applications {self._tls.ca_file}, and run `flotta server rotate switch` on each"
-        return f"{self._machine.host}: trust is done. After the last machine, {advice}."
+        return f"{self.host}: trust is done. After the last machine, {advice}."
 
     async def switch(self) -> str:
         keyring = keyrings.switch(self._keyring)
         await self._require_of_all("has not done `rotate trust` with the same file", accepted=keyring.current)
         await self._apply(keyring)
-        return (
-            f"{self._machine.host}: switch is done. After the last machine, run `flotta server rotate finish` on each."
-        )
+        return f"{self.host}: switch is done. After the last machine, run `flotta server rotate finish` on each."
 
     async def finish(self) -> str:
         keyring = keyrings.finish(self._keyring)
@@ -87,8 +87,8 @@ class Rotation:
             await cluster.set_operator_token(keyring.current.operator_token)
         await self._apply(keyring)
         if previous is None:
-            return f"{self._machine.host}: no rotation is in progress."
-        return f"{self._machine.host}: finish is done. After the last machine, the old secrets and join files fail."
+            return f"{self.host}: no rotation is in progress."
+        return f"{self.host}: finish is done. After the last machine, the old secrets and join files fail."
 
     def _connect(self) -> aclosing[ClusterClient]:
         machine = self._machine
@@ -96,7 +96,7 @@ class Rotation:
         return aclosing(ClusterClient(machine.coordinators, machine.cluster_id, token, self._tls))
 
     async def _get(self, address: str, secrets: Secrets, *path: str) -> Any:
-        api = AdminApi(f"https://{address}", secrets.admin_key, REQUEST_MS, self._tls)
+        api = AdminApi(f"https://{address}", secrets.admin_key, self._request_ms, self._tls)
         return await asyncio.to_thread(api.get, "admin", *path)
 
     async def _rejection(self, address: str, secrets: Secrets) -> str:
@@ -120,15 +120,15 @@ class Rotation:
                 if rejected is not None and not await self._rejection(admins[host], rejected):
                     raise StartupError(f"{host} {otherwise}")
 
-        await _wait_for(check, PEERS_S)
+        await _wait_for(check, min(self._timeout_s, PEERS_S))
 
     async def _apply(self, keyring: Keyring) -> None:
         if keyring != self._keyring:
-            await _wait_for(self._check_applied, RESTART_S)
-            await _wait_for(self._check_may_restart, RESTART_S)
+            await _wait_for(self._check_applied, self._timeout_s)
+            await _wait_for(self._check_may_restart, self._timeout_s)
             write(self._directory.keyring, keyring.encode())
             self._keyring = keyring
-        await _wait_for(self._check_applied, RESTART_S)
+        await _wait_for(self._check_applied, self._timeout_s)
 
     async def _check_may_restart(self) -> None:
         machine = self._machine
@@ -160,7 +160,7 @@ async def _wait_for(check: Callable[[], Awaitable[None]], timeout_s: float) -> N
             return await check()
         except (NotYet, FlottaError, ServiceError) as error:
             if time.monotonic() > deadline_s:
-                raise StartupError(f"gave up after {timeout_s:.0f} s, and the step can be repeated: {error}") from error
+                raise StartupError(f"gave up after {timeout_s:g} s, and the step can be repeated: {error}") from error
             if str(error) != shown:
                 shown = str(error)
                 print(f"waiting: {shown}", file=sys.stderr)

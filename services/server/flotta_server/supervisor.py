@@ -2,7 +2,7 @@
 
 Invariants:
 - Services stop in the reverse order of their start, and none outlives this process.
-- Once the cluster is founded, no service waits for another one or for a quorum, so machines can start in any order.
+- Once the cluster is founded, no service needs another one or a quorum to start, so machines can start in any order.
 - A full disk or an unreachable cluster stops no service.
 """
 
@@ -13,6 +13,7 @@ import os
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import IO, Final
@@ -39,6 +40,7 @@ from flotta_server.service_settings import ServiceSettings
 
 CHECK_S: Final = 0.2
 POLL_S: Final = 1.0
+FIRST_ANSWER_S: Final = 2.0
 LISTEN_S: Final = 60.0
 RETIRED_GRACE_S: Final = 3.0  # `flotta server retire --wait` may be polling this machine
 FOUNDING_FAILURES_MAX: Final = 3
@@ -80,7 +82,10 @@ class Supervisor:
                     await self._found()
                 if setup_only:
                     self._write_files()
-                    print(messages.welcome("set up", self._directory, self._machine, ()), flush=True)
+                    print(messages.set_up(self._directory, self._machine), flush=True)
+                elif await self._was_retired_while_down():
+                    await self._attempt(self._update_files, "the data directory cannot be updated")
+                    print(messages.retired(self._directory, self._machine), flush=True)
                 else:
                     await self._serve()
                 watching.cancel()
@@ -124,6 +129,14 @@ class Supervisor:
         self._machine = await found_cluster(self._directory, self._machine, self._keyring)
         self._settings.write(self._machine, self._keyring)
         await self._reconnect()
+
+    async def _was_retired_while_down(self) -> bool:
+        """Its services would only fail. Without a quick answer they start, because the quorum may need them."""
+        if self._coordinators != [self._machine.address(self._machine.ports.coordinator)]:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FIRST_ANSWER_S):
+                    await self._attempt(self._follow_cluster, "waiting for the coordinators")
+        return self._machine.is_retired
 
     async def _serve(self) -> None:
         for service in self._services.values():
@@ -173,7 +186,7 @@ class Supervisor:
         admins = [admin.address for admin in listed.admins]
         if machine.address(machine.ports.gateway) in gateways and machine.address(machine.ports.admin) in admins:
             self._is_announced = True
-            print(messages.welcome("running", self._directory, self._machine, gateways), flush=True)
+            print(messages.welcome(self._directory, self._machine, gateways), flush=True)
 
     async def _listens(self, service: str) -> bool:
         return not await connect(self._machine.address(getattr(self._machine.ports, service)))

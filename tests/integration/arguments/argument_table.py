@@ -107,7 +107,7 @@ OFFLINE = ("check",)  # commands whose row in `COMMANDS` uses no address
 NOT_RUN = {
     "dev": "data host gateway_port admin_port regatta_port shards",
     "server": "join data host port archive shards tls_cert tls_key tls_ca",
-    "server rotate": "step secrets data",
+    "server rotate": "step secrets data timeout",
     "worker": "modules processes queues recycle_after stop_timeout health_address",
     "watch-map": "count coordinators",
     "Transaction.commit": "write",

@@ -48,6 +48,10 @@ def test_interrupted_init_gives_a_secure_cluster_that_can_be_joined(machines, tm
     second.wait_until_running()
     assert second.output("get", "key", "--raw") == "value"
     wait_until(lambda: first.run("get", "key", "--raw").stdout == "value", "the gateway is restarted", TIMEOUT_S)
+
+    second.kill()
+    first.output("server", "retire", second.host, "--wait")
+    assert "was retired" in second.output("server")
     check_ordered_stop(first)
 
 
@@ -62,7 +66,7 @@ def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
     snapshot = shutil.copytree(first.data, tmp_path / "snapshot", ignore=shutil.ignore_patterns("*.ballast"))
     first.start()
     first.wait_until_running()
-    assert "is set up" in second.output("server", "--join", first.join_file, *second.flags, "--setup-only")
+    assert "not running yet" in second.output("server", "--join", first.join_file, *second.flags, "--setup-only")
     second.start()
     third.start("--join", second.join_file, *third.flags)
     for machine in machines:

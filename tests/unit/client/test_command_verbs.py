@@ -18,8 +18,8 @@ from tests.harness.client.fake_admin import FakeAdmin
 pytestmark = pytest.mark.slow
 
 UNREACHABLE = "127.0.0.1:1"
-BY_THEMSELVES = {"dev", "server rotate", "worker"}
-"""They take no address: two work on a server's data directory, and a worker connects with the application's client."""
+BY_THEMSELVES = {"dev", "worker"}
+"""They run until they are stopped, and have no result."""
 ENDLESS = {"watch-map"}
 INPUTS = {"load": '{"key": "k", "value": "v"}\n', "txn": '{"then": [{"get": "k"}]}'}
 """On standard input."""
@@ -40,6 +40,7 @@ SAMPLES = {
     "recover": ("shard-0", "--unsafe", "--yes"),
     "ready": (UNREACHABLE,),
     "reshard": ("8",),
+    "server rotate": ("switch",),
     "table replicas": ("orders", "3"),
     "rewrite": ("copy:copy",),
     "table drop": ("orders", "--yes"),
@@ -56,6 +57,7 @@ COMMANDS: dict[str, Any] = {
 }
 """Those of a group by both names, such as `table create`."""
 VERBS = sorted(set(COMMANDS) - BY_THEMSELVES)
+ADDRESSED_VERBS = [verb for verb in VERBS if verb != "server rotate"]  # it works on a data directory
 Run = Callable[..., Any]
 
 
@@ -157,7 +159,7 @@ def test_every_verb_supports_json_and_a_timeout(verb: str) -> None:
 
 
 @pytest.mark.parametrize("json_", [(), ("--json",)])
-@pytest.mark.parametrize("verb", [verb for verb in VERBS if verb != "ready"])  # it asks one process, not a cluster
+@pytest.mark.parametrize("verb", [verb for verb in ADDRESSED_VERBS if verb != "ready"])  # it asks only one process
 def test_unreachable_cluster_is_explained(flotta_cli: Run, verb: str, json_: tuple[str, ...]) -> None:
     ended = flotta_cli(*verb.split(), *sample(verb), *quickly(verb), *json_)
     hint = check_error(ended, Exit.UNAVAILABLE)
@@ -203,7 +205,7 @@ def test_admin_service_errors_are_explained(
 
 
 @pytest.mark.parametrize("verb", VERBS)
-def test_bad_arguments(flotta_cli: Run, verb: str, tmp_path: Path) -> None:
+def test_bad_arguments(flotta_cli: Run, verb: str) -> None:
     unknown = flotta_cli(*verb.split(), *sample(verb), "--no-such-flag")
     assert unknown.exit_code == Exit.USAGE
     assert f"flotta {verb} --help" in unknown.stderr
@@ -215,6 +217,10 @@ def test_bad_arguments(flotta_cli: Run, verb: str, tmp_path: Path) -> None:
         assert "90s" in check_error(flotta_cli(*verb.split(), *sample(verb), "--timeout", "soon"), Exit.USAGE)
     for flag in sorted({"--gateway", "--coordinators", "--admin"} & flags(verb)):
         assert "come from" in check_error(flotta_cli(*verb.split(), *sample(verb), flag, "nonsense:x"), Exit.USAGE)
+
+
+@pytest.mark.parametrize("verb", ADDRESSED_VERBS)
+def test_missing_config_file(flotta_cli: Run, verb: str, tmp_path: Path) -> None:
     absent = flotta_cli("--config", str(tmp_path / "absent.toml"), *verb.split(), *sample(verb))
     assert "absent.toml" in absent.stderr and check_error(absent, Exit.USAGE)
 

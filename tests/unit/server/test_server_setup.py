@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import os
 import shutil
 import socket
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from flotta.local_cluster import SERVER_KEYRING, publish
+from flotta_backup.stores.store import StoredFile
 from flotta_proto.flotta.machines_pb2 import Machine as Listed
+from flotta_proto.flotta.machines_pb2 import MachineList
 from flotta_runtime.errors import StartupError
 from flotta_server.app import run_machine
 from flotta_server.command import group
@@ -273,3 +279,67 @@ def test_data_flag_before_a_command_names_the_variable(tmp_path):
     result = CliRunner().invoke(group, ["--data", str(tmp_path), "list"])
     assert result.exit_code == 2
     assert "set FLOTTA_DATA" in result.stderr
+
+
+def joined_directory(options: Options) -> DataDirectory:
+    directory = DataDirectory(options.data)
+    changes = {"cluster_id": "ours", "coordinators": ("127.0.0.1:1",)}
+    directory.machine.write_bytes(new_machine(options, None, {}).model_copy(update=changes).encode())
+    directory.keyring.write_bytes(KEYRING.encode())
+    return directory
+
+
+async def test_start_asks_briefly_whether_the_machine_was_retired(options, monkeypatch, capsys):
+    directory = joined_directory(options)
+    machines = AsyncMock(side_effect=asyncio.Event().wait)
+    monkeypatch.setattr("flotta_server.supervisor.ClusterClient.machines", machines)
+    monkeypatch.setattr("flotta_server.supervisor.FIRST_ANSWER_S", 0)
+    monkeypatch.setattr("flotta_server.supervisor.start_service", Mock(side_effect=RuntimeError("a service starts")))
+    with pytest.raises(RuntimeError, match="a service starts"):
+        async with AsyncExitStack() as cleanup:
+            await run_machine(Options(data=options.data), {}, cleanup)
+
+    retired = Listed(name=options.host, state=Listed.RETIRED)
+    machines.side_effect = [MachineList(machines=[retired], coordinators=["127.0.0.1:1"])]
+    async with AsyncExitStack() as cleanup:
+        await run_machine(Options(data=options.data), {}, cleanup)
+    assert "was retired" in capsys.readouterr().out
+    assert Machine.read(directory.machine).is_retired
+
+
+@pytest.mark.parametrize(
+    ("is_new", "listing", "warning"),
+    [
+        (True, [], ""),
+        (True, [StoredFile("full", 1)], "needs a new folder"),
+        (False, [StoredFile("full", 1)], ""),
+        (False, OSError(0, "wrong key"), "cannot be read: wrong key"),
+    ],
+)
+async def test_setup_warns_of_an_unusable_s3_archive(options, monkeypatch, capsys, is_new, listing, warning):
+    if not is_new:
+        joined_directory(options)
+    monkeypatch.setattr("flotta_backup.stores.s3_store.S3Store.files", Mock(side_effect=[listing]))
+    monkeypatch.setattr("flotta_server.supervisor.Supervisor.run", AsyncMock())
+    async with AsyncExitStack() as cleanup:
+        await run_machine(replace(options, archive="s3://bucket/folder"), S3, cleanup)
+    printed = capsys.readouterr().err
+    assert warning in printed
+    assert bool(printed) == bool(warning)
+
+
+async def test_mistyped_join_file_is_named_before_other_data(options, tmp_path):
+    (options.data / "join-file").touch()
+    await assert_refused(replace(options, init=False, join=tmp_path / "db1"), "db1 cannot be read")
+
+
+def test_rotate_prints_json_and_gives_up_after_its_timeout(options, tmp_path):
+    directory = joined_directory(options)
+    flags = ["--data", str(options.data), "--secrets", str(tmp_path / "secrets"), "--json"]
+    created = json.loads(CliRunner().invoke(group, ["rotate", "create", *flags]).stdout)
+    assert (created["host"], created["step"]) == (options.host, "create")
+    with publish(options.data, {SERVER_KEYRING: "an earlier version"}):
+        result = CliRunner().invoke(group, ["rotate", "trust", *flags, "--timeout", "10ms"])
+    assert result.exit_code == 1
+    assert "gave up after 0.01 s" in result.output
+    assert Keyring.read(directory.keyring) == KEYRING
