@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +37,11 @@ OWN_CLUSTER = (
     "tests/e2e/conformance/test_conformance_empty_cluster.py",
     "tests/e2e/conformance/test_conformance_go.py",
 )
+LONG = (
+    "tests/system/deploy/test_installing.py",
+    "tests/system/docs/test_operator_guides.py",
+)
+"""Each of their tests takes minutes."""
 
 
 def group_of(test: str) -> str:
@@ -62,8 +67,13 @@ def start_long_groups_first(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: (-seconds[group_of(item.nodeid)], group_of(item.nodeid)))
 
 
-def next_group(groups: Iterable[str], worker: int) -> str:
-    """The first of the worker's kind, else the first that does not compute, else the first."""
+def next_group(groups: Sequence[str], worker: int, unfinished: Iterable[str]) -> str:
+    """The first of the worker's kind, else the first that does not compute, else the first.
+
+    A worker gets groups in advance, and no other can take them over. So only the shortest wait behind a long test.
+    """
+    if any(group.startswith(LONG) for group in unfinished):
+        return groups[-1]
     kind = KINDS[worker % len(KINDS)]
     return min(groups, key=lambda group: (not group.startswith(kind), group.startswith(COMPUTE)))
 
@@ -72,7 +82,8 @@ class WorkerScheduling(LoadScopeScheduling):  # type: ignore[misc]
     """Deals groups out in the order in which the tests were collected."""
 
     def _assign_work_unit(self, node: Any) -> None:
-        chosen = next_group(self.workqueue, self.nodes.index(node))
+        unfinished = [group for group, completed in self.assigned_work[node].items() if not all(completed.values())]
+        chosen = next_group(list(self.workqueue), self.nodes.index(node), unfinished)
         self.workqueue.move_to_end(chosen, last=False)
         super()._assign_work_unit(node)
 

@@ -1,8 +1,10 @@
 """How tests are distributed to workers."""
 
+from unittest.mock import Mock
+
 import pytest
 
-from tests.harness.plugins.worker_scheduling import OWN_CLUSTER, group_of
+from tests.harness.plugins.worker_scheduling import LONG, OWN_CLUSTER, WorkerScheduling, group_of
 
 
 @pytest.mark.parametrize(
@@ -19,3 +21,21 @@ from tests.harness.plugins.worker_scheduling import OWN_CLUSTER, group_of
 )
 def test_tests_that_share_fixtures_run_together(test, group):
     assert group_of(test) == group
+
+
+def test_long_tests_do_not_wait_for_each_other():
+    short = [f"tests/system/deploy/test_helm_chart.py::test_{number}" for number in range(8)]
+    long = [f"{path}::test_a" for path in LONG]
+    tests = [*short[:4], *long, *short[4:]]
+    config = Mock(getvalue={"tx": ["2*popen"]}.get, option=Mock(loadscopereorder=False))
+    scheduler = WorkerScheduling(config, Mock())
+    workers = [Mock(shutting_down=False) for _ in range(2)]
+    for worker in workers:
+        scheduler.add_node(worker)
+        scheduler.add_node_collection(worker, tests)
+    scheduler.schedule()
+
+    for worker, expected in zip(workers, long, strict=True):
+        for test in list(scheduler.assigned_work[worker]):
+            scheduler.mark_test_complete(worker, tests.index(test))
+        assert [test for test in scheduler.assigned_work[worker] if test in long] == [expected]
