@@ -39,9 +39,11 @@ test-python-system: compile-tests ## run the Python tests of `make test-system`,
 	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "$(MARKER)" $(SLOWEST)
 
 # Every worker imports all selected tests. Without this, each would also compile them on the first run.
+# The halves are compiled in parallel.
 compile-tests: build
 	@stamp="$(VENV)/.compiled $(MARKER)"; [ "$$stamp" -nt $(VENV)/.packages ] || \
-		{ $(COLLECT) -m "$(MARKER)" >build/collected && touch "$$stamp"; } || { cat build/collected; exit 1; }
+		{ echo 0 1 | xargs -n 1 -P 2 $(COLLECT) -m "$(MARKER)" --half >build/collected && touch "$$stamp"; } || \
+		{ cat build/collected; exit 1; }
 
 test-dev: build ## test `flotta dev`, the pytest fixture and the embedded database; also for macOS
 	$(PYTHON) -m pytest --quiet --noconftest tests/campaigns/portable/test_local_development.py

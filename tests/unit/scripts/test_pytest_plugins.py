@@ -122,6 +122,14 @@ def test_each_test_runs_in_exactly_one_suite(tmp_path):
         assert sorted(re.findall(r"PASSED \S+/test_(\w+).py::test_(\w+)", output)) == tests
 
 
+def test_each_file_is_in_exactly_one_half(tmp_path):
+    write(tmp_path, {f"tests/test_{name}.py": "def test_it(): pass" for name in "abcde"})
+    outputs = [run_pytest(tmp_path, "-p", "tests.harness.plugins.halves", "--half", half) for half in "01"]
+    first, second = (re.findall(r"PASSED tests/test_(\w)", output) for output in outputs)
+    assert first and second
+    assert sorted(first + second) == list("abcde")
+
+
 def test_marker_that_no_suite_would_find_is_refused(tmp_path):
     write(tmp_path, {"test_a.py": "from pytest import mark as needs\n@needs.system\ndef test_a(): pass"})
     assert "no suite will run it" in run_pytest(tmp_path, "-p", "tests.harness.plugins.suite_markers", "-m", "full")
