@@ -32,13 +32,21 @@ def suite_of(item: pytest.Item) -> str:
     return "fast" if is_fast else "full"
 
 
+def _may_hold_fast_tests(name: str) -> bool:
+    return name.startswith(FAST_FOLDERS) or any(folder.startswith(f"{name}/") for folder in FAST_FOLDERS)
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     suite = config.getoption("markexpr").removesuffix(" and not nightly")
     if suite not in ("fast", "full", "system", "nightly"):
         return None
-    if not collection_path.match("test_*.py") or not collection_path.is_relative_to(config.rootpath):
+    if not collection_path.is_relative_to(config.rootpath):
         return None
     name = collection_path.relative_to(config.rootpath).as_posix()
+    if suite == "fast" and not _may_hold_fast_tests(name):
+        return True  # so that its conftest.py is not imported either
+    if not collection_path.match("test_*.py"):
+        return None
     return None if suite in suites_in(name, collection_path.read_text("utf-8")) else True
 
 
