@@ -225,7 +225,7 @@ def test_unanswered_call_says_where_to_look():
     ("reason", "words"),
     [
         ("the server violated the protocol: it speaks HTTP/1", "name the port of a gateway"),
-        ("[SSL: CERTIFICATE_VERIFY_FAILED] self-signed certificate", "use the CA file of this cluster"),
+        ("[SSL: CERTIFICATE_VERIFY_FAILED] self-signed certificate", "CA file of this cluster, in a URL as ?ca="),
         ("[SSL: CERTIFICATE_VERIFY_FAILED] certificate is not valid for 'a'.", "set tls_server_name to a name in it"),
         ("[SSL: WRONG_VERSION_NUMBER] wrong version number", "it does not use TLS; leave out tls_ca_file"),
         ("Connection refused", "at a:1: Connection refused"),

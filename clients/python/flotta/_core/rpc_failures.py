@@ -29,7 +29,7 @@ _PLAIN = {
     "certificate is not valid for": "its certificate is for another name; use an address that the certificate has, or "
     "set tls_server_name to a name in it",
     "CERTIFICATE_VERIFY_FAILED": "no CA in tls_ca_file signed its certificate (CERTIFICATE_VERIFY_FAILED); use "
-    "the CA file of this cluster",
+    "the CA file of this cluster, in a URL as ?ca=FILE",
     "WRONG_VERSION_NUMBER": "it does not use TLS; leave out tls_ca_file",
 }
 """Parts of the reasons why a connection failed, and what they mean."""
