@@ -511,6 +511,13 @@ def test_single_column_with_separators_needs_no_flags(separator: str) -> None:
     assert list(load(content, "$row").values()) == records
 
 
+@pytest.mark.parametrize("name", ["\ufeffid", "№\u00a0order", "\u200bid"])
+def test_header_with_an_invisible_character_is_the_first_line(name: str) -> None:
+    content, _ = export([json.dumps({name: 1, "b": 2}).encode()], "csv")
+    assert content.decode() == f"{name},b\r\n1,2\r\n"
+    assert list(load(content, "b")[b"2"].values()) == [1, 2]
+
+
 def test_number_beyond_floats_survives_a_round_trip() -> None:
     content, warnings = export([b'{"a":1e400}'], "csv")
     assert list(read(content, "$row", **advised_options(warnings))[0].values()) == [b'{"a":1e400}']

@@ -39,7 +39,7 @@ KEYS_SAMPLED = 100
 Output = BinaryIO | GzipFile
 _KEY_COLUMNS_TRIED = 8
 _SEPARATOR_LINE = "sep=,\r\n"  # Excel's own first line
-_MISLEADING_CELL = re.compile(rf"[{SEPARATORS}]|^[\s\ufeff\[{{]")
+_MISLEADING_CELL = re.compile(rf"[{SEPARATORS}]|^[\s\[{{]|^\ufeff(?!\w)")
 _NO_OPTIONS = RecordOptions(key=())
 _JSON_TYPES = {NumberText: "number", str: "str", bool: "bool", list: "json", dict: "json"}
 
@@ -161,7 +161,7 @@ class _CsvWriter:
         cells = self._escaped(names)
         line = io.StringIO()
         csv.writer(line, quoting=csv.QUOTE_ALL if _may_mislead(cells) else csv.QUOTE_MINIMAL).writerow(cells)
-        if is_separator_line(line.getvalue()) or not names[0][:2].isprintable():  # the first bytes give the encoding
+        if is_separator_line(line.getvalue()) or "\0" in names[0][:2]:  # a load would take that for UTF-16
             self._write_text(_SEPARATOR_LINE)
         self._write_text(line.getvalue())
 
