@@ -229,27 +229,27 @@ def test_backup_that_may_be_the_newest_tested_one_is_kept(tmp_path: Path, passed
 
 
 @pytest.mark.usefixtures("now")
-async def test_backup_that_holds_others_is_never_removed(tmp_path: Path) -> None:
-    made(tmp_path / "daily", NOW_MS - 9 * DAY_MS)
-    inner = made(tmp_path / "daily" / "2027" / "today", NOW_MS)
-    assert (await backed_up(Remembering(), tmp_path)).status == "DONE"
-    assert files.read_manifest(inner).ended_ms == NOW_MS
+async def test_backup_that_holds_others_is_removed_only_with_all_of_them(tmp_path: Path) -> None:
+    old_ms = NOW_MS - 9 * DAY_MS
+    kept = {"recent", "needed", "tested", "corrupt", "archived"}
+    for name in (*kept, "expired"):
+        made(tmp_path / name, old_ms)
+        made(tmp_path / name / "orders", old_ms)
+    made(tmp_path / "recent/2027/today", NOW_MS)
+    needed = made(tmp_path / "needed/inner", old_ms + 1)
+    tested = made(tmp_path / "tested/inner", old_ms + 2)
+    remember(tested, Trial(files.fingerprint(tested), 5, NOW_MS))
+    (tmp_path / "corrupt/orders/manifest.json").write_text("{")
+    MadeArchive(tmp_path / "archived/inner", [MadeTable("orders", "t10009")]).save(1_000, 2_000)
+    await backed_up(Remembering(files.fingerprint(needed)), tmp_path)
+    assert set(os.listdir(tmp_path)) == {*kept, "new"}
 
 
 @pytest.mark.usefixtures("now")
-async def test_first_backup_inside_another_is_refused_and_other_nesting_warns(tmp_path: Path) -> None:
-    outer = made(tmp_path / "outer", NOW_MS)
+async def test_backup_inside_another_succeeds_with_a_warning(tmp_path: Path) -> None:
+    made(tmp_path / "outer", NOW_MS)
     MadeArchive(tmp_path / "archive", [MadeTable("orders", "t10009")]).save(1_000, 2_000)
-    coordinators = Remembering()
-    copier = copier_of(coordinators, tmp_path)
-    for name in ("outer/new", "outer/2027/new"):
-        with pytest.raises(InvalidArgument, match=f"is inside the backup {outer}"):
-            await copier.begin_backup(name)
-        with pytest.raises(InvalidArgument, match="is inside"):
-            await copier.plan_backup(name, None, None)
-    assert not coordinators.begun
-
-    made(outer / "earlier", NOW_MS)
+    copier = copier_of(Remembering(), tmp_path)
     made(tmp_path / "daily" / "earlier", NOW_MS)
     for number, name in enumerate(("outer/new", "archive/new", "a.partial/new", "daily/new"), 1):
         assert ("warning: it is inside" in (await copier.begin_backup(name)).message) == (name != "daily/new")

@@ -54,7 +54,7 @@ from flotta_admin.backups.restoring.restore import CredentialsRestore, Restore
 from flotta_admin.backups.restoring.restored_tables import RestoreSource, check_unwritten
 from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
 from flotta_admin.backups.saving.backup import Backup, find_outdated
-from flotta_admin.backups.saving.nesting import check_nesting
+from flotta_admin.backups.saving.nesting import nesting_warning
 from flotta_admin.backups.saving.retention import may_replace
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -153,7 +153,7 @@ class Copier:
                 self._refused_ms = self._clock.monotonic_ms()
             raise
         self._refusal = ""
-        warning = await asyncio.to_thread(self._check_nesting, path)
+        warning = await asyncio.to_thread(self._nesting_warning, path)
         if tables is not None:
             chosen_tables(await self._coordinators.state(all_tables=True), tables)
         copy = Backup(
@@ -174,7 +174,6 @@ class Copier:
     async def plan_backup(self, directory: str, tables: Collection[str] | None, keep_ms: int | None) -> PlannedBackup:
         """What `begin_backup` would do now. Raises the errors that it would raise."""
         path = await self._new_path(directory)
-        await asyncio.to_thread(self._check_nesting, path)
         state = await self._coordinators.state(all_tables=True)
         names = [table.name for table in chosen_tables(state, tables)]
         if keep_ms is None or not await asyncio.to_thread(path.parent.is_dir):
@@ -184,8 +183,8 @@ class Copier:
         )
         return PlannedBackup(path, names, [one.name for one in old if may_replace(directory, one.name)])
 
-    def _check_nesting(self, path: Path) -> str | None:
-        return None if self._root is None else check_nesting(path, self._root.resolve())
+    def _nesting_warning(self, path: Path) -> str | None:
+        return None if self._root is None else nesting_warning(path, self._root.resolve())
 
     async def _new_path(self, directory: str) -> Path:
         if in_s3(directory):

@@ -1,8 +1,8 @@
 """Removes old backups once a new one is complete, if the request asks for it. `retention.py` decides which. Everything
 here blocks.
 
-Only complete backups in Flotta's own format in the same folder as the new one are ever removed. An archive, a link, a
-backup that holds other backups, and one that a restore has made from an archive are never removed.
+Only complete backups in Flotta's own format in the same folder as the new one are ever removed. An archive, a link, and
+a backup that a restore has made from an archive are never removed, nor is a backup that holds one of these.
 """
 
 from __future__ import annotations
@@ -14,12 +14,11 @@ from pathlib import Path
 
 from flotta_backup import trials
 from flotta_backup.format import files
-from flotta_backup.format.manifest import PARTIAL
+from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 from flotta_backup.format.names import parse
 from flotta_backup.pitr.choice import archive_of
 from flotta_cluster.errors import ServiceError
 
-from flotta_admin.backups.saving.nesting import holds_backups
 from flotta_admin.backups.saving.retention import OldBackup
 
 
@@ -27,22 +26,32 @@ def beside(directory: Path) -> list[OldBackup]:
     """The complete backups in the same folder as this one."""
     found = []
     for path in directory.parent.iterdir():
-        if path == directory or path.name.endswith(PARTIAL) or path.is_symlink() or not path.is_dir():
+        if path == directory or (backup := _read_removable(path)) is None:
             continue
-        if parse(path.name) is not None:  # a full backup of an archive
-            continue
-        with suppress(OSError, ServiceError):  # it is no backup, is corrupt, or was removed meanwhile
-            manifest = files.read_manifest(path)
-            if manifest.cluster_id and archive_of(path) is None and not holds_backups(path):
-                backup = OldBackup(
-                    name=path.name,
-                    backup=files.fingerprint(path),
-                    cluster_id=manifest.cluster_id,
-                    ended_ms=manifest.ended_ms,
-                    tables=frozenset(table.name for table in manifest.tables),
-                )
-                found.append(_with_trial(backup, path))
+        nested = [_read_removable(file.parent) for file in path.glob(f"*/**/{MANIFEST_FILE}")]
+        if all(nested):
+            found.append(replace(backup, nested=tuple(filter(None, nested))))
     return found
+
+
+def _read_removable(path: Path) -> OldBackup | None:
+    """None if the folder must be kept at any age."""
+    if path.name.endswith(PARTIAL) or path.is_symlink() or not path.is_dir():
+        return None
+    if parse(path.name) is not None:  # a full backup of an archive
+        return None
+    with suppress(OSError, ServiceError):  # it is no backup, is corrupt, or was removed meanwhile
+        manifest = files.read_manifest(path)
+        if manifest.cluster_id and archive_of(path) is None:
+            backup = OldBackup(
+                name=path.name,
+                backup=files.fingerprint(path),
+                cluster_id=manifest.cluster_id,
+                ended_ms=manifest.ended_ms,
+                tables=frozenset(table.name for table in manifest.tables),
+            )
+            return _with_trial(backup, path)
+    return None
 
 
 def _with_trial(backup: OldBackup, directory: Path) -> OldBackup:

@@ -2,7 +2,7 @@
 
 Backups of other clusters are kept, because several clusters may use one folder, and so are those without a known time.
 For each table in the new backup, the newest backup whose last trial succeeded is also kept, and so is the newest one
-that may be that backup.
+that may be that backup. A backup that holds others is kept as long as any of those is.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ class OldBackup:
     tables: frozenset[str]
     is_good: bool = False
     may_be_good: bool = False
+    nested: tuple[OldBackup, ...] = ()  # the backups inside its directory, at any depth
 
 
 def outdated(
@@ -47,18 +48,24 @@ def outdated(
     """Those that ended before a moment and are not needed any more, the oldest first. `saved`: the tables of the new
     backup; unless it `has_all`, it replaces only backups without other tables. `needed`: fingerprints of backups from
     which interrupted restores resume."""
-    ours = sorted((one for one in found if one.cluster_id == cluster_id), key=lambda one: (one.ended_ms, one.name))
-    newest_good = {table: one.name for one in ours if one.is_good for table in one.tables}
-    newest_possible = {table: one.name for one in ours if one.is_good or one.may_be_good for table in one.tables}
+    every = (one for outer in found for one in (outer, *outer.nested))
+    ours = sorted((one for one in every if one.cluster_id == cluster_id), key=_age_order)
+    newest_good = {table: one for one in ours if one.is_good for table in one.tables}
+    newest_possible = {table: one for one in ours if one.is_good or one.may_be_good for table in one.tables}
     kept = {newest[table] for newest in (newest_good, newest_possible) for table in saved if table in newest}
-    return [
+    expired = {
         one
         for one in ours
         if 1 < one.ended_ms < before_ms
-        and one.name not in kept
+        and one not in kept
         and one.backup not in needed
         and (has_all or one.tables <= set(saved))
-    ]
+    }
+    return sorted((outer for outer in found if expired.issuperset((outer, *outer.nested))), key=_age_order)
+
+
+def _age_order(backup: OldBackup) -> tuple[int, str]:
+    return backup.ended_ms, backup.name
 
 
 def may_replace(requested: str, name: str) -> bool:
