@@ -95,7 +95,7 @@ async def test_before_shard_init_there_is_nothing_to_configure_or_compact(web: h
     for path in (CONFIG, "/admin/ops/compact"):
         answer = await web.post(path, json={})
         assert answer.status_code == 412
-        assert "`flotta init`" in answer.json()["message"]
+        assert "`flotta init`, or POST /admin/config/shard-init" in answer.json()["message"]
 
 
 async def test_a_compaction_goes_to_every_node_that_is_not_dead(

@@ -33,7 +33,7 @@ SHARDS_AT_ONCE: Final = 2
 async def check(coordinators: CoordinatorClient, orders: NodeCommands) -> Check:
     state = await coordinators.state(all_tables=True)
     if not state.shards:
-        raise PreconditionFailed("the cluster has no shards yet: create them first with `flotta init`")
+        raise PreconditionFailed("the cluster has no shards yet: run `flotta init`, or POST /admin/config/shard-init")
     names = {table.table_id: table.name for table in tables_of(state)}  # without those that are being dropped
     wanted = [
         shard_id

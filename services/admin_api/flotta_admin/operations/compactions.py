@@ -188,7 +188,7 @@ class Compactions:
 def _nodes(state: ClusterState, shard_ids: Collection[str], node_ids: Collection[str]) -> list[str]:
     """The nodes that hold the replicas to compact."""
     if not state.shards:
-        raise PreconditionFailed("the cluster has no shards yet: create them first with `flotta init`")
+        raise PreconditionFailed("the cluster has no shards yet: run `flotta init`, or POST /admin/config/shard-init")
     for shard_id in shard_ids:
         if shard_id not in state.shards:
             raise NotFound(f"target_shards: shard not found: {shard_id[:64]}")
