@@ -206,6 +206,7 @@ class ClusterWorld:
             """Operators may have drained so many nodes that no table would survive the loss of one."""
             return max(0, self.replicas - sum(map(may_take_replicas, self.map_rules.newest.nodes.values())))
 
+        self.nemesis.disarm_native_failpoints()  # a second fault could take the quorum of a healthy table
         for _ in range(missing()):
             number = FIRST_STORAGE + len(self.storages)
             settings = storage_settings(f"node-{number}", self.coordinator_addresses, self.profile.catch_up_entries)
