@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import pickle
-import runpy
 import sys
 import traceback
 from collections.abc import Callable
@@ -58,6 +57,8 @@ def after_main_script(load: Callable[[], list[JobHandler]]) -> Callable[[], list
 
 def _load_after_script(script: str, pickled_load: bytes) -> list[JobHandler]:
     """Unpickling imports modules, so it comes second."""
+    import runpy  # late, because it imports `threading` in some versions of Python
+
     vars(sys.modules["__main__"]).update(runpy.run_path(script, run_name="__mp_main__"))
     load: Callable[[], list[JobHandler]] = pickle.loads(pickled_load)
     return load()
