@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 UNREACHABLE = "127.0.0.1:1"
 BY_THEMSELVES = {"dev", "worker"}
-"""They run until they are stopped, and have no result."""
+"""These commands run until they are stopped, and have no result."""
 ENDLESS = {"watch-map"}
 INPUTS = {"load": '{"key": "k", "value": "v"}\n', "txn": '{"then": [{"get": "k"}]}'}
 """On standard input."""

@@ -226,7 +226,7 @@ def _local_server() -> Found | None:
 
 
 def local_server_hint(source: str) -> str:
-    """What to do if an address from `source` is unreachable because of this machine's `flotta server`, or else ""."""
+    """The hint for an unreachable address from `source`. Empty unless the local `flotta server` may be the cause."""
     if source not in (FROM_DEFAULT, str(SERVER_DATA_DIR / ENDPOINT_FILE)):
         return ""
     if os.path.isdir(SERVER_DATA_DIR) and not os.access(SERVER_DATA_DIR, os.X_OK):
