@@ -32,7 +32,8 @@ def sh(*command: str) -> str:
 @pytest.fixture
 def loop_disk(tmp_path: Path) -> Iterator[Path]:
     """A small ext4 of its own, mounted for the time of the test."""
-    image, mount = tmp_path / "disk.img", tmp_path / "disk"
+    image = tmp_path / "disk.img"
+    mount = tmp_path / "disk"
     mount.mkdir()
     with image.open("wb") as file:
         file.truncate(3 << 30)
@@ -42,8 +43,17 @@ def loop_disk(tmp_path: Path) -> Iterator[Path]:
         yield mount
     finally:
         if os.path.ismount(mount):
-            sh("umount", str(mount))
+            sh("umount", "--lazy", str(mount))  # a killed process may not have closed its files yet
         image.unlink()
+
+
+def mount_after_reboot(image: Path, mount: Path) -> None:
+    """Mounts a copy. Any mount namespace that another process created meanwhile still holds the stopped file system,
+    and for the same image, `mount` would reuse that loop device instead of replaying the journal."""
+    copy = image.with_suffix(".copy")
+    sh("cp", "--sparse=always", str(image), str(copy))
+    copy.replace(image)
+    sh("mount", "-o", "loop", str(image), str(mount))
 
 
 @pytest.mark.system
@@ -61,8 +71,7 @@ async def test_acknowledged_writes_survive_a_power_cut_of_all_nodes(loop_disk: P
             with contextlib.suppress(ProcessLookupError):  # a process exits by itself when its fsync fails
                 os.kill(pid, signal.SIGKILL)
         await until(lambda: _unmounted(loop_disk), "the disk can be taken off")
-        image = tmp_path / "disk.img"
-        sh("mount", "-o", "loop", str(image), str(loop_disk))
+        mount_after_reboot(tmp_path / "disk.img", loop_disk)
         await cluster.command("start")
 
         async def served() -> bool:
