@@ -125,6 +125,8 @@ class WallClock:
             "FAKETIME_CACHE_DURATION": "0",  # the file is read once a second, not for every look at the clock
             "NO_FAKE_STAT": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            # With this workaround on, timed waits on the monotonic clock return at once, so threads spin for the GIL.
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         }
 
     def set(self, offset: str) -> None:
