@@ -22,7 +22,9 @@ class Story:
         """Sets up the first machine."""
         self._site = site
         db1 = site.add("db1")
-        db1.do(INSTALL, INIT, HEALTHY, CREATE_TOKEN, CONNECT)
+        db1.do(INSTALL, INIT, HEALTHY)
+        db1.wait_for(Step("sudo flotta ops"))  # the status does not depend on the admin service
+        db1.do(CREATE_TOKEN, CONNECT)
         self._token = (db1.home / "app-token").read_text().strip()
         self._ca = db1.home / "ca.pem"
         self._check_anonymous_is_refused(db1, "default")

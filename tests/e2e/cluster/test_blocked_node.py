@@ -36,6 +36,9 @@ async def test_hanging_node_loses_its_leaders_and_is_reported(tmp_path: Path) ->
         async def leads() -> bool:
             return any(shard["leader"] == "node-1" for shard in (await cluster.shards()).values())
 
+        async def leads_nothing() -> bool:
+            return not await leads()
+
         async def is_dead() -> bool:
             _, node = await cluster.admin("GET", "/admin/nodes/node-1")
             return node["status"] == "DEAD"
@@ -56,7 +59,7 @@ async def test_hanging_node_loses_its_leaders_and_is_reported(tmp_path: Path) ->
             async with under_load(load):
                 await acks_grow(load, load.keys)
             await load.verify(cluster.gateway_address())
-            assert not await leads()
+            await until(leads_nothing, "the map has the new leaders")
             await until(is_dead, "node-1 is DEAD, so that the command line probes it, too")
             problems = "\n".join((await gather([], [f"127.0.0.1:{port}"], 30_000)).problems)
         finally:

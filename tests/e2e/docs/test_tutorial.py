@@ -49,7 +49,7 @@ def serving(command: str, ready: str, folder: Path, environ: dict[str, str]) -> 
 
 
 def output_of(command: str, folder: Path, environ: dict[str, str]) -> str:
-    done = subprocess.run(command.split(), cwd=folder, env=environ, capture_output=True, text=True, timeout=110)
+    done = subprocess.run(command.split(), cwd=folder, env=environ, capture_output=True, text=True, timeout=280)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 

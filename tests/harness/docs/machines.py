@@ -123,7 +123,10 @@ class Machine:
     def copy(self, source: str, target: Machine, destination: str = "") -> None:
         """Like `scp -r`."""
         if self.path(source).is_dir():
-            shutil.copytree(self.path(source), target.path(destination or source), dirs_exist_ok=True)
+            unfinished = shutil.ignore_patterns("*.partial")  # a running archive renames them
+            shutil.copytree(
+                self.path(source), target.path(destination or source), ignore=unfinished, dirs_exist_ok=True
+            )
         else:
             shutil.copy(self.path(source), target.path(destination or source))
 

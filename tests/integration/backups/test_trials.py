@@ -80,7 +80,6 @@ async def test_trial_restores_privately_and_the_backup_is_then_retained(
         await flotta(cluster, "credential", "create", "app")
         await flotta(cluster, "credential", "revoke", "anonymous", "--table", "closed")
         await cluster.client.batch([Put(f"k{n}", f"value {n}", ttl_ms=86_400_000 * (n % 2)) for n in range(50)])
-        await cluster.client.put("expires", "before the trial", ttl_ms=10_000)
         for n in range(30):
             await cluster.client.table("with-tags").put(f"{{{n % 5}}}:{n}", b"\xff" * n)
         queue = cluster.client.queue("mail", str)
@@ -89,6 +88,7 @@ async def test_trial_restores_privately_and_the_backup_is_then_retained(
         async with queue.consume(lease_ms=5_000) as consumer, cluster.client.lock("held"):
             held = await consumer.take()
             await queue.set_schedules([Schedule("often", "* * * * * *", "tick")])
+            await cluster.client.put("expires", "before the trial", ttl_ms=10_000)
             done = await flotta(cluster, "backup", "monday", "--wait")
             await consumer.ack(held)
         assert done["status"] == "DONE", done

@@ -25,7 +25,7 @@ def test_services_outlive_the_only_coordinator_in_their_settings(tmp_path):
             machine.do(start)
         db1.wait_for("flotta init --shards 1 --replicas 1")
         db1.wait_for(add)
-        db1.run("flotta status --coordinators db1:9001 --gateway db1:7000")
+        db1.wait_for("flotta status --coordinators db1:9001 --gateway db1:7000")
         db1.do(remove)
         db1.wait_for("journalctl -u flotta-coordinator -n 20 | grep 'was removed from the coordinators'")
         assert "coordinator-1" not in db1.do(show)

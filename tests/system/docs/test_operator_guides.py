@@ -30,12 +30,17 @@ def now_ms():
     return time.time_ns() // 1_000_000
 
 
+def start_archive(machine):
+    machine.do(START_ARCHIVE)
+    machine.wait_for("flotta ops")  # the step restarts the admin service
+
+
 def test_guides_to_running_a_cluster(tmp_path):
     with network(tmp_path) as machines:
         site = Installation(machines)
         db1, db2, db3 = three = site.install_three()
         site.start_with_systemd(three)
-        db1.do(START_ARCHIVE)
+        start_archive(db1)
         db4 = add_node(site, db1)
         find_shards, move, rebalance = steps("operate/rebalance")
         db1.do(find_shards, move.replace("shard-0", movable_shard(db1)))
@@ -68,8 +73,8 @@ def manage_tables(machine):
     assert "orders " in tables_left and "orders-copy" not in tables_left
     machine.follow("operate/reshard")
     machine.run("flotta table create old-logs --replicas 1")
-    change, check = steps("operate/replication-factor")
-    assert "every shard of old-logs has 3 replicas" in machine.do(change.replace("orders", "old-logs"), check)
+    change, *rest = steps("operate/replication-factor")
+    assert "every shard of old-logs has 3 replicas" in machine.do(change.replace("orders", "old-logs"), *rest)
 
 
 def troubleshoot(machine):
@@ -148,7 +153,7 @@ def test_guides_to_backups_and_disasters(tmp_path):
         for machine in three:
             machine.do(KEEP_HISTORY)
         site.start_with_systemd(three)
-        db1.do(START_ARCHIVE)
+        start_archive(db1)
         require_tokens(db1, db2)
         db1.run("flotta put greeting hello")
         db1.follow("back-up/back-up")

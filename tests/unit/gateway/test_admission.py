@@ -8,6 +8,7 @@ from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
 
+from tests.harness.manual_clock import ManualClock
 from tests.unit.gateway.scan_world import ScanWorld
 
 pytestmark = pytest.mark.slow
@@ -15,8 +16,8 @@ pytestmark = pytest.mark.slow
 MIB = 1 << 20
 
 
-async def ask(queue, client, count=1, timeout_ms=600_000):
-    deadline_ms = SYSTEM_CLOCK.monotonic_ms() + timeout_ms
+async def ask(queue, client, count=1, timeout_ms=600_000, clock=SYSTEM_CLOCK):
+    deadline_ms = clock.monotonic_ms() + timeout_ms
     tasks = [asyncio.create_task(queue.acquire(Flow(client, "t"), deadline_ms, 1)) for _ in range(count)]
     await asyncio.sleep(0)
     return tasks
@@ -43,11 +44,14 @@ async def test_cancelled_requests_leak_no_capacity():
 
 
 async def test_request_is_refused_in_time_although_nothing_ends():
-    queue = AdmissionQueue(SYSTEM_CLOCK, 1)
-    patient = await ask(queue, "a", count=1_000)
+    clock = ManualClock()
+    queue = AdmissionQueue(clock, 1)
+    patient = await ask(queue, "a", count=1_000, clock=clock)
+    (late,) = await ask(queue, "a", timeout_ms=20, clock=clock)
+    clock.advance(19)
     with pytest.raises(RateLimited, match="overloaded"):
-        await asyncio.gather(*await ask(queue, "a", timeout_ms=20))
-    (refused,) = await ask(queue, "a", timeout_ms=20)
+        await late
+    (refused,) = await ask(queue, "a", timeout_ms=20, clock=clock)
     assert refused.exception().retry_after_ms > 5_000
     for task in patient:
         queue.release(await task)
