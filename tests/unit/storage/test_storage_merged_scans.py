@@ -109,6 +109,17 @@ def test_each_row_expires_by_the_time_of_its_shard():
     assert keys_in(world.pages(prefix=b"x")) == [b"x2"] and len(groups.proposals) == 1
 
 
+@pytest.mark.parametrize("count_only", [False, True])
+def test_rows_that_expired_in_several_shards_are_left_to_python(count_only):
+    world = MergingNodes(8, 1)
+    for key in KEYS:
+        world.put(key, b"", ttl_ms=500)
+    world.advance(501)
+    assert world.page(count_only=count_only) is None
+    assert [reply.code for reply in world.replies] == [Status.UNAVAILABLE]
+    assert len(world.nodes[0].groups.proposals) == 1
+
+
 @pytest.mark.parametrize(
     "change", [{"epoch": 2}, {"stage": Stage.SEALED}, {"stage": Stage.TARGET}, {"shard_count": 16}, {"table": "t1"}]
 )

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -72,7 +72,7 @@ class _Scan:
     chunk: Chunk | None = None
     kept: ClientView | None = None  # the view that a client has opened, if this reads one
     has_waited: bool = False  # for a lock
-    expired: set[Replica] = field(default_factory=set)  # their group time has been moved on for this scan
+    expired: Replica | None = None  # its group time has been moved on for this scan
 
     @property
     def is_merged_count(self) -> bool:
@@ -342,7 +342,7 @@ class ShardScanner:
         passes_locks = scan.demand.guarantee is ReadConsistency.EVENTUAL or (scan.has_waited and not is_strong)
         views = []
         for replica, epoch in scan.epochs.items():
-            stamp_ms = shards.stamps.of if is_strong and replica not in scan.expired else None
+            stamp_ms = shards.stamps.of if is_strong and replica is not scan.expired else None
             view = open_view(replica, epoch, stamp_ms, passes_locks=passes_locks)
             if isinstance(view, Closed) or shards.replicas.of_group(replica.group) is not replica:
                 return replies.moved(scan.request, shards.hints)
@@ -353,7 +353,11 @@ class ShardScanner:
 
     def _end(self, scan: _Scan, chunk: Chunk) -> None:
         request = scan.request
-        if (overdue := chunk.overdue_view()) is not None:
+        overdue = chunk.overdue_view()
+        if overdue is not None and scan.expired is not None:
+            # Each further shard would cost a commit and a restart. The gateway asks all shards in parallel instead.
+            self._answer(scan, replies.unavailable(request, "rows have just expired in several shards"))
+        elif overdue is not None:
             _close_chunk(scan)
             self._expire(scan, overdue.replica, overdue.wall_ms())
         elif (blocker := chunk.blocker()) is None:
@@ -395,7 +399,7 @@ class ShardScanner:
         def done(outcomes: list[Outcome]) -> None:
             (outcome,) = outcomes
             if isinstance(outcome, Committed):
-                scan.expired.add(replica)
+                scan.expired = replica
                 self._queue(scan)
             else:
                 self._answer(scan, replies.without_result(scan.request, outcome, self._shards.hints))
