@@ -228,6 +228,7 @@ def test_unanswered_call_says_where_to_look():
         ("[SSL: CERTIFICATE_VERIFY_FAILED] self-signed certificate", "CA file of this cluster, in a URL as ?ca="),
         ("[SSL: CERTIFICATE_VERIFY_FAILED] certificate is not valid for 'a'.", "set tls_server_name to a name in it"),
         ("[SSL: WRONG_VERSION_NUMBER] wrong version number", "it does not use TLS; leave out tls_ca_file"),
+        ("Connection reset", "(tls_ca_file is not set); a URL for TLS begins with flottas://"),
         ("Connection refused", "at a:1: Connection refused"),
     ],
 )

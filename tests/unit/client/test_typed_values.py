@@ -103,6 +103,7 @@ def test_text_and_numbers_are_stored_plainly():
         (TypedDict("Row", {"extra": object}), {"extra": date.min}, r"extra \(date\)"),
         (int, "hunter2", "does not fit int"),
         (int, 1.5, "does not fit int"),
+        (str, 1, "is of type int, and does not fit str$"),
         (str, b"hunter2", "does not fit str"),
     ],
 )

@@ -30,7 +30,7 @@ _PLAIN = {
     "set tls_server_name to a name in it",
     "CERTIFICATE_VERIFY_FAILED": "no CA in tls_ca_file signed its certificate (CERTIFICATE_VERIFY_FAILED); use "
     "the CA file of this cluster, in a URL as ?ca=FILE",
-    "WRONG_VERSION_NUMBER": "it does not use TLS; leave out tls_ca_file",
+    "WRONG_VERSION_NUMBER": "it does not use TLS; leave out tls_ca_file, or begin the URL with flotta://",
 }
 """Parts of the reasons why a connection failed, and what they mean."""
 _REFUSED: dict[Code, type[errors.FlottaError]] = {
@@ -52,7 +52,10 @@ def unreachable_error(
     """The error when no gateway was reached; `address` was tried last. `certificate`: the certificate problem
     that is the reason; empty if none is known. `in_doubt`: an earlier attempt was sent."""
     reason = next((plain for words, plain in _PLAIN.items() if words in reason), reason)
-    message = f"no gateway can be reached at {address}: {certificate or reason + tls_hint(tls, reason)}"
+    hint = tls_hint(tls, reason)
+    if hint and tls is None:
+        hint += "; a URL for TLS begins with flottas://"
+    message = f"no gateway can be reached at {address}: {certificate or reason + hint}"
     if in_doubt:
         return errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {message}")
     return errors.CertificateError(message) if certificate else errors.UnavailableError(message)

@@ -93,7 +93,9 @@ class Values:
         except Exception as error:
             if is_interruption(error, error.__context__, is_cancelled=False):
                 raise
-            problem = f"does not fit {self.name}: {_problem(error)}"
+            problem = f"does not fit {self.name}"
+            if self.kind is not str or isinstance(value, str):  # else the error only speaks of a descriptor
+                problem += f": {_problem(error)}"
             if type(value).__name__ != self.name:
                 problem = f"is of type {type(value).__name__}, and {problem}"
             raise InvalidArgumentError(f"the value of {key!r:.80} {problem}") from error
