@@ -178,3 +178,10 @@ def test_outcome_reports_closed_tables_and_unknown_permissions() -> None:
         "--table 'my orders'` closes my orders"
     )
     assert describe_access(manifest(planned_tables[1].saved), planned_tables[1:], state, known) == ""
+
+
+@pytest.mark.parametrize("right", [0, 1])
+def test_outcome_does_not_suggest_opening_a_secured_cluster(right):
+    target = Target(saved("o", "t2"), "orders", 1, 1)
+    secured = credentials(("anonymous", "", right))
+    assert describe_access(manifest(target.saved), [target], state_of("orders"), secured) == ""

@@ -17,13 +17,14 @@ from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
 def describe_access(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, access: AccessState) -> str:
     """The end of the outcome's sentence, with a remedy for each kind of finding; empty if there is none. A finding is a
-    table that clients without a token may not write, a table that they may write though the backup of another cluster
-    does not say who may use it, or a credential with saved permissions that this cluster lacks."""
+    table that clients without a token may use less than others, a table that they may write though the backup of
+    another cluster does not say who may use it, or a credential with saved permissions that this cluster lacks."""
     ids = {table.name: table.table_id for table in tables_of(state)}
     permissions = {one.name: Right(grant_of_anonymous(access, ids[one.name]).right) for one in wanted}
+    on_other_tables = Right(grant_of_anonymous(access, "").right)
     said = ""
     for right, may in ((Right.NONE, "may not use"), (Right.READ, "may only read")):
-        if names := [name for name, found in permissions.items() if found is right]:
+        if names := [name for name, found in permissions.items() if found is right and found < on_other_tables]:
             order = f"flotta credential grant {ANONYMOUS} write --table {shlex.quote(names[0])}"
             said += f"; clients without a token {may} {name_some(names)}, and `{order}` lets them write to {names[0]}"
     is_known = manifest.has_rights or manifest.cluster_id == state.cluster_id
