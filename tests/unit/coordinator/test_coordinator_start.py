@@ -173,6 +173,24 @@ async def test_first_start_reports_what_it_waits_for(tmp_path: Path, monkeypatch
     ]
 
 
+async def test_refused_founder_joins_only_with_its_recorded_directory(tmp_path, monkeypatch):
+    kind = NodeKind("coordinator", AsyncMock(side_effect=StartupError("the name is taken")), str)
+    directory = DataDirectory.open(tmp_path, "c2")
+    mine = directory.identity.store_id
+
+    async def join(known_to_c1, known_to_c3):
+        answers = [answer("c1", cluster="x", knows=known_to_c1), answer("c3", cluster="x", knows=known_to_c3)]
+        monkeypatch.setattr(formation, "_ask", AsyncMock(side_effect=answers))
+        return await formation.join(directory, Coordinators(MEMBERS, "c2"), kind, lambda _: AsyncMock(), str)
+
+    with pytest.raises(StartupError, match="the name is taken"):
+        await join("", "")
+    with pytest.raises(StartupError, match="c3 knows c2 with another data directory"):
+        await join(mine, "its successor")
+    assert (await join("", mine)).node_num == 2
+    directory.close()
+
+
 async def test_mixed_clusters_are_refused_during_admission(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     answers = [answer("c1", cluster="x"), answer("c3", cluster="y")]
     monkeypatch.setattr(formation, "_ask", AsyncMock(side_effect=answers))

@@ -187,8 +187,14 @@ async def _ask_all(
             asked = await asyncio.gather(*(_ask(channels[number], mine, kind, _ASK_TIMEOUT_MS) for number in numbers))
             answers = {number: answer for number, answer in zip(numbers, asked, strict=True) if answer is not None}
             later: list[AdmissionDelayed] = []
+            is_recorded = any(answer.known_store_id == mine.store_id for answer in answers.values())
             for number, answer in answers.items():
-                admitted = await kind.admission(channels[number], mine) if answer.identity.cluster_id else None
+                try:
+                    admitted = await kind.admission(channels[number], mine) if answer.identity.cluster_id else None
+                except StartupError:
+                    if is_recorded:  # a founder whose first start was interrupted holds its name itself
+                        continue
+                    raise
                 if isinstance(admitted, Admitted):
                     return admitted
                 if admitted is not None:
