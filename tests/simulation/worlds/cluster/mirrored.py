@@ -30,6 +30,7 @@ from flotta_sim.rpc import sim_dial
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import RowHeader, header_of, value_of
 from flotta_storage.mirrors import mirror_requests
+from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.sim.history import History, Operation, Verdict
 from tests.simulation.worlds.cluster.clients import Client, Keys, Wish
@@ -232,10 +233,14 @@ def _shards(state: ClusterState) -> list[Shard]:
     )
 
 
+def _leader(cluster: ClusterWorld | MirrorSite, shard: Shard) -> Replica | None:
+    node = next((one for one in cluster.storages if one.name == shard.leader), None)
+    return node.table.of_group(shard.group_id) if node is not None and node.alive else None
+
+
 def _rows(cluster: ClusterWorld | MirrorSite, shard: Shard) -> tuple[int, dict[bytes, MirrorRow]] | None:
     """The group time of the shard's leader, and its rows."""
-    node = next((one for one in cluster.storages if one.name == shard.leader), None)
-    replica = node.table.of_group(shard.group_id) if node is not None and node.alive else None
+    replica = _leader(cluster, shard)
     if replica is None:
         return None
     found = replica.machine.view().scan(shard_keys.DATA_PREFIX, shard_keys.DATA_END)
@@ -248,8 +253,13 @@ def lasting_rows(site: MirrorSite) -> dict[str, dict[bytes, MirrorRow]]:
     for name in (DEFAULT_TABLE, NAME, YOUNG):
         table = state.table_named(name)
         shards = [shard for shard in state.shards.values() if table is not None and shard.table == table.table_id]
-        rows = [row for shard in shards for row in (_rows(site, shard) or (0, {}))[1].items()]
-        found[name] = {key: row for key, row in sorted(rows) if not row[1].expire_ms}
+        rows: dict[bytes, MirrorRow] = {}
+        for shard in shards:
+            replica = _leader(site, shard)
+            for key, row in (_rows(site, shard) or (0, {}))[1].items():
+                if key not in rows or replica.state().owns(key):  # a split leaves outdated rows in the parent
+                    rows[key] = row
+        found[name] = {key: row for key, row in sorted(rows.items()) if not row[1].expire_ms}
     return found
 
 
