@@ -174,6 +174,7 @@ class Backend:
         self.disk_account.name_of = self._name_of
         self.disk_account.publish = self._report_soon
         self.host.on_role(self.heartbeats.role_changed)
+        self.host.on_role(self.duties.role_changed)
         self.host.on_role(lambda change: self.indexes.wake())
         self.host.on_event(self._event)
 

@@ -18,12 +18,13 @@ from itertools import count
 
 import flotta_native
 from flotta_cluster.features import Feature
-from flotta_consensus.api import Committed, Rejected, StateCorrupt, node_of
+from flotta_consensus.api import Committed, ReadOutcome, ReadReady, Rejected, RoleChange, StateCorrupt, node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.storage_pb2 import CaughtUpRequest
 from flotta_runtime.logging import get_logger
 
+from flotta_storage.core.keys import TERMS_KEY
 from flotta_storage.core.moves import (
     ChangeMembers,
     Intent,
@@ -99,6 +100,21 @@ class LeaderDuties:
             for number in count():
                 await asyncio.sleep(self._duties_ms / 1000)
                 self._run_round(number, tasks)
+
+    def role_changed(self, change: RoleChange) -> None:
+        """A new leader of a mirror's source records its term without waiting for a round. Until then, a flush and a
+        restart would lose the term's start, by which a mirror detects a rollback. If this fails, a round repeats it."""
+        replica = self._replicas.of_group(change.group)
+        if not change.is_leader or replica is None or replica.machine.kept_row(TERMS_KEY) is None:
+            return
+
+        def record_term(outcome: ReadOutcome) -> None:
+            if not isinstance(outcome, ReadReady):
+                return
+            if payload := due_term_payload(replica, self._host, self._stamps, self._levels):
+                self._host.propose_many_with(replica.group, [payload], lambda _: None, EXPIRE_TIMEOUT_MS)
+
+        self._host.read_barrier_with(replica.group, record_term, EXPIRE_TIMEOUT_MS)
 
     def _run_round(self, number: int, tasks: asyncio.TaskGroup) -> None:
         """One round. It keeps no replica in a variable afterwards, because one may be removed."""
