@@ -84,6 +84,7 @@ class FaultyCluster(Cluster):
         raft = draw_delays(draw_raft(stream(seed, "embedded/raft")), seed, plain=False)
         self.timers = replace(raft, tick_ms=100, election_ticks=10)
         super().__init__(registry, nodes=nodes, seed=seed)
+        self.world.network.pause()  # the setup needs an answer from every node
 
 
 class Run:
@@ -223,6 +224,7 @@ class Run:
 async def scenario(cluster: Cluster, seed: int) -> None:
     run = Run(cluster, seed)
     begin = await cluster[cluster.names[0]].keep_history()
+    cluster.world.network.resume()
     nemesis = Nemesis(cluster.world, run.faults, (*CONSENSUS_FAILPOINTS, *STATE_FAILPOINTS))
     following = [asyncio.create_task(run.follow(name, begin)) for name in cluster.names]
     clients = [asyncio.create_task(run.client(name, number)) for name in cluster.names for number in range(2)]
