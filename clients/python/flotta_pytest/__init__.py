@@ -232,7 +232,8 @@ def _abort_start(server: subprocess.Popen[bytes], log_path: Path, waited_s: floa
     """End the server if it still runs, and return why it did not start."""
     if server.returncode is None:
         reason = f"it was not ready after {waited_s:.0f} s"
-        server.send_signal(signal.SIGUSR1)
+        if sys.platform != "win32":
+            server.send_signal(signal.SIGUSR1)
         with suppress(subprocess.TimeoutExpired):
             server.wait(STOP_S)
         server.kill()
