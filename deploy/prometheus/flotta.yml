@@ -240,7 +240,7 @@ groups:
     expr: |-
       max by (namespace, flotta_cluster, kind) (flotta_coordinator_problems{
         kind!~"node-away|no-leader|quorum-lost|quorum-in-doubt|replicas-missing|disk-hangs|loop-blocked",
-        kind!~"certificate-ends|disk-nearly-full|link-broken|mirror-stopped|replicas-differ"
+        kind!~"certificate-ends|disk-nearly-full|link-broken|log-sync-hangs|mirror-stopped|replicas-differ"
       }) > 0
     for: 15m
     labels: {severity: warning}

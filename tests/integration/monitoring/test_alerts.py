@@ -231,6 +231,7 @@ FIRES: Final = (
             'flotta_coordinator_problems{kind="drain-stuck",instance="c1"}': "1",
             'flotta_coordinator_problems{kind="drain-stuck",instance="c2"}': "1",
             'flotta_coordinator_problems{kind="node-away",instance="c1"}': "1",  # has an alert of its own
+            'flotta_coordinator_problems{kind="log-sync-hangs",instance="c1"}': "1",  # FlottaDiskHangs
         },
         "The cluster has a problem: drain-stuck.",
         {"kind": "drain-stuck"},
