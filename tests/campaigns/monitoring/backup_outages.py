@@ -41,6 +41,11 @@ async def archive_into(cluster, bucket):
     await until(is_restorable, "the archive has full backups")
 
 
+async def end_archive(cluster):
+    await cluster.reconfigure("admin")
+    await cluster.flotta("archive", "--end")
+
+
 async def no_backup(cluster):
     """No backup was ever made."""
     shutil.rmtree(cluster.folder / "data" / "backups" / "first")
@@ -65,7 +70,7 @@ async def s3_archive(cluster):
         await archive_into(cluster, bucket)
         yield ()
         yield
-    await cluster.reconfigure("admin")
+    await end_archive(cluster)
 
 
 async def archive_stalled(cluster):
@@ -76,4 +81,4 @@ async def archive_stalled(cluster):
         yield "FlottaArchiveBehind", "FlottaProblem archive-failing"
         bucket.before = lambda _: None
         yield
-        await cluster.reconfigure("admin")
+        await end_archive(cluster)

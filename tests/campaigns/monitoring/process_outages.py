@@ -144,7 +144,7 @@ async def too_many_connections(cluster):
                 await asyncio.sleep(1)
 
     async with in_background(connect()):
-        yield ("FlottaLimitReached gateway",)
+        yield "FlottaLimitReached gateway", "FlottaProblem connections-exhausted"
     await cluster.reconfigure("gateway")
 
 
