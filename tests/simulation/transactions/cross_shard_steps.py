@@ -23,8 +23,8 @@ RANGE = Txn(compares=[Compare(key=b"a", range_end=b"b", target=Compare.ROWS, val
 ABSENT_HOME = 1 << 40  # a home that never answers, on a map that never comes
 
 
-def new_key(index=1):
-    return next(key for number in NUMBERS if shard_index(key := b"k%06d" % number, 2) == index)
+def new_key(index=1, shard_count=2):
+    return next(key for number in NUMBERS if shard_index(key := b"k%06d" % number, shard_count) == index)
 
 
 def puts(*keys, value=b"2", **fields):

@@ -1,5 +1,7 @@
 """Transactions across shards on the native fast path obey the rules that only Python knows."""
 
+from unittest.mock import patch
+
 import pytest
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_proto.flotta import access_pb2
@@ -9,6 +11,7 @@ from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.replicas.holds import RESHAPING
+from flotta_storage.waiting.parking import Parking
 
 from tests.simulation.calm_cluster import small_cluster
 from tests.simulation.security.credential_users import Users
@@ -116,6 +119,23 @@ def test_an_abort_does_not_overtake_a_prepare_that_waits_for_python(node, monkey
         node.process.loop.call_soon(take, *arguments)
     node.cluster.wait(100)
     assert queued and not node.replica().ledger().parts
+
+
+def test_retries_at_a_held_shard_do_not_queue_for_their_own_locks_in_a_busy_one(monkeypatch):
+    def take_finishes_late(parts, requests, answer):
+        for request in requests:
+            node.process.loop.call_later(0.3 if request.kind == pb.FINISH else 0, take, parts, [request], answer)
+
+    take = PartRequests.take
+    txn = puts(*(new_key(index, 3) for index in range(3)))
+    with small_cluster(shards=3) as cluster:
+        node = Node(cluster)
+        assert commit(node, txn).succeeded and commit(node, txn).succeeded
+        node.process.handler._shards.replicas.hold(node.replica(2), RESHAPING, node.process.backend.host.now_ms())
+        monkeypatch.setattr(PartRequests, "take", take_finishes_late)
+        with patch.object(Parking, "reserve", autospec=True, side_effect=Parking.reserve) as reserve:
+            assert cluster.call(CrossShardStub, "Commit", request_of(node, default=txn), timeout=5).succeeded
+        reserve.assert_not_called()
 
 
 def test_a_full_disk_stops_commits_at_once(node):

@@ -432,6 +432,7 @@ class _Commit:
             self._renew(attempt_id, parts, is_due=self._sender.grace_ms >= RENEW_EVERY_MS)
             verdicts = await self._prepare(attempt, others)
             if stale := [verdict for verdict in verdicts if verdict.kind == Verdict.STALE]:
+                others = self._abort_prepared(attempt_id, others, verdicts)
                 return max(stale, key=lambda verdict: (verdict.HasField("refusal"), verdict.is_locked))
             finish = pb.Finish(attempt_id=attempt_id)
             others = [part for part, verdict in zip(others, verdicts, strict=True) if verdict.HasField("vote")]
@@ -473,6 +474,15 @@ class _Commit:
                 self._finish(others, finish)
             elif others:
                 self._abandon(attempt, home, others)
+
+    def _abort_prepared(
+        self, attempt_id: bytes, parts: Sequence[ShardPart], verdicts: Sequence[Verdict]
+    ) -> list[ShardPart]:
+        """Abort the parts that have voted, and return the others. The next attempt's prepare could overtake an
+        `ordered_abort`, and would then queue for the locks of its own request."""
+        answered = list(zip(parts, verdicts, strict=True))
+        self._finish([part for part, verdict in answered if verdict.HasField("vote")], pb.Finish(attempt_id=attempt_id))
+        return [part for part, verdict in answered if not verdict.HasField("vote")]
 
     def _renew(self, attempt_id: bytes, parts: Sequence[ShardPart], is_due: bool = True) -> None:
         """Keep the shards from recovering a running attempt, unless it waits for a suspect."""
