@@ -309,18 +309,31 @@ def test_scan_takes_one_step_per_pass_and_interleaves_with_reads() -> None:
     assert [len(keys_of(reply)) for reply in results] == [4 * STEP_ROWS] * (RUNNING_MAX + 3)
 
 
-@pytest.mark.parametrize(("rows", "step_ms", "answered"), [(1, 0, 16), (20, 0, 7), (127, 0, 1), (1, 2, 2)])
-def test_short_steps_share_a_pass(rows: int, step_ms: int, answered: int) -> None:
-    setup = filled(STEP_ROWS)
+def slow_steps(setup: Setup, step_ms: int) -> Any:
     step = NativeChunk.step
 
     def timed_step(chunk: NativeChunk) -> float:
         setup.clock.advance(step_ms)
         return step(chunk)
 
+    return patch.object(NativeChunk, "step", timed_step)
+
+
+@pytest.mark.parametrize(
+    ("rows", "step_ms", "other_work_ms", "answered"),
+    [
+        *((1, 0, 0, 16), (20, 0, 0, 7), (127, 0, 0, 1), (1, 2, 0, 2)),
+        *((127, 0, 3, 1), (127, 0, 40, 11), (127, 10, 40, 5), (127, 0, 1_000, 16), (127, 10, 1_000, 7)),
+    ],
+)
+def test_steps_share_a_pass_if_they_are_short_or_other_work_took_long(
+    rows: int, step_ms: int, other_work_ms: int, answered: int
+) -> None:
+    setup = filled(STEP_ROWS)
     results: list[pb.Reply] = []
     setup.handler.handle([scan(shard_id="shard-0", rows_max=rows) for _ in range(20)], setup.into(results))
-    with patch.object(NativeChunk, "step", timed_step):
+    setup.clock.advance(other_work_ms)
+    with slow_steps(setup, step_ms):
         setup.passes.pop(0)()
     assert len(results) == answered
     while setup.passes:
@@ -346,9 +359,9 @@ def test_half_of_the_timeout_is_reserved_for_the_reply() -> None:
     request = scan(rows_max=1_000, deadline_ms=200)
     request.shard_id = "shard-0"
     setup.handler.handle([request], setup.into(results))
-    while setup.passes:
-        setup.clock.advance(60)
-        setup.passes.pop(0)()
+    with slow_steps(setup, 60):
+        while setup.passes:
+            setup.passes.pop(0)()
     part = pb.ScanPart.FromString(results[0].value)
     assert (len(part.keys), part.rest) == (2 * STEP_ROWS, b"%04d\x00" % (2 * STEP_ROWS - 1))
 

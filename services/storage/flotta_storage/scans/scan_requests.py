@@ -6,8 +6,8 @@ Each request asks for one chunk, of one shard or merged from several. Invariants
 - In the states that it has read, no key of the chunk is locked exclusively. Session and bounded scans wait only for the
   parts that are open when they first meet a lock, because a follower cannot keep new ones away. A merged chunk reports
   a lock, and the gateway then asks each shard.
-- A pass of the event loop begins no queued step after the work of one. A turn begins no arriving scan after that of
-  `ARRIVAL_STEPS`.
+- A pass of the event loop begins no queued step after the work of one, and of one more for each `PASS_MS` that other
+  work took before it. A turn begins no arriving scan after the work of `ARRIVAL_STEPS`.
 - A lookup of a few keys in a snapshot is served at once, like gets, and ends after one step.
 - After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then. A part
   of a merged count is useless, so such a count does not begin then, and gets more time if it has begun.
@@ -52,6 +52,7 @@ ARRIVAL_STEPS: Final = 8
 STEP_COST_MIN: Final = 1 / 16
 SHORT_STEP_DIVISOR: Final = 4
 PASS_MS: Final = 4  # no further step begins after this time, because even a few rows can be large or hard to find
+STEPS_PER_PASS_MAX: Final = 16
 
 OpenView = Callable[[str, int], ShardView | Closed]
 """Opens a shard for a STRONG read that was routed by this epoch."""
@@ -275,16 +276,18 @@ class ShardScanner:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._later(self._run_pass)
+            self._later(partial(self._run_pass, self._groups.now_ms()))
 
-    def _run_pass(self) -> None:
-        """Short steps share a pass. With a pass for each, a page of many shards would take as long as dozens of
-        requests on a busy node."""
+    def _run_pass(self, scheduled_ms: int) -> None:
+        """Short steps share a pass, and a pass grows with the time that other work took. Other requests are all served
+        in each pass, so with a fixed amount of work only the scans of a busy node would time out."""
         self._scheduled = False
-        until_ms = self._groups.now_ms() + PASS_MS
+        now_ms = self._groups.now_ms()
+        steps_max = min(1 + (now_ms - scheduled_ms) // PASS_MS, STEPS_PER_PASS_MAX)
+        until_ms = now_ms + steps_max * PASS_MS
         steps = 0.0
         try:
-            while (self._running or self._waiting) and steps < 1 and self._groups.now_ms() < until_ms:
+            while (self._running or self._waiting) and steps < steps_max and self._groups.now_ms() < until_ms:
                 while self._waiting and len(self._running) < RUNNING_MAX:
                     self._running.append(self._waiting.popleft())
                 steps += max(STEP_COST_MIN, self._advance(self._running.popleft()))
