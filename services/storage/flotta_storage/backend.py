@@ -27,7 +27,7 @@ from flotta_consensus.snapshot_files import SnapshotCorrupt
 from flotta_proto.kvdb.coordinator_pb2 import ShardMapDelta
 from flotta_replica.api import Engine
 from flotta_replica.engine.rocks_engine import RocksEngine
-from flotta_replica.engine.rocks_options import tuning_for_memory
+from flotta_replica.engine.rocks_options import lower_compaction_priority, tuning_for_memory
 from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
@@ -291,6 +291,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport, disk: DiskWatch) ->
         text = f"the rows in {directory.path / ENGINE_DIR} cannot be opened: {error.strerror}"
         raise StartupError(text + remedy(error, directory.path)) from error
     try:
+        lower_compaction_priority()
         records = NodeRecords.open(
             engine,
             node_id=identity.node_id,

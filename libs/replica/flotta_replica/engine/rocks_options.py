@@ -131,6 +131,6 @@ EXTRA_NICE: Final = 5
 
 
 def lower_compaction_priority() -> None:
-    """Let compactions wait while the process needs the cores, because Flotta is embedded in an application. A
-    compaction takes seconds of a core. Call this once an engine is open. Threads with a higher nice value keep it."""
+    """Let compactions wait while requests, or an application that embeds Flotta, need the cores. A compaction takes
+    seconds of a core. Call this once an engine is open. Threads with a higher nice value keep it."""
     system.lower_thread_priority(COMPACTION_THREAD, EXTRA_NICE)
