@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 
 
-def nice_values(pid, thread_name):
+def nice_values(pid: int, thread_name: str) -> set[int]:
     values = set()
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with suppress(FileNotFoundError, ProcessLookupError):  # the thread has just exited
