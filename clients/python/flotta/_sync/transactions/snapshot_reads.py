@@ -24,7 +24,6 @@ from flotta.errors import FlottaError, InvalidArgumentError, PreconditionFailedE
 from flotta.models import Entry
 
 QUICK_RUN_S = 0.05  # a quicker first run is retried once without a snapshot, which delays no writer
-SLOW_RUN_S = 0.25  # after a slower one, even the first snapshot gives the shards as much time as a retry
 CLOSE_MS = 250
 REQUEST_SHARE = 0.4  # of the time left, so that the live tables can still be read if a view's node has died
 
@@ -46,14 +45,11 @@ class SnapshotReads:
 
     def open(self, tables: Iterable[str]) -> None:
         """Prepare the next run, after one that only read these tables has lost a conflict."""
-        elapsed_s = time.monotonic() - self._began_s
-        is_cheap_to_retry = not self._tables and elapsed_s < QUICK_RUN_S
+        is_cheap_to_retry = not self._tables and time.monotonic() - self._began_s < QUICK_RUN_S
         self._tables.update(tables)
         if is_cheap_to_retry or self._is_refused:
             return
         request = pb.OpenTablesRequest(tables=sorted(self._tables), strict=True, retries=self._opened)
-        if elapsed_s >= SLOW_RUN_S:  # a snapshot without a slow shard would waste another slow run
-            request.retries = max(self._opened, 1)
         self._opened += 1
         try:
             self._snapshots = open_tables(self._calls, request, self._share())
