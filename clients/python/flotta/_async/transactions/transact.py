@@ -59,11 +59,10 @@ async def transact(
         raise InvalidArgumentError(f"request_id is {size} bytes long; the limit is {REQUEST_ID_BYTES_MAX}")
     attempts = calls.attempts(timeout_ms)
     handled = sys.exception()
-    cluster = calls.cluster
-    batcher = cluster.batcher
-    if batcher.open_commits >= STARTS_PER_TURN:
-        await cluster.start_queue.wait(attempts)
     run = AsyncFunctionRun(calls, attempts, request_id, function)
+    batcher = run.cluster.batcher
+    if batcher.open_commits >= STARTS_PER_TURN:
+        await run.cluster.start_queue.wait(attempts)
     conflicts = 0
     losses = ""
     batcher.open_commits += 1

@@ -60,11 +60,10 @@ def transact(
         raise InvalidArgumentError(f"request_id is {size} bytes long; the limit is {REQUEST_ID_BYTES_MAX}")
     attempts = calls.attempts(timeout_ms)
     handled = sys.exception()
-    cluster = calls.cluster
-    batcher = cluster.batcher
-    if batcher.open_commits >= STARTS_PER_TURN:
-        cluster.start_queue.wait(attempts)
     run = FunctionRun(calls, attempts, request_id, function)
+    batcher = run.cluster.batcher
+    if batcher.open_commits >= STARTS_PER_TURN:
+        run.cluster.start_queue.wait(attempts)
     conflicts = 0
     losses = ""
     batcher.open_commits += 1
