@@ -5,6 +5,7 @@ import os
 import re
 from contextlib import ExitStack, redirect_stdout, suppress
 from dataclasses import replace
+from subprocess import PIPE, Popen
 
 import pytest
 from flotta import OutcomeUnknownError
@@ -191,18 +192,28 @@ def test_errors_and_crashes_are_found_in_logs():
     assert not is_error('{"event": "storage node is silent", "level": "warning"}')
 
 
+def count_files_of_child(descriptors):
+    """This process would not do: it also has the descriptors of earlier tests."""
+    with Popen(["cat"], stdin=PIPE, stdout=PIPE, bufsize=0, pass_fds=descriptors) as child:
+        child.stdin.write(b".")
+        child.stdout.read(1)  # it has started, and closed the files of its libraries
+        return sample(child.pid).files
+
+
 @pytest.mark.parametrize("leaked", [[], ["history/7-1.v1"], ["rocks"]], ids=str)
 def test_descriptors_beyond_those_of_the_replicas_are_found(tmp_path, leaked):
-    """This process stands for a node that gains a replica each minute."""
+    """A child process stands for a node that gains a replica each minute."""
     (tmp_path / "rocks").mkdir()
     (tmp_path / "history").mkdir()
     (tmp_path / "history/7-1.v1").touch()
     resources = ResourceLog(["node"])
+    descriptors = []
     with ExitStack() as stack:
         for minute in range(40):
             for name in ("history/7-1.v1", "rocks", *leaked):
-                stack.callback(os.close, os.open(tmp_path / name, os.O_RDONLY))
+                descriptors.append(os.open(tmp_path / name, os.O_RDONLY))
+                stack.callback(os.close, descriptors[-1])
             resources.moments.append(Moment(minute * 60, 0, 0, 0, 0, 1))
-            resources.add("node", minute * 60, ProcessSample(0, sample(os.getpid()).files, 1), replicas=minute)
+            resources.add("node", minute * 60, ProcessSample(0, count_files_of_child(descriptors), 1), replicas=minute)
     problems = resources.leaks_during(resources.moments)
     assert [problem.partition(" from ")[0] for problem in problems] == ["node: open files grew"] * len(leaked)
