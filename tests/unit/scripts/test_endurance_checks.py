@@ -193,7 +193,7 @@ def test_errors_and_crashes_are_found_in_logs():
 
 
 def count_files_of_child(descriptors):
-    """This process would not do: it also has the descriptors of earlier tests."""
+    """A child has none of the descriptors that earlier tests left open."""
     with Popen(["cat"], stdin=PIPE, stdout=PIPE, bufsize=0, pass_fds=descriptors) as child:
         child.stdin.write(b".")
         child.stdout.read(1)  # it has started, and closed the files of its libraries
