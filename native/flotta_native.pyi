@@ -225,15 +225,15 @@ class BlockCounts:
         """Forget the blocks that this write has touched."""
     def replaced(self) -> None:
         """Forget all blocks."""
-    @property
-    def version(self) -> int:
-        """The number of changes that it has seen."""
+    def version_for(self, shard_count: int) -> int:
+        """The version of the live state, which has this shard count. Blocks count only owned keys, so those of another
+        shard count are forgotten."""
     @property
     def memory_bytes(self) -> int: ...
 
 @final
 class ScanReader:
-    """Reads one chunk of a scan from shards that own all their rows. `views` are always `ShardView`s of the states that
+    """Reads one chunk of a scan from the rows that the shards own. `views` are always `ShardView`s of the states that
     the streams show, in the same order."""
 
     def __new__(

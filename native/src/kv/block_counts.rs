@@ -1,4 +1,4 @@
-//! The remembered numbers of stored keys in *blocks*: disjoint key ranges of one replica (ADR 78).
+//! The remembered numbers of owned keys in *blocks*: disjoint key ranges of one replica (ADR 78).
 //!
 //! Each write makes a new *version* of the replica. Invariant: no key of a block was put or deleted after the version
 //! `since`. So the block is right for each state from that version on, live or frozen.

@@ -1,4 +1,4 @@
-//! `BlockCounter`: counts the stored keys in the ranges of one shard a block at a time, and reads only the blocks
+//! `BlockCounter`: counts the owned keys in the ranges of one shard a block at a time, and reads only the blocks
 //! that the replica does not remember. If it has to end early, `ScanReader` continues key by key from a *cut*.
 //!
 //! Invariant: the range that is furthest behind, by its tail, advances next. So a cut at its position falls into the
@@ -31,6 +31,11 @@ struct KeyCursor {
     next: Option<Py<PyBytes>>,
 }
 
+struct PartKeys {
+    owned: usize,
+    stored: usize,
+}
+
 pub struct BlockCounter {
     blocks: Py<BlockCounts>,
     version: u64,
@@ -52,7 +57,7 @@ impl BlockCounter {
         let py = view.py();
         let (blocks, version): (Py<BlockCounts>, u64) =
             view.call_method0(intern!(py, "block_counts"))?.extract()?;
-        let watch = blocks.borrow(py).0.watch_writes();
+        let watch = blocks.borrow(py).counts.watch_writes();
         let (.., reverse) = *ranges;
         let range_of =
             |(stem, whole): (_, Span)| CountedRange { stem, unread: whole.clone(), whole, last_part: None };
@@ -80,6 +85,7 @@ impl BlockCounter {
         &mut self,
         py: Python<'_>,
         rows_max: usize,
+        is_owned: impl Fn(&[u8]) -> bool,
         open: impl Fn(&Span) -> PyResult<Rows>,
     ) -> PyResult<usize> {
         let Some(&place) = self.queue.last() else { return Ok(0) };
@@ -90,16 +96,16 @@ impl BlockCounter {
             return Ok(1);
         }
         let (mut part, known) =
-            self.blocks.borrow(py).0.first_part(&self.ranges[place].unread, self.reverse, self.version);
+            self.blocks.borrow(py).counts.first_part(&self.ranges[place].unread, self.reverse, self.version);
         let mut work = 1;
         let keys = match known.filter(|keys| *keys <= room) {
             Some(keys) => keys,
             None => {
-                let keys = self.read(py, &mut part, room.min(self.block_keys), open)?;
+                let PartKeys { owned, stored } = self.read(py, &mut part, room, is_owned, open)?;
                 let whole = &self.ranges[place].whole;
-                self.blocks.borrow_mut(py).0.learn(&part, keys, self.version, whole, self.block_keys);
-                work = keys + SEEK_KEYS;
-                keys
+                self.blocks.borrow_mut(py).counts.learn(&part, owned, self.version, whole, self.block_keys);
+                work = stored + SEEK_KEYS;
+                owned
             }
         };
         self.add(place, part, keys);
@@ -135,7 +141,7 @@ impl BlockCounter {
         self.cut = Some(Vec::new());
     }
 
-    /// Whether `count` includes this stored key.
+    /// Whether `count` includes this owned key.
     pub fn covers(&self, key: &[u8]) -> bool {
         let is_before = |bound: &[u8]| (key < bound) != self.reverse;
         let place = self.ranges.partition_point(|range| !is_before(range.whole.far(self.reverse)));
@@ -164,28 +170,30 @@ impl BlockCounter {
         &range.unread.near(self.reverse)[range.stem.len()..]
     }
 
-    /// Counts the keys of `part`, which is shortened if it has more than `keys_max`.
+    /// Counts the keys of `part`, which is shortened if it has more than `owned_max`, or stores more than a block.
     fn read(
         &mut self,
         py: Python<'_>,
         part: &mut Span,
-        keys_max: usize,
+        owned_max: usize,
+        is_owned: impl Fn(&[u8]) -> bool,
         open: impl Fn(&Span) -> PyResult<Rows>,
-    ) -> PyResult<usize> {
+    ) -> PyResult<PartKeys> {
         let reverse = self.reverse;
         let mut cursor = self.cursor_at(py, part, open)?;
         let space_bytes = cursor.rows.space_bytes(py);
-        let mut count = 0;
+        let mut count = PartKeys { owned: 0, stored: 0 };
         while let Some(stored) = &cursor.next {
             let key = &stored.as_bytes(py)[space_bytes..];
             if !part.contains(key) {
                 break;
             }
-            if count == keys_max {
+            if count.owned == owned_max || count.stored == self.block_keys {
                 part.set_far(&if reverse { successor(key) } else { key.to_vec() }, reverse);
                 break;
             }
-            count += 1;
+            count.stored += 1;
+            count.owned += usize::from(is_owned(key));
             cursor.next = cursor.rows.next_key(py, 1)?.map(Bound::unbind);
         }
         cursor.rows.pause(py);

@@ -7,7 +7,11 @@ use pyo3::types::PyBytes;
 
 #[pyclass(module = "flotta_native")]
 #[derive(Default)]
-pub struct BlockCounts(pub block_counts::BlockCounts);
+pub struct BlockCounts {
+    pub counts: block_counts::BlockCounts,
+    /// It decides which keys the shard owns, and so which ones the blocks have counted.
+    shard_count: u64,
+}
 
 #[pymethods]
 impl BlockCounts {
@@ -22,35 +26,38 @@ impl BlockCounts {
         deletes: &Bound<'_, PyAny>,
         cleared: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        if !self.0.begin_write() {
+        if !self.counts.begin_write() {
             return Ok(());
         }
         for range in cleared.try_iter()? {
             let (low, high) = range?.extract()?;
-            self.0.forget_span(&Span { low, high });
+            self.counts.forget_span(&Span { low, high });
         }
         for row in puts.try_iter()? {
             let (key, _): (Bytes<'_>, Bound<'_, PyAny>) = row?.extract()?;
-            self.0.forget_key(key.as_bytes());
+            self.counts.forget_key(key.as_bytes());
         }
         for key in deletes.try_iter()? {
-            self.0.forget_key(key?.cast::<PyBytes>()?.as_bytes());
+            self.counts.forget_key(key?.cast::<PyBytes>()?.as_bytes());
         }
         Ok(())
     }
 
     fn replaced(&mut self) {
-        self.0.begin_write();
-        self.0.forget_all();
+        self.counts.begin_write();
+        self.counts.forget_all();
     }
 
-    #[getter]
-    fn version(&self) -> u64 {
-        self.0.version
+    fn version_for(&mut self, shard_count: u64) -> u64 {
+        if self.shard_count != shard_count {
+            self.shard_count = shard_count;
+            self.replaced();
+        }
+        self.counts.version
     }
 
     #[getter]
     fn memory_bytes(&self) -> usize {
-        self.0.bytes()
+        self.counts.bytes()
     }
 }

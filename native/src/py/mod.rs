@@ -13,6 +13,7 @@ mod index;
 mod lanes;
 mod link;
 mod node_scan;
+mod owned_keys;
 mod parts;
 mod polled;
 mod proposals;

@@ -1,17 +1,20 @@
 //! `ScanReader`: one chunk of a scan, a query or a count, over one or more shards, in bounded steps.
-//! `scans/scan_cursor.py` and `scans/index_cursor.py` define the result for one shard.
+//! `tests/harness/storage/python_reader.py` defines the result for one shard.
 //!
 //! The rows of several shards are merged by position. They are counted one shard after the other, so the `rest` of such
 //! a count only shows that it is incomplete.
 //!
-//! Invariants, which the caller ensures: each shard owns all its rows, and each step gets views of the states that the
-//! streams show.
+//! Invariants:
+//! - Each step gets views of the states that the streams show. The caller ensures that.
+//! - During a split or merge, two shards may store the same key. Only its owner shows it, and that copy is passed first,
+//!   so a chunk that stops after either copy has the row.
 
 mod counting;
 
 use super::block_counter::{BlockCounter, SEEK_KEYS};
 use super::index::IndexEncoder;
 use super::node_scan::NodeScan;
+use super::owned_keys::{user_key_of, OwnedKeys};
 use super::row_streams::{Bytes, Ranges, Rows};
 use crate::fast_path::node_scan;
 use crate::fast_path::query::after_prefix;
@@ -25,6 +28,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyBytes, PyIterator, PyList};
+use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// The positions of invalid rows sort before this.
@@ -44,13 +48,14 @@ pub struct SpecialKeys {
 }
 
 impl SpecialKeys {
-    fn sorted(&self) -> Vec<Vec<u8>> {
+    fn sorted(&self, owned: OwnedKeys) -> Vec<Vec<u8>> {
         let keys: BTreeSet<_> = self.expired_ms.keys().chain(&self.locked).collect();
-        keys.into_iter().cloned().collect()
+        keys.into_iter().filter(|key| owned.contains(key)).cloned().collect()
     }
 }
 
 struct Shard {
+    owned: OwnedKeys,
     /// Counts first, and leaves the rest to `rows`.
     counter: Option<Box<BlockCounter>>,
     /// The special keys by which the counter's result has yet to be corrected.
@@ -74,7 +79,7 @@ struct Found {
     stored: Py<PyBytes>,
     space_bytes: usize,
     position_at: usize,
-    /// Where the user's key begins, once it is in a batch. `None`: the index must not show this row of a queue.
+    /// Where the user's key begins. `None`: the row is hidden, because another shard owns it, or it is of a queue.
     key_at: Option<usize>,
     row: Option<Py<PyBytes>>,
 }
@@ -90,6 +95,13 @@ impl Found {
 
     fn user_key<'a>(&'a self, py: Python<'_>) -> Option<&'a [u8]> {
         Some(&self.stored.as_bytes(py)[self.key_at?..])
+    }
+
+    fn comes_after(&self, py: Python<'_>, other: &Found, reverse: bool) -> bool {
+        match self.position(py).cmp(other.position(py)) {
+            Ordering::Equal => self.key_at.is_none(),
+            order => order.is_gt() != reverse,
+        }
     }
 }
 
@@ -194,9 +206,11 @@ impl ScanReader {
         let mut shards = Vec::with_capacity(views.len());
         for (view, rows) in views.iter().zip(streams) {
             let special = special_keys.next().unwrap_or_default();
+            let owned = OwnedKeys::of(view)?;
             let counter = blocks.as_ref().map(|(ranges, keys)| BlockCounter::new(view, ranges, *keys));
             shards.push(Shard {
-                unlocated: if counter.is_some() { special.sorted() } else { Vec::new() },
+                owned,
+                unlocated: if counter.is_some() { special.sorted(owned) } else { Vec::new() },
                 located_bytes: 0,
                 counter: counter.transpose()?.map(Box::new),
                 space_bytes: rows.space_bytes(py),
@@ -323,14 +337,10 @@ impl ScanReader {
         let position = with_head.splitn(self.head_parts + 1, |byte| *byte == b'#').last().unwrap_or_default();
         let position_at = stored.as_bytes().len() - position.len();
         let space_bytes = shard.space_bytes;
-        Ok(Some(Found {
-            shard: place,
-            stored: stored.unbind(),
-            space_bytes,
-            position_at,
-            key_at: None,
-            row: None,
-        }))
+        let key = user_key_of(self.encoder.as_ref().map(Py::get), &stored.as_bytes()[space_bytes..]);
+        let is_shown = shard.owned.contains(key) && !(self.skips_queues && key.starts_with(QUEUE_PREFIX));
+        let key_at = is_shown.then(|| stored.as_bytes().len() - key.len());
+        Ok(Some(Found { shard: place, stored: stored.unbind(), space_bytes, position_at, key_at, row: None }))
     }
 
     /// The next key of the scan. `None`: there is none, a counter is next, or the step is over.
@@ -343,7 +353,7 @@ impl ScanReader {
             }
             self.to_read.pop();
             if let Some(found) = self.next_of(py, place, share, step)? {
-                let comes_later = |other: &Found| (other.position(py) > found.position(py)) != self.reverse;
+                let comes_later = |other: &Found| other.comes_after(py, &found, self.reverse);
                 self.queue.insert(self.queue.partition_point(comes_later), found);
             }
         }
@@ -359,11 +369,13 @@ impl ScanReader {
         let has_entries = self.encoder.is_some();
         let count = if has_entries && self.reads_rows { wanted.min(READ_AT_ONCE) } else { wanted };
         let mut batch = Vec::new();
-        while batch.len() < count {
-            let Some(mut found) = self.next_key(py, wanted - batch.len(), step)? else { break };
-            found.key_at = self.key_at(py, &found);
-            step.done.rows += usize::from(self.reads_rows);
-            if self.reads_rows && !has_entries {
+        let mut shown = 0;
+        while shown < count {
+            let Some(mut found) = self.next_key(py, wanted - shown, step)? else { break };
+            shown += usize::from(found.key_at.is_some());
+            let needs_row = self.reads_rows && found.key_at.is_some();
+            step.done.rows += usize::from(needs_row);
+            if needs_row && !has_entries {
                 let row = self.shards[found.shard].rows.value(found.stored.bind(py))?;
                 step.done.bytes += row.as_bytes().len();
                 found.row = Some(row.unbind());
@@ -371,13 +383,6 @@ impl ScanReader {
             batch.push(found);
         }
         Ok(batch)
-    }
-
-    fn key_at(&self, py: Python<'_>, found: &Found) -> Option<usize> {
-        let Some(encoder) = &self.encoder else { return Some(found.position_at) };
-        let key = encoder.get().key_of(found.without_space(py));
-        let is_shown = !self.skips_queues || !key.starts_with(QUEUE_PREFIX);
-        is_shown.then(|| found.stored.as_bytes(py).len() - key.len())
     }
 
     /// Reads the rows and the locks of entries, with one call for each shard.
@@ -432,10 +437,7 @@ impl ScanReader {
     /// Adds a row to the chunk, skips it, or ends the chunk before it.
     fn add(&mut self, view: &View<'_>, found: &Found, buffer: &mut Vec<u8>) -> PyResult<()> {
         let py = view.py();
-        let Some(key) = found.user_key(py) else {
-            self.skipped += 1;
-            return Ok(());
-        };
+        let Some(key) = found.user_key(py) else { return Ok(()) };
         let row = found.row.as_ref().map_or(&[][..], |row| row.as_bytes(py));
         let shard = &mut self.shards[found.shard];
         if shard.special.locked.contains(key) {

@@ -40,10 +40,10 @@ def txn_of(ttl_ms=0, **rows):
     return Txn(success=[{"put": {"key": k.encode(), "value": document(v), "ttl_ms": ttl_ms}} for k, v in rows.items()])
 
 
-def chunk_of(kind, scan, views):
+def chunk_of(kind, scan, views, reader=None):
     first, *others = (view.state.shard_id for view in views)
     request = Operation(kind=kind, scan=scan, shard_id=first, more_shard_ids=others, more_epochs=[0] * len(others))
-    return open_chunk(NodeScan.of(request.SerializeToString()), views, LINEARIZABLE)
+    return (reader or open_chunk)(NodeScan.of(request.SerializeToString()), views, LINEARIZABLE)
 
 
 class QueryResult(NamedTuple):

@@ -15,12 +15,16 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.small_engine import SmallEngine
 from flotta_storage.core.index_catalog import SecondRules
 from flotta_storage.core.keys import DATA_PREFIX
+from flotta_storage.core.open_splits import Child
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.indexes.build_commands import define_payload
 from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.scans import chunks
+from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
 
+from tests.harness.storage.python_reader import PythonChunk
 from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of
+from tests.unit.storage.split_children import VOTERS
 
 pytestmark = pytest.mark.slow
 
@@ -59,8 +63,7 @@ def finish(chunk, between_steps=lambda: None):
 
 
 def count_rows(scan, view):
-    with patch.object(chunks, "is_native", return_value=False):
-        return finish(chunk_of(SCAN_EXTENDED, scan, [view]))
+    return finish(chunk_of(SCAN_EXTENDED, scan, [view], PythonChunk))
 
 
 def install_snapshot(shard, source):
@@ -142,7 +145,7 @@ def read_keys(monkeypatch):
 
 def open_count(shard, **fields):
     scan = {"index_id": PLAIN.id, "count_only": True, "rows_max": 9_999} | fields
-    return chunk_of(SCAN_EXTENDED, scan, [open_view(shard.replica, 1)])
+    return chunk_of(SCAN_EXTENDED, scan, [open_view(shard.replica, 0)])
 
 
 def count(shard, **fields):
@@ -158,6 +161,24 @@ def test_count_reads_only_the_changed_block(filled, read_keys, fields):
     filled.put("k1500+", "b")
     assert count(filled, **fields) == ROWS + 1
     assert 0 < len(read_keys) <= chunks.BLOCK_KEYS + 2
+
+
+@pytest.mark.parametrize("fields", [{}, {"index_id": 0}, {"heads": HEADS, "reverse": True}], ids=str)
+def test_parent_counts_its_own_keys_by_block_before_it_is_pruned(filled, read_keys, fields):
+    assert count(filled, **fields) == ROWS
+    before_split = open_count(filled, **fields)
+    before_split.freeze()
+    split = Split(2, 1, tuple(VOTERS), (Child("shard-1", 11, 1, 1),))
+    assert filled.do(split_payload(filled.now_ms, split)) is SplitKind.SPLIT
+    owned = sum(filled.replica.state().owns(b"k%04d" % number) for number in range(ROWS))
+    assert count(filled, **fields) == owned < ROWS
+    assert finish(before_split)[0] == ROWS
+    read_keys.clear()
+    assert count(filled, **fields) == owned
+    assert not read_keys
+    while not filled.do(prune_payload(filled.now_ms, 700)).done:
+        assert count(filled, **fields) == owned
+    assert count(filled, **fields) == owned
 
 
 def test_expired_and_locked_rows_leave_the_blocks_in_use(filled, read_keys):

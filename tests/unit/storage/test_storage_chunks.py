@@ -8,13 +8,15 @@ import pytest
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX, SCAN_ROWS_MAX
 from flotta_native import NodeScan
 from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_INDEX, SCAN_SHARDS_EXTENDED, Operation, ScanPart, ScanRange
+from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.core.keys import data_key
-from flotta_storage.core.shard_state import Stage
 from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans import chunks
 from flotta_storage.scans.scan_checks import SCAN_BYTES_MAX, check_scan, check_scan_request
 
+from tests.harness.storage.python_reader import PythonChunk
+from tests.unit.storage import indexed_shard
 from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of
 
 pytestmark = pytest.mark.slow
@@ -25,7 +27,7 @@ HEADS = [b"s:%c#" % letter for letter in b"abcdefg"]
 @pytest.fixture(params=["native", "python"])
 def reader(request, monkeypatch):
     if request.param == "python":
-        monkeypatch.setattr(chunks, "is_native", lambda _: False)
+        monkeypatch.setattr(indexed_shard, "open_chunk", PythonChunk)
 
 
 def test_entries_agree_with_rows_beside_every_kind_of_write(monkeypatch):
@@ -66,15 +68,63 @@ def test_any_of_waits_only_for_parts_in_its_ranges(count_only):
     assert shard.query(heads=[b"s:a#", b"s:c#"], count_only=count_only).locked == {b"leaves", b"enters"}
 
 
-@pytest.mark.parametrize(("stage", "open_split"), [(Stage.SERVES, "open"), (Stage.TARGET, None)])
-def test_count_leaves_out_foreign_rows_of_a_merge_or_split(monkeypatch, stage, open_split):
+@pytest.mark.usefixtures("reader")
+@pytest.mark.parametrize("table", ["t10002", "g10002"])
+@pytest.mark.parametrize("fields", [{}, {"index_id": 0}], ids=str)
+def test_foreign_rows_of_a_merge_or_split_are_left_out(monkeypatch, table, fields):
     shard = Shard(PLAIN)
-    rows = {f"k{number}": "a" for number in range(20)}
+    rows = {f"{{{number % 3}}}{number}": "a" for number in range(20)}
     shard.txn(**rows)
-    half = replace(shard.replica.state(), shard_count=2, stage=stage)
+    half = replace(shard.replica.state(), shard_count=2, table=table)
     monkeypatch.setattr(Replica, "state", lambda _: half)
-    monkeypatch.setattr(Replica, "open_split", lambda _: open_split)
-    assert shard.query(count_only=True).part.count == sum(half.owns(key.encode()) for key in rows) < 20
+    owned = sorted(key for key in map(str.encode, rows) if half.owns(key))
+    assert [KeyValue.FromString(entry).key for entry in shard.query(**fields).part.entries] == owned
+    assert 0 < shard.query(count_only=True, **fields).part.count == len(owned) < 20
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("index_id", [0, PLAIN.id])
+def test_stopped_chunk_misses_no_row_that_parent_and_child_both_store(monkeypatch, reverse, index_id):
+    monkeypatch.setattr(chunks, "STEP_KEYS", 1)
+    shards = [Shard(PLAIN, index=index, count=2) for index in range(2)]
+    for shard in shards:
+        for number in range(6):
+            shard.put(f"k{number}", "a")
+    scan = {"index_id": index_id, "reverse": reverse, "rows_max": 99, "bytes_max": 9_999}
+
+    def read(steps, **bounds):
+        chunk = chunk_of(SCAN_SHARDS_EXTENDED, scan | bounds, [open_view(shard.replica, 1) for shard in shards])
+        while not chunk.reader.ended:
+            chunk.step()
+            steps -= 1
+            if steps <= 0:
+                chunk.reader.stop()
+        chunk.close()
+        return ScanPart.FromString(chunk.reader.serialised())
+
+    whole = read(99).keys
+    assert len(whole) == 6
+    for steps in range(1, 12):
+        first = read(steps)
+        assert first.rest
+        assert [*first.keys, *read(99, **{"end" if reverse else "start": first.rest}).keys] == whole
+
+
+@pytest.mark.parametrize("count_only", [False, True])
+def test_step_passes_a_bounded_number_of_foreign_rows(monkeypatch, count_only):
+    shard = Shard()
+    shard.load(**{f"{{ann}}{number}": "a" for number in range(3 * chunks.STEP_KEYS)})
+    halves = [replace(shard.replica.state(), table="g10002", shard_count=2, shard_index=index) for index in range(2)]
+    monkeypatch.setattr(Replica, "state", lambda _: next(half for half in halves if not half.owns(b"{ann}")))
+    scan = {"rows_max": 9, "bytes_max": 999, "count_only": count_only}
+    chunk = chunk_of(SCAN_SHARDS_EXTENDED, scan, [open_view(shard.replica, 1)])
+    steps = 0
+    while not chunk.reader.ended:
+        chunk.step()
+        steps += 1
+    assert steps >= 3
+    assert ScanPart.FromString(chunk.reader.serialised()).count == 0
+    chunk.close()
 
 
 @pytest.mark.usefixtures("reader")

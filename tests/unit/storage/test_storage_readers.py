@@ -1,7 +1,7 @@
 """Generated scans, queries and counts give the same from the native reader, from Python's cursors and from SQLite.
 
-The shards are on RocksDB, have expired rows and open parts, and are written between the steps of each read.
-`make indexes-test` runs more seeds.
+The shards are on RocksDB, have expired rows, open parts and copies of each other's keys, as during a split or merge.
+They are written between the steps of each read. `make indexes-test` runs more seeds.
 """
 
 import os
@@ -9,7 +9,6 @@ import sqlite3
 from collections import Counter
 from contextlib import closing
 from random import Random
-from unittest.mock import patch
 
 import pytest
 from flotta_cluster.hashing import shard_index
@@ -25,8 +24,9 @@ from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.read_gate import open_view
-from flotta_storage.scans import chunks, index_cursor, scan_cursor
+from flotta_storage.scans import chunks, scan_cursor
 
+from tests.harness.storage import python_reader
 from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of, document
 
 pytestmark = pytest.mark.slow
@@ -77,6 +77,8 @@ class Table:
             shard.do(write_payload(shard.now_ms, key.encode(), b"", True, 1, 0, 0, False, ""))
         elif action == 34 and random.random() < 0.1:
             shard.do(clear_payload(shard.now_ms, 1, key.encode(), key.encode() + b"0"))
+        elif action >= 85:
+            random.choice(self.shards).put(key, self.draw_field(), ttl_ms=random.choice((0, 0, 15)))
         else:
             shard.put(key, self.draw_field(), ttl_ms=random.choice((0, 0, 0, 0, 15)))
 
@@ -90,6 +92,8 @@ class Table:
             for shard, _, rows in self.open_parts:
                 pending |= rows if shard.replica is view.replica else {}
             for stored_key, row in view.rows.scan(b"d", b"e"):
+                if not view.state.owns(stored_key[1:]):
+                    continue
                 key = stored_key[1:].decode()
                 expire_ms = header_of(row).expire_ms
                 left_ms = expire_ms - view.group_ms if expire_ms else None
@@ -184,7 +188,7 @@ def test_both_readers_agree_with_sqlite(tmp_path, monkeypatch, seed):
         table = Table(SmallEngine(engine) if seed % 2 else engine, random)
         for _ in range(READS):
             table.write()
-            for module in (chunks, scan_cursor, index_cursor):
+            for module in (chunks, scan_cursor, python_reader):
                 monkeypatch.setattr(module, "STEP_ROWS", random.choice((1, 5, 128)))
             monkeypatch.setattr(chunks, "STEP_KEYS", random.choice((1, 30, 2_048)))
             monkeypatch.setattr(chunks, "BLOCK_KEYS", random.choice((1, 4, 256)))
@@ -207,8 +211,7 @@ def test_both_readers_agree_with_sqlite(tmp_path, monkeypatch, seed):
             kind = pb.SCAN_SHARDS_EXTENDED if is_merged else pb.SCAN_EXTENDED
             opened = [chunk_of(kind, scan, views)]
             if not is_merged:
-                with patch.object(chunks, "is_native", return_value=False):
-                    opened.append(chunk_of(kind, scan, views))
+                opened.append(chunk_of(kind, scan, views, python_reader.PythonChunk))
             native, *defined = read_to_end(table, opened)
             assert defined in ([], [native]), scan
             seen[check(scan, selected, ahead_ms, native, is_merged=is_merged)] += 1

@@ -3,6 +3,7 @@
 use super::{ScanReader, Step, View};
 use crate::kv::block_counts::Span;
 use crate::kv::stored::data_key;
+use crate::py::owned_keys::user_key_of;
 use crate::py::row_streams::{Bytes, Rows};
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -29,7 +30,9 @@ impl ScanReader {
                 Ok(Rows::new(stream.try_iter()?))
             };
             if !counter.is_done() {
-                step.done.keys += counter.advance(py, self.room.rows, open)?;
+                let encoder = self.encoder.as_ref().map(Py::get);
+                let is_owned = |stored: &[u8]| shard.owned.contains(user_key_of(encoder, stored));
+                step.done.keys += counter.advance(py, self.room.rows, is_owned, open)?;
                 continue;
             }
             if let Some(key) = shard.unlocated.pop() {

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from flotta_cluster.hashing import hashed_parts
+from flotta_cluster.hashing import has_tags, hashed_parts
 from flotta_consensus.api import Members
 from flotta_native import key_hashes
 from flotta_replica.api import View
@@ -58,6 +58,10 @@ class ShardState:
     @property
     def sealed(self) -> bool:
         return self.stage is Stage.SEALED
+
+    @property
+    def has_tags(self) -> bool:
+        return has_tags(self.table)
 
     def owns(self, key: bytes) -> bool:
         return self.own((key,))[0]

@@ -1,7 +1,7 @@
 """The index compares of `kv.prepare@3` and `kv.decide@3`: whether a transaction's queries still find the same rows in
 this shard. Pure.
 
-A compare sees the rows that `scans/index_cursor.py` returns. Invariants:
+A compare sees the rows that a query returns. Invariants:
 - A compare never holds without a complete index.
 - It is decided only while no open part can change its range, so `query_blocker` must have found nothing.
 - Everything here defines what log entries do, so it never changes.

@@ -25,7 +25,6 @@ from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import StampSource
 
 _SEALED: Final = Stage.SEALED
-_SERVES: Final = Stage.SERVES
 
 
 class Closed(enum.Enum):
@@ -93,17 +92,13 @@ class ShardView:
             self._indexes[index_id] = OpenIndex(spec, encoder_of(spec), skips_queues, self._has_invalid_rows(spec))
         return self._indexes[index_id]
 
-    def owns_all_rows(self) -> bool:
-        """During a split or merge, a shard may store the rows of others."""
-        return self.state.stage is _SERVES and self.replica.open_split() is None
-
     def ledger(self) -> Ledger:
         return self.replica.ledger()
 
     def block_counts(self) -> tuple[BlockCounts, int]:
         """With their version of this state."""
         counts = self.replica.machine.block_counts
-        return counts, counts.version
+        return counts, counts.version_for(self.state.shard_count)
 
     def with_rows(self, frozen: FrozenView) -> ShardView:
         """A copy that stays valid. Make it and `frozen` while this view is."""
@@ -119,7 +114,7 @@ class ShardView:
 class _FrozenShardView(ShardView):
     """Keeps all that a live view would look up in its replica."""
 
-    __slots__ = ("_block_counts", "_kept_catalog", "_kept_ledger", "_owns_all_rows")
+    __slots__ = ("_block_counts", "_kept_catalog", "_kept_ledger")
     is_live = False
 
     def __init__(self, live: ShardView, frozen: FrozenView) -> None:
@@ -130,14 +125,10 @@ class _FrozenShardView(ShardView):
         self._wall_ms = live._wall_ms
         self._kept_catalog = live._catalog()
         self._kept_ledger = live.ledger()
-        self._owns_all_rows = live.owns_all_rows()
         self._block_counts = live.block_counts()
 
     def block_counts(self) -> tuple[BlockCounts, int]:
         return self._block_counts
-
-    def owns_all_rows(self) -> bool:
-        return self._owns_all_rows
 
     def ledger(self) -> Ledger:
         return self._kept_ledger

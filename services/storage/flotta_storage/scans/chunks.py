@@ -1,7 +1,6 @@
 """A chunk under way: the reader of one request, over the views that the read gate has opened for it. Pure.
 
-The native reader (`native/src/py/scan_reader.rs`) reads shards that own all their rows. Python's cursors define its
-results. They read the other shards, one at a time, and look up single keys in snapshots.
+The native reader (`native/src/py/scan_reader.rs`) reads all ranges. Python's cursor looks up single keys in snapshots.
 
 Invariant: all steps of a chunk read the states in which it was opened.
 """
@@ -22,7 +21,7 @@ from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.keys import DATA_PREFIX, NAMED_END
 from flotta_storage.replicas.read_gate import OpenIndex, ShardView
 from flotta_storage.scans.client_view import KeyFilter
-from flotta_storage.scans.index_cursor import IndexCursor, entry_ranges
+from flotta_storage.scans.index_positions import entry_ranges
 from flotta_storage.scans.read_locks import blocking_keys, covered_range, is_covered
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
 from flotta_storage.scans.special_keys import SPECIAL_KEYS_MAX, SpecialKeys, list_special_keys
@@ -36,19 +35,13 @@ class ChunkRefused(Exception):
     """These views cannot answer the request. The text says why."""
 
 
-def is_native(view: ShardView) -> bool:
-    return view.owns_all_rows()
-
-
 def open_chunk(
     request: NodeScan, views: list[ShardView], guarantee: ReadGuarantee.ValueType, looked_up: Sequence[bytes] = ()
 ) -> Chunk:
     """`looked_up`: the only keys that a scan of a snapshot wants. Raises ChunkRefused or StateCorrupt."""
-    if all(map(is_native, views)) and not looked_up:
-        return NativeChunk(request, views, guarantee)
-    if request.is_merged:
-        raise ChunkRefused("a shard is splitting or merging")
-    return CursorChunk(request, views[0], guarantee, looked_up)
+    if looked_up:
+        return LookupChunk(request, views[0], guarantee, looked_up)
+    return NativeChunk(request, views, guarantee)
 
 
 class Chunk(ABC):
@@ -197,21 +190,19 @@ class NativeChunk(Chunk):
         return listed
 
 
-class CursorChunk(Chunk):
+class LookupChunk(Chunk):
+    """In the order of keys."""
+
     reader: Cursor
 
     def __init__(
         self, request: NodeScan, view: ShardView, guarantee: ReadGuarantee.ValueType, looked_up: Sequence[bytes]
     ) -> None:
         super().__init__(request, [view])
-        self._first_locks = [self._first_lock(view, KeyFilter(view.rows, looked_up) if looked_up else view.rows)]
+        self._first_locks = [self._first_lock(view, KeyFilter(view.rows, looked_up))]
         self.freeze()
         (view,) = self.views
-        if self._index is None:
-            rows = KeyFilter(view.rows, looked_up) if looked_up else view.rows
-            self.reader = Cursor(rows, view.state, self._scan, view.group_ms, view.wall_ms())
-        else:
-            self.reader = IndexCursor(view, self._index, self._scan)
+        self.reader = Cursor(KeyFilter(view.rows, looked_up), view.state, self._scan, view.group_ms, view.wall_ms())
         self.reader.part.revision = view.revision
         self.reader.part.guarantee = guarantee
 
@@ -224,7 +215,7 @@ class CursorChunk(Chunk):
         return self.views[0] if self.reader.overdue else None
 
     def _locked_entries(self, place: int) -> Sequence[bytes]:
-        return self.reader.locked
+        return ()
 
 
 def _index_of(views: list[ShardView], index_id: int) -> OpenIndex | None:

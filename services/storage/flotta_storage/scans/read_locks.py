@@ -1,4 +1,4 @@
-"""Which locks a chunk of a scan has to wait for, whichever reader has read it. Pure.
+"""Which locks a chunk of a scan has to wait for. Pure.
 
 An open part matters only if it changes a row that the chunk covers, or moves a row into its range of an index. So a
 stuck transaction does not block every scan.
@@ -16,7 +16,7 @@ from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.core.key_locks import Range
 from flotta_storage.core.keys import PENDING_ENTRY_PREFIX
 from flotta_storage.replicas.read_gate import ShardView
-from flotta_storage.scans.index_cursor import entry_ranges, position_in
+from flotta_storage.scans.index_positions import entry_ranges, position_in
 
 PENDING_MAX: Final = 128  # after a wait for these, the chunk is read again
 

@@ -54,7 +54,6 @@ class Cursor:
         self._blocks: list[bytes] = []
         self._positions: list[bytes] = []  # in the order of an index: of the rows of the present step
         self._has_skipped = False  # expired rows, or those of other shards, in the last step
-        self.locked: list[bytes] = []  # in the order of an index: the entries of the locked rows that were read
         self.ended = False
         self.overdue = False
 

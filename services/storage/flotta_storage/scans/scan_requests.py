@@ -38,7 +38,6 @@ from flotta_storage.requests.connection import Answer, Connection
 from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans import chunks
 from flotta_storage.scans.chunks import Chunk, ChunkRefused, NativeChunk, open_chunk
 from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import MERGED_KINDS, check_scan_request
@@ -230,7 +229,7 @@ class ShardScanner:
         for shard in request.shards:
             if shard not in opened:
                 view = open_shard(*shard)
-                if not isinstance(view, ShardView) or not chunks.is_native(view):
+                if not isinstance(view, ShardView):
                     return None
                 opened[shard] = view
             views.append(opened[shard])

@@ -19,7 +19,7 @@ from flotta_storage.core.rows import RowHeader, header_of, value_of
 from flotta_storage.indexes import build_commands, builder
 from flotta_storage.replicas.read_gate import Closed, open_view
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.scans import chunks, index_cursor
+from flotta_storage.scans import chunks
 
 from tests.harness.storage.index_oracle import Entry, complete, encode, extract
 from tests.simulation.worlds.cluster.world import ClusterWorld
@@ -28,17 +28,14 @@ from tests.simulation.worlds.indexes.schema import INDEXES, LOADED_KEYS
 
 @contextmanager
 def small_steps(seed: int) -> Iterator[None]:
-    """Builds and queries of a few rows take several steps, so that writes and faults meet them. In a third of the
-    seeds, Python's cursors read all shards."""
+    """Builds and queries of a few rows take several steps, so that writes and faults meet them."""
     rng = stream(seed, "indexes/steps")
     step_rows = rng.choice((2, 5))
     with (
         patch.multiple(builder, STEP_ROWS=step_rows, SHORT_STEP_ROWS=step_rows, PAUSE_MS=rng.choice((2, 30))),
         patch.object(build_commands, "STEP_ENTRIES", rng.choice((2, build_commands.STEP_ENTRIES))),
-        patch.object(index_cursor, "STEP_ROWS", rng.choice((3, index_cursor.STEP_ROWS))),
         patch.multiple(chunks, STEP_KEYS=rng.choice((2, 100)), SPECIAL_KEYS_MAX=rng.choice((2, 100, 100))),
         patch.object(chunks, "STEP_ROWS", rng.choice((3, chunks.STEP_ROWS))),
-        patch.object(chunks, "is_native", rng.choice((chunks.is_native, chunks.is_native, lambda _: False))),
         patch.object(chunks, "BLOCK_KEYS", rng.choice((1, 2, 5))),
         patch.object(offsets, "SMALL_OFFSET_MAX", 0),  # or the SDK would drop these few rows, and no shard skip any
     ):
@@ -90,13 +87,14 @@ class ReplicaChecks:
     def _check_count(self, replica: Replica) -> None:
         """Counts the rows or an index, in turn. So every kind of change meets remembered blocks, on followers too."""
         view = open_view(replica, 0, passes_locks=True)
-        if isinstance(view, Closed) or not view.owns_all_rows():
+        if isinstance(view, Closed):
             return
         specs = [None, *(index.spec for index in replica.indexes().indexes if index.phase is not IndexPhase.FILLING)]
         spec = specs[view.revision % len(specs)]
         rows = replica.machine.freeze()
         with closing(rows):
             live = [(key[1:], row) for key, row in rows.scan(b"d", b"e") if not header_of(row).expired(view.group_ms)]
+        live = [(key, row) for key, row in live if view.state.owns(key)]
         scan = ScanRange(count_only=True, rows_max=10_000)
         expected = len(live)
         if spec is not None:

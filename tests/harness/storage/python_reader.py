@@ -1,36 +1,47 @@
-"""A scan in the order of a secondary index, with the invariants of `scans/scan_cursor.py`. Pure.
-
-Bounds and returned keys are positions, or with heads their tails (`flotta_cluster/indexes/queries.py`). The entries of
-a row with several matching items have the same tail, so no bound of a chunk or page can fall between them.
-"""
+"""The definition of a chunk of one shard, in Python. Tests compare the native reader with it."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import islice
 
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from flotta_proto.flotta.storage_pb2 import ScanRange
-from flotta_replica.merged_keys import KeyRanges
+from flotta_native import NodeScan
+from flotta_proto.flotta.storage_pb2 import ReadGuarantee, ScanRange
 from flotta_replica.view import Row
-
 from flotta_storage.core import keys
-from flotta_storage.core.index_catalog import FIRST_VALID, POSITION_AT, POSITIONS_END, entry_prefix
 from flotta_storage.core.rows import READ_AT_ONCE
 from flotta_storage.replicas.read_gate import OpenIndex, ShardView
+from flotta_storage.scans.chunks import Chunk
+from flotta_storage.scans.index_positions import entry_ranges, position_in
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
 
 
-def entry_ranges(scan: ScanRange, start: bytes, end: bytes) -> KeyRanges:
-    """The entries of a scan, between these bounds instead of its own."""
-    prefix = entry_prefix(scan.index_id)
-    if scan.heads:
-        return KeyRanges(prefix, scan.heads[:], start, end, scan.reverse)
-    return KeyRanges(prefix, [b""], start or FIRST_VALID, end or POSITIONS_END, scan.reverse)
+class PythonChunk(Chunk):
+    reader: Cursor
 
+    def __init__(self, request: NodeScan, views: list[ShardView], guarantee: ReadGuarantee.ValueType) -> None:
+        super().__init__(request, views)
+        self._first_locks = [self._first_lock(view, view.rows) for view in views]
+        self.freeze()
+        (view,) = self.views
+        if self._index is None:
+            self.reader = Cursor(view.rows, view.state, self._scan, view.group_ms, view.wall_ms())
+        else:
+            self.reader = IndexCursor(view, self._index, self._scan)
+        self.reader.part.revision = view.revision
+        self.reader.part.guarantee = guarantee
 
-def position_in(entry: bytes, ranges: KeyRanges) -> bytes:
-    head_parts = ranges.heads[0].count(b"#")
-    return entry[POSITION_AT:].split(b"#", head_parts)[-1]
+    def step(self) -> float:
+        self.reader.step()
+        return 1
+
+    def overdue_view(self) -> ShardView | None:
+        return self.views[0] if self.reader.overdue else None
+
+    def _locked_entries(self, place: int) -> Sequence[bytes]:
+        assert isinstance(self.reader, IndexCursor)
+        return self.reader.locked
 
 
 class IndexCursor(Cursor):
@@ -46,6 +57,7 @@ class IndexCursor(Cursor):
         self._entries = (entry for entry, _ in view.rows.stream_ranges(self._ranges))
         self._skips_queues = index.skips_queues
         self._last_entry = b""
+        self.locked: list[bytes] = []  # the entries of the locked rows that were read
 
     def _next_rows(self) -> tuple[list[Row], bool]:
         wanted = min(STEP_ROWS, self.rows_wanted())
