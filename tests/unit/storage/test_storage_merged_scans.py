@@ -120,9 +120,7 @@ def test_rows_that_expired_in_several_shards_are_left_to_python(count_only):
     assert len(world.nodes[0].groups.proposals) == 1
 
 
-@pytest.mark.parametrize(
-    "change", [{"epoch": 2}, {"stage": Stage.SEALED}, {"stage": Stage.TARGET}, {"shard_count": 16}, {"table": "t1"}]
-)
+@pytest.mark.parametrize("change", [{"epoch": 2}, {"stage": Stage.SEALED}, {"shard_count": 16}, {"table": "t1"}])
 def test_a_changed_shard_is_left_to_python(change):
     world, state_of = MergingNodes(), Replica.state
 
@@ -131,6 +129,16 @@ def test_a_changed_shard_is_left_to_python(change):
 
     with mock.patch.object(Replica, "state", changed):
         assert world.page() is None
+
+
+@pytest.mark.parametrize("stage", [Stage.SOURCE, Stage.TARGET])
+def test_merging_shards_are_read_together(stage):
+    world = MergingNodes()
+    for key in KEYS:
+        world.put(key, b"")
+    state_of = Replica.state
+    with mock.patch.object(Replica, "state", lambda replica: replace(state_of(replica), stage=stage)):
+        assert world.page(count_only=True).count == len(KEYS)
 
 
 def test_a_map_from_before_a_split_hides_no_rows():

@@ -127,9 +127,8 @@ def test_an_unusual_shard_is_left_to_the_request_handler():
     assert not node.take(query(), ahead=1)
     assert node.setup.groups.caught_up == [100]
     sealed = replace(node.replica.state(), stage=Stage.SEALED)
-    for method, result in {"state": sealed, "open_split": object()}.items():
-        with mock.patch.object(Replica, method, return_value=result):
-            assert not node.take(query()), method
+    with mock.patch.object(Replica, "state", return_value=sealed):
+        assert not node.take(query())
     assert node.take(query())
     node.setup.budget.answered(0, 0, held=node.setup.budget.bytes_max // 2 + 1)
     assert not node.take(query()), "scans have half of the budget"
