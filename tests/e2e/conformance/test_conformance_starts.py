@@ -336,6 +336,7 @@ def down(site: Site) -> Iterator[Callable[[str], None]]:
 
     yield kill
     asyncio.run(site.cluster.command("start"))
+    wait_until(site.endpoints.has_recovered, "the cluster has recovered")  # or the next test is blamed for that
 
 
 def test_coordinator_with_lost_or_wrong_directory_cannot_start(site: Site, down: Callable[[str], None]) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import grpc
+from flotta_cluster.health.findings import QUORUM_LOST
 from flotta_proto.flotta import cluster_pb2, storage_pb2
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.config.setting_types import Transport
@@ -39,6 +40,7 @@ BY_ITSELF = {
     "node-alive",
     "node-dead",
     "node-flapping",
+    "node-flapping-over",
     "shard-leader",
     "shard-leader-dropped",
     "operation-done",
@@ -229,6 +231,14 @@ class Endpoints:
             COORDINATOR + "GetShardMap", request, coordinator_pb2.GetShardMapResponse
         )
         return response.state
+
+    def has_recovered(self) -> bool:
+        """Whether the coordinators have recorded that all nodes are ALIVE, and that no shard lacks a quorum."""
+        if any(node.status != coordinator_pb2.ALIVE for node in self.state().nodes.values()):
+            return False
+        request = cluster_pb2.ListNotesRequest()
+        response = self.leader().ask(CLUSTER + "ListNotes", request, cluster_pb2.ListNotesResponse)
+        return all(note.kind != QUORUM_LOST for note in response.notes)
 
     def node_of(self, node_id: str) -> Endpoint:
         return self.nodes[int(node_id.rpartition("-")[2]) - 1]
