@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import shutil
@@ -12,9 +13,10 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from flotta_admin.backups.archiver import archiver, backup_schedule, rounds
+from flotta_admin.backups.archiver import archiver, backup_schedule, following, rounds
 from flotta_admin.cluster import presence
 from flotta_backup.stores.store import FolderStore, NewFile
+from flotta_runtime.rpc.map_watch import MapWatch
 from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 from tests.harness.backups.made_archive import MadeArchive
@@ -67,7 +69,21 @@ async def test_archive_matches_the_cluster_history_exactly(tmp_path: Path) -> No
         assert len(archive.fulls) <= 2  # the restarted archiver needed no other
 
 
-async def test_merge_starts_a_full_backup_and_reports_the_gap(tmp_path: Path) -> None:
+class LateAfterMerge(MapWatch):
+    """Learns of the end of a merge later than a full backup does, which asks the coordinators."""
+
+    async def _take(self, delta):
+        newer = self.current.with_delta(delta)
+        if newer is not None and len(newer.shards) < len(self.current.shards):
+            await asyncio.sleep(3 * backup_schedule.LOOK_S)
+        return await super()._take(delta)
+
+
+@pytest.mark.parametrize("watch", [MapWatch, LateAfterMerge])
+async def test_merge_starts_a_full_backup_and_reports_the_gap(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, watch: type[MapWatch]
+) -> None:
+    monkeypatch.setattr(following, "MapWatch", watch)
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(2, 1)
         await archived(cluster)
@@ -85,6 +101,7 @@ async def test_merge_starts_a_full_backup_and_reports_the_gap(tmp_path: Path) ->
         assert gap["from_ms"] < gap["until_ms"] < found["until_ms"]
         archive = contents(cluster)
         assert archive.restored("default")[0] == writer.rows
+        assert len(archive.fulls) == 2
         assert (0, 2) in {(one.shard_index, one.shard_count) for one in archive.behind}
 
 

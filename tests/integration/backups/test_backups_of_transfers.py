@@ -3,6 +3,7 @@
 import asyncio
 import time
 from random import Random
+from unittest.mock import AsyncMock
 from uuid import uuid4
 
 import pytest
@@ -47,7 +48,7 @@ def total_at(archive, time_ms, tables=None):
 
 async def full_backup(cluster, folder, table_id, clock):
     shards = ShardClient(cluster.admin._coordinators, dialer(SHARED["internal_token"], None))
-    backup = FullBackup(cluster.admin._coordinators, shards, FolderStore(folder), clock, lambda _: None)
+    backup = FullBackup(cluster.admin._coordinators, shards, FolderStore(folder), clock, AsyncMock(), lambda _: None)
     try:
         return await backup.save(FullBackupName(0, uuid4().hex), [table_id])
     finally:

@@ -160,7 +160,9 @@ class Archiver:
         changes = ChangeLog(store, cluster_id, run, secrets.token_hex(4))
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)
         rounds = ArchiveRounds(coordinators, clock, chains, changes, following, report)
-        full_backups = FullBackups(store, coordinators, self._dial, clock, chains, run, self._every_ms, report)
+        full_backups = FullBackups(
+            store, coordinators, self._dial, clock, chains, following, run, self._every_ms, report
+        )
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(following.run(), name="archive changes")

@@ -11,13 +11,14 @@ from flotta_backup.format.names import FullBackupName, ShardKey
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import Store, reason
 from flotta_cluster.backoff import backoff
-from flotta_cluster.errors import ServiceError
+from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
 from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.clock import ArchiveClock
+from flotta_admin.backups.archiver.following import Following
 from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.shard_client import ShardClient
@@ -26,6 +27,7 @@ from flotta_admin.operations.operation import run_to_completion
 
 AT_ONCE: Final = 2  # so that a new table does not wait for the daily backup of all
 LOOK_S: Final = 1.0
+MAP_S: Final = 10.0
 PAUSE_MS: Final = 2_000
 PAUSE_MS_MAX: Final = 600_000
 PROBLEM_TIMES: Final = 4
@@ -46,6 +48,7 @@ class FullBackups:
         dial: Dial,
         clock: ArchiveClock,
         chains: Chains,
+        following: Following,
         run: str,
         every_ms: int,
         report: ArchiveReport,
@@ -55,6 +58,7 @@ class FullBackups:
         self._dial = dial
         self._clock = clock
         self._chains = chains
+        self._following = following
         self._run = run
         self._every_ms = every_ms
         self._report = report
@@ -85,7 +89,7 @@ class FullBackups:
     async def _save(self, name: FullBackupName, table_ids: set[str]) -> None:
         client = ShardClient(self._coordinators, self._dial)
         begin_chain = partial(self._begin_chain, self._clock.wall_ms() - CLOCKS_DIFFER_MS)
-        backup = FullBackup(self._coordinators, client, self._store, self._clock, begin_chain)
+        backup = FullBackup(self._coordinators, client, self._store, self._clock, self._await_map, begin_chain)
         manifest: Manifest | None = None
         why = "its later changes are incomplete"
         try:
@@ -109,6 +113,14 @@ class FullBackups:
         late = ((table_id, one.why) for table_id, one in self._failures.items() if one.times >= PROBLEM_TIMES)
         names = self._chains.names
         self._report.full_problem = next((f"{names.get(table_id, table_id)}: {text}" for table_id, text in late), "")
+
+    async def _await_map(self, version: int) -> None:
+        """Chains begin only for shards that the archiver knows, and a backup without chains has to be repeated."""
+        try:
+            async with asyncio.timeout(MAP_S):
+                await self._following.tables_at(version)
+        except TimeoutError as error:
+            raise Unavailable("the archiver has not received the current shard map") from error
 
     def _begin_chain(self, begun_ms: int, head: DumpHead) -> None:
         self._chains.begin(ShardKey(head.table, head.shard_index, head.shard_count), head.revision, begun_ms)

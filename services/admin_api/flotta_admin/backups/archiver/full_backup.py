@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from itertools import groupby
 from typing import Final
 
@@ -31,6 +31,8 @@ from flotta_admin.operations.operation import run_to_completion
 SHARDS_AT_ONCE: Final = 2
 TABLES_AT_ONCE: Final = 16  # that are asked about their open parts
 
+OnMap = Callable[[int], Awaitable[None]]
+"""Awaited with the version of the map whose shards are saved, before any of them is read."""
 OnHead = Callable[[DumpHead], None]
 """Called with the revision at which a shard is read, before its rows are read."""
 
@@ -39,12 +41,19 @@ class FullBackup:
     """`left_out` says why a table was not saved, by table id. `resharding`: those whose shards split or merged."""
 
     def __init__(
-        self, coordinators: CoordinatorClient, client: ShardClient, store: Store, clock: ArchiveClock, on_head: OnHead
+        self,
+        coordinators: CoordinatorClient,
+        client: ShardClient,
+        store: Store,
+        clock: ArchiveClock,
+        on_map: OnMap,
+        on_head: OnHead,
     ) -> None:
         self._coordinators = coordinators
         self._client = client
         self._store = store
         self._clock = clock
+        self._on_map = on_map
         self._on_head = on_head
         self._slots = asyncio.Semaphore(SHARDS_AT_ONCE)
         self._has_transactions = False  # across shards
@@ -56,6 +65,7 @@ class FullBackup:
         error there may be files without a manifest."""
         begun_ms = self._clock.wall_ms()
         state = await self._coordinators.state(all_tables=True)
+        await self._on_map(state.map_version)
         tables = [table for table in chosen_tables(state, None) if table.table_id in table_ids]
         saved: dict[str, list[ShardFile]] = {}
 
