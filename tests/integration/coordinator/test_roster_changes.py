@@ -11,6 +11,7 @@ import grpc.aio
 import pytest
 from flotta_coordinator.app import launch
 from flotta_coordinator.core.roster.change_steps import Wait
+from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_proto.flotta import cluster_pb2, gateways_pb2
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
@@ -180,6 +181,31 @@ async def test_stuck_change_is_reported_and_can_be_cancelled(growing):
     assert await problems() == ""
     with pytest.raises(grpc.aio.AioRpcError, match="no change of the coordinators is in progress"):
         await growing.call("Cancel", pb.CancelRosterChangeRequest())
+
+
+async def test_coordinator_that_was_removed_too_reports_the_new_roster(growing, monkeypatch):
+    """The asker would otherwise be advised to come back with an empty data directory."""
+    monkeypatch.setattr(QuorumRecovery, "check_objections", mock.AsyncMock())  # so that neither exits
+
+    async def survey(name, **fields):
+        client = growing.client(name)
+        request = pb.RosterSurveyRequest(**fields)
+        return await RosterStub(client.grpc).Survey(request, metadata=client.metadata, timeout=CALL_S)
+
+    async def have_joined():
+        return all([(await survey(name)).applied_index for name in ("c2", "c3")])
+
+    await growing.client("c1").hello("node-1", "store-1")  # the change waits for this node
+    await growing.grow()
+    await until(have_joined, "c2 and c3 have joined")
+    asker = (await survey("c2")).identity
+    await growing.call("Cancel", pb.CancelRosterChangeRequest())
+    await growing.until_voters("c1")
+    # The leader may remove c3 before it has sent it the cancellation.
+    monkeypatch.setattr(growing.apps["c3"].member.store, "state", growing.apps["c1"].member.store.state)
+    answer = await survey("c3", **{"from": asker})
+    assert answer.given_up
+    assert [member.node_id for member in (*answer.roster.members, *answer.roster.target)] == ["c1"]
 
 
 async def test_address_is_contacted_only_after_a_coordinator_reports_it(growing):

@@ -42,7 +42,7 @@ from flotta_coordinator.core.recovery.recovery_rules import (
 from flotta_coordinator.core.roster.reported_addresses import ReportedAddresses
 from flotta_coordinator.core.state import Recoveries, Roster
 from flotta_coordinator.group import GROUP
-from flotta_coordinator.known_roster import roster_in
+from flotta_coordinator.known_roster import roster_in, roster_message
 from flotta_coordinator.member import CoordinatorMember
 from flotta_coordinator.store import payload
 
@@ -90,6 +90,9 @@ class QuorumRecovery:
         if self._host is None or status is None:
             return answer
         answer.given_up = is_given_up(state.recoveries, identity.cluster_id, asker)
+        if answer.given_up and state.recoveries.roster.version > answer.roster.version:
+            # If this coordinator was removed too, the roster that it keeps still lists the asker.
+            answer.roster.CopyFrom(roster_message(state.recoveries.roster))
         answer.admits = self._admits(state.recoveries, asker)
         answer.replica = status.replica
         answer.term = status.term
