@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 # `make release` writes these two.
-RELEASE = "0.8.0"
-RELEASE_HASHES = "e8198768 d734e4c2"
+RELEASE = "0.9.0"
+RELEASE_HASHES = "1221bf17 d9a3e04d"
 ROOT = Path(__file__).resolve().parent
 
 
