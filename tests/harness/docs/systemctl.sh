@@ -3,6 +3,18 @@
 # restarts it as the units ask. test_systemd_runs.py covers the real systemd.
 set -eu
 
+# On SIGTERM, it stops the command, or the pause before its restart.
+supervise() {
+    trap 'jobs -pr | xargs --no-run-if-empty kill; wait; exit' TERM
+    while true; do
+        "$@" &
+        wait $! && break
+        [ $? != 2 ] || break
+        sleep 2 &
+        wait $!
+    done
+}
+
 # The unit's processes hold its lock until they exit.
 start() {
     local command
@@ -10,24 +22,14 @@ start() {
     mkdir -p "$ROOT/var/lib/$(sed -n 's/^StateDirectory=//p' "$ROOT/etc/systemd/system/$1.service")"
     exec 9>"$ROOT/run/$1.lock"
     if flock --nonblock 9; then
-        (
-            while true; do
-                $command &
-                echo $! >"$ROOT/run/$1.pid"
-                wait $! && break
-                [ $? != 2 ] && [ -e "$ROOT/run/$1.pid" ] || break
-                sleep 2
-            done
-        ) >>"$ROOT/var/log/$1.log" 2>&1 &
+        supervise $command >>"$ROOT/var/log/$1.log" 2>&1 &
+        echo $! >"$ROOT/run/$1.pid"
     fi
     exec 9>&-
 }
 
 stop() {
-    local pid
-    pid=$(cat "$ROOT/run/$1.pid")
-    rm "$ROOT/run/$1.pid"
-    kill "$pid"
+    kill "$(cat "$ROOT/run/$1.pid")"
     flock "$ROOT/run/$1.lock" true
 }
 
