@@ -74,6 +74,9 @@ class Feature(enum.Enum):
     # begin_roster_change, end_roster_change; `roster` of recover_coordinators
     ROSTER_CHANGES = 29, "changes of the coordinators"
     ALL_FACTORS = 30, "setting the replication factor of all tables"  # set_all_replication_factors
+    KEPT_TABLES = 31, "kept tables"  # set_aside_mirror, keep_rows, restore_kept, drop_kept; `replaces` of copy_mirror
+    # identify_tables, note_source; `seed` of all commands, and `source_uid` of those about mirrors
+    NAMED_HISTORY = 32, "random ids of tables and terms"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

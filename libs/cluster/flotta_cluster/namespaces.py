@@ -2,7 +2,8 @@
 Armada's clients, still fills. Restores through the admin API make tables with their final names.
 
 Other names contain no `/`. Examples: `ns/app` has the keys of namespace `app`, and `orders/restore-10042` gets the name
-`orders` once it has all rows.
+`orders` once it has all rows. A kept table has an ordinary name, such as `orders.kept-10042`, so that
+every client can read it.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from flotta_cluster.tables.table_names import table_name_fault
+from flotta_cluster.tables.table_names import TABLE_NAME_CHARS_MAX, table_name_fault
 
 LOCK_NAMESPACE: Final = "flotta-locks"
 """The namespace of the SDK's `client.lock`. Gateways create it on first use."""
@@ -26,6 +27,12 @@ def table_of_namespace(name: str) -> str:
 def restore_table_name(name: str, number: int) -> str:
     """The name of a new table until it has all rows and gets the name `name`."""
     return f"{name}/{_RESTORE.format(number)}"
+
+
+def kept_table_name(name: str, number: int) -> str:
+    """The name of a kept table with rows of the mirror `name`."""
+    suffix = f".kept-{number}"
+    return name[: TABLE_NAME_CHARS_MAX - len(suffix)] + suffix
 
 
 def is_restore_table(name: str) -> bool:

@@ -33,6 +33,7 @@ from flotta_proto.kvdb.coordinator_pb2 import (
     TableRecord,
 )
 
+from flotta_cluster.cluster_limits import DROPPED_UIDS_MAX
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name, table_key_hash
 
 RECORDS_METADATA = (("x-flotta-map", "records"),)
@@ -97,6 +98,11 @@ class TableRoutes:
     def is_mirror(self) -> bool:
         return self.options is not None and self.options.HasField("mirror")
 
+    @property
+    def is_kept(self) -> bool:
+        """Whether it has rows that a mirror has removed."""
+        return self.options is not None and self.options.HasField("kept")
+
     def route_of(self, key: bytes) -> Route | None:
         """None if the key's shard is not on the map."""
         return self.route_by(table_key_hash(self.table_id, key))
@@ -123,6 +129,7 @@ class ShardMap(TableRoutes):
     tables: Mapping[str, TableRecord] = field(default_factory=dict)  # by id, without `default`
     others: Mapping[str, TableRoutes] = field(default_factory=dict)  # by name, without `default` and dropped tables
     dropped: Sequence[GroupRange] = ()  # Raft groups whose replicas are no longer needed
+    dropped_uids: tuple[int, ...] = ()  # of the newest dropped tables, oldest first
 
     def table(self, name: str) -> TableRoutes | None:
         """The routes of a table; None if no table has this name."""
@@ -164,6 +171,7 @@ class ShardMap(TableRoutes):
             shards={shard_id: state.shards[shard_id] for shard_id in sorted(state.shards)},
             tables={table.table_id: table for table in state.tables},
             dropped=tuple(state.dropped),
+            dropped_uids=tuple(state.dropped_uids),
             touched=None,
         )
 
@@ -207,6 +215,7 @@ class ShardMap(TableRoutes):
             shards=shards,
             tables=tables,
             dropped=tuple(delta.dropped) or self.dropped,  # the list only grows
+            dropped_uids=_with_newest(self.dropped_uids, delta.dropped_uids),
             touched=sorted(touched) if nodes is self.nodes else None,
         )
 
@@ -227,6 +236,7 @@ class ShardMap(TableRoutes):
         shards: Mapping[str, ShardRecord],
         tables: Mapping[str, TableRecord],
         dropped: Sequence[GroupRange],
+        dropped_uids: tuple[int, ...],
         touched: Collection[str] | None,
     ) -> ShardMap:
         """`touched`: the tables whose routes may have changed; None: all."""
@@ -261,6 +271,7 @@ class ShardMap(TableRoutes):
             tables=tables,
             others=others,
             dropped=dropped,
+            dropped_uids=dropped_uids,
         )
 
     def _routes(
@@ -310,6 +321,11 @@ def covers(delta: ShardMapDelta, version: int) -> bool:
     included_shards = {shard.shard_id for shard in delta.shards}.union(delta.removed_shards)
     included_nodes = {node.node_id for node in delta.nodes}.union(delta.removed_nodes)
     return included_shards.issuperset(delta.changed_shards) and included_nodes.issuperset(delta.changed_nodes)
+
+
+def _with_newest(known: tuple[int, ...], newest: Sequence[int]) -> tuple[int, ...]:
+    """The uids of dropped tables after a delta, which may repeat some."""
+    return tuple(dict.fromkeys((*known, *newest)))[-DROPPED_UIDS_MAX:] if newest else known
 
 
 def _options_of(table: PartitioningConfig | TableRecord) -> TableOptions | None:

@@ -1,18 +1,31 @@
-"""Derives a witness from the progress of a mirror's shard: a revision that its source had at some time. Pure.
+"""Compares the witnesses of a mirror's shard with classes of keys, and with the term log of its source. Pure.
 
-Storage nodes need this to carry witnesses through the mirror's own splits and merges, and its gateway to judge them.
+A witness names a point in the source's history: a revision, and the random id of the term that covers it.
 """
 
 from __future__ import annotations
 
-from flotta_proto.flotta.mirror_pb2 import Progress, Witness
+from collections.abc import Iterable
+from math import gcd
+
+from flotta_proto.flotta.mirror_pb2 import Term, TermLog, Witness
 
 
-def witness_of(at: Progress, shard_index: int, shard_count: int) -> Witness:
-    """The witness for all that a shard with these keys has copied. It has no time if there is none."""
-    witness = Witness(shard_index=shard_index, shard_count=shard_count)
-    if at.changed <= at.revision:  # the time of a partly copied change is a random number
-        witness.revision = at.changed or at.revision
-        witness.time_ms = at.changed_ms
-        witness.observed = not at.changed
-    return witness
+def has_all_keys(earlier: Witness | Term, shard_index: int, shard_count: int) -> bool:
+    """Whether the shard had every key of this class back then."""
+    count = earlier.shard_count
+    return count > 0 and shard_count % count == 0 and shard_index % count == earlier.shard_index
+
+
+def has_some_keys(witness: Witness, shard_index: int, shard_count: int) -> bool:
+    """Whether the witness is about any key of this class."""
+    return (witness.shard_index - shard_index) % gcd(witness.shard_count, shard_count) == 0
+
+
+def shows_all(log: TermLog, witnesses: Iterable[Witness]) -> bool:
+    """Whether the history of the source's shard contains each witness that is about some of its keys."""
+    last_revisions: dict[int, int] = {}
+    for term in log.named:
+        last_revisions[term.term_id] = max(term.last_revision, last_revisions.get(term.term_id, 0))
+    related = (witness for witness in witnesses if has_some_keys(witness, log.shard_index, log.shard_count))
+    return all(witness.revision <= last_revisions.get(witness.term_id, -1) for witness in related)

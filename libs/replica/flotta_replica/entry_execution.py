@@ -20,13 +20,11 @@ _CONF = EntryKind.CONF
 
 
 class Execution(NamedTuple):
-    """The outcome of some entries: their writes, one result for each, and the machine's header after them.
-    `term_starts`: the revisions of those that begin a Raft term."""
+    """The outcome of some entries: their writes, one result for each, and the machine's header after them."""
 
     overlay: Layer
     results: list[Any]
     header: Header
-    term_starts: Sequence[int]
 
 
 class PreparedWrite(NamedTuple):
@@ -80,7 +78,7 @@ class EntryExecutor:
         members = header.members
         run_wire = b""
         run: list[Command] = []
-        term_starts: list[int] = []
+        term = header.term
         for entry in entries:
             index += 1
             if entry.index != index:
@@ -104,13 +102,15 @@ class EntryExecutor:
             else:
                 base += self._run(run_wire, overlay, run, results)
                 run = []
+                # A term begins with an empty entry, or with the new members after an unsafe recovery.
+                if entry.term != term:
+                    term = entry.term
+                    self._begin_term(overlay, base + index)
                 if entry.kind is _CONF:
                     members = self._change_members(overlay, entry, members)
-                else:
-                    term_starts.append(base + index)
                 results.append(None)
         base += self._run(run_wire, overlay, run, results)
-        return Execution(overlay, results, Header(index, entries[-1].term, now_ms, base, members), term_starts)
+        return Execution(overlay, results, Header(index, entries[-1].term, now_ms, base, members))
 
     def _run(self, wire: bytes, overlay: Layer, run: list[Command], results: list[Any]) -> int:
         """Run commands of one name. Returns how much the revision base grows after them."""
@@ -127,6 +127,10 @@ class EntryExecutor:
             raise MachineError(f"{wire.decode()} gave {len(answered)} results for {len(run)} commands")
         results += answered
         return sum(answered) if wire == RAISE_WIRE else 0
+
+    def _begin_term(self, overlay: Layer, revision: int) -> None:
+        for hook in self._registry.term_hooks:
+            hook(overlay, revision)
 
     def _change_members(self, overlay: Layer, entry: LogEntry, before: Members) -> Members:
         after = entry.members

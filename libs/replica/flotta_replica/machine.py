@@ -17,7 +17,6 @@ All calls come from one thread, except for `freeze` and the functions that `flus
 from __future__ import annotations
 
 import contextlib
-from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -46,7 +45,6 @@ from flotta_replica.registry import Registry
 from flotta_replica.snapshot import FrozenSnapshot, MachineSink
 
 _NORMAL = EntryKind.NORMAL
-TERM_STARTS_MAX = 16
 
 
 class _Breakpoint(NamedTuple):
@@ -93,8 +91,6 @@ class Machine:
         self._row_watchers: dict[bytes, Callable[[], None]] = {}
         self._recorder: Recorder | None = None
         self._breakpoint: _Breakpoint | None = None
-        self.term_starts: deque[int] = deque(maxlen=TERM_STARTS_MAX)
-        """The first revisions of the latest Raft terms whose beginning was applied here. In memory only."""
         self.follower: WriteFollower | None = None
         """Gets every write. The machine resets it when its writes no longer describe how its rows change: at a restore,
         at its removal, and when it applies entries without rows that are corrupt."""
@@ -379,7 +375,6 @@ class Machine:
         self._note_write(prepared.puts, prepared.deletes, overlay.cleared)
         self._kept.update(prepared.kept)
         self._header = execution.header
-        self.term_starts.extend(execution.term_starts)
         self._failpoints.reach("machine.apply_written")
         if self._recorder is not None:
             self._recorder.applied(overlay.notes)

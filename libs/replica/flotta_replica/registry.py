@@ -27,6 +27,9 @@ from flotta_replica.codec import encode_command, wire_name
 MembersHook = Callable[[Overlay, int, Members, Members], None]
 """(overlay, index, before, after): called while a change of the group's members is applied."""
 
+TermHook = Callable[[Overlay, int], None]
+"""(overlay, revision): called while the first entry of a Raft term, which has this revision, is applied."""
+
 RAISE_REVISIONS = "flotta.revisions"
 """A command in every registry: it adds its argument to all later revisions."""
 RAISE_WIRE = wire_name(RAISE_REVISIONS, 1)
@@ -59,6 +62,7 @@ class Registry:
         self.changes = 0
         """The number of ordinary commands registered so far."""
         self.members_hooks: list[MembersHook] = []
+        self.term_hooks: list[TermHook] = []
         self.kept_rows: list[bytes] = []
         self.bulk_handlers: list[BulkHandler] = []
         self.vector(TIME_COMMAND)(lambda overlay, commands: [command.now_ms for command in commands])
@@ -118,6 +122,11 @@ class Registry:
     def on_members(self, hook: MembersHook) -> MembersHook:
         """Register a hook for changes of the group's members. It runs in the batch that applies the change."""
         self.members_hooks.append(hook)
+        return hook
+
+    def on_term(self, hook: TermHook) -> TermHook:
+        """Register a hook for the start of each Raft term. It runs in the batch that applies the term's first entry."""
+        self.term_hooks.append(hook)
         return hook
 
     def keep_row(self, key: bytes) -> None:

@@ -7,6 +7,7 @@ with the leadership. Each has a failure detector of its own, so every node gets 
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable
 
 from flotta_cluster.errors import NotLeader, ServiceError, Unavailable
@@ -25,13 +26,13 @@ from flotta_coordinator.core.broken_links import BrokenLinks
 from flotta_coordinator.core.commands import ClusterCommand, with_coded_decisions, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
 from flotta_coordinator.core.commands.copy_commands import RestoreTables
-from flotta_coordinator.core.commands.mirror_commands import CreateMirror
+from flotta_coordinator.core.commands.mirror_commands import CreateMirror, KeepRows
 from flotta_coordinator.core.commands.node_commands import NodeObservation, ObserveNodes
 from flotta_coordinator.core.copy_space import ShardNeed
 from flotta_coordinator.core.failure_detector import FailureDetector, ReportedNotice, Timeouts, changes_record
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_coordinator.core.known_gateways import KnownGateways
-from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
+from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address, with_seed
 from flotta_coordinator.core.machines.standby import avoid_standby
 from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
 from flotta_coordinator.core.operations.copy_reservations import CopyReservations
@@ -175,6 +176,7 @@ class Leadership:
         cluster_id: Callable[[], str],
         level: Callable[[], int],
         auto_grow: bool = False,
+        random_id: Callable[[], int] = lambda: secrets.randbits(63),
     ) -> None:
         self.auto_grow = auto_grow
         self.before_session: Callable[[], Awaitable[None]] | None = None  # runs once the whole log is applied
@@ -185,7 +187,8 @@ class Leadership:
         self._timeouts = timeouts
         self._check_ms = check_ms
         self._cluster_id = cluster_id
-        self._level = level
+        self.level = level  # the release level that all coordinators know
+        self._random_id = random_id
         self._turned = asyncio.Event()  # set and replaced at each change of role
         self._session: LeaderSession | None = None
         self._newer_map = ("", 0)  # a node whose map is newer than the log, and the version of that map
@@ -278,15 +281,16 @@ class Leadership:
 
     def _prepare_with_reports(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session = self._session
-        level = self._level()
+        level = self.level()
         command = with_coded_decisions(with_known_author(command, level), level)
+        command = with_seed(command, level, self._random_id)
         command = with_own_address(state, command, session.addresses if session else None)
         if session is None:
             return command
         if reason := self.outdated:
             raise Unavailable(reason)
         now_ms = self._clock.monotonic_ms()
-        is_copy = isinstance(command, RestoreTables | CreateMirror)  # which would wait for a node that lacks space
+        is_copy = isinstance(command, RestoreTables | CreateMirror | KeepRows)  # it would wait for disk space
         short = {node_id for node_id, disk in session.disks.items() if is_copy and disk.shortage}
         return prepare_for_log(
             state,

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from flotta_cluster.errors import ServiceError, Unavailable
+from flotta_cluster.features import Feature
 from flotta_cluster.health.findings import ClusterFinding
 from flotta_runtime.clock import Clock
 from flotta_runtime.config.sizes import size_text
@@ -20,8 +21,10 @@ from flotta_runtime.logging import get_logger
 
 from flotta_coordinator.core.capacity_advice import limit_warnings, merge_advice
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.commands.table_commands import IdentifyTables
 from flotta_coordinator.core.copy_space import bytes_by_node
 from flotta_coordinator.core.decisions.sentences import sentence_of
+from flotta_coordinator.core.kept_tables import expired_tables, kept_table_advice
 from flotta_coordinator.core.machines.standby import has_grown, standby_nodes
 from flotta_coordinator.core.operations.operation_ends import ended
 from flotta_coordinator.core.operations.waiting import is_running, waits
@@ -37,6 +40,7 @@ from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.store import MetadataStore, is_set_within
 
 REST_PERIODS = 5  # without work, the planner waits for a change, or for this many further periods
+DROPS_AT_ONCE = 64
 REST_PER_WORK = 9  # a run reads every shard, and must leave a large cluster's coordinator time for requests
 
 
@@ -102,7 +106,8 @@ class PlannerLoop:
         """Raises as `Leadership.require` does."""
         sizes = self._leadership.require().sizes
         now_ms = self._clock.monotonic_ms()
-        return [*limit_warnings(state), *merge_advice(state, sizes, self._policy.shard_bytes, now_ms)]
+        merges = merge_advice(state, sizes, self._policy.shard_bytes, now_ms)
+        return [*limit_warnings(state), *merges, *kept_table_advice(state)]
 
     def waits_for(self, state: ClusterState) -> dict[int, str]:
         """Why running operations are blocked, by their numbers, as of the last run. Only the leader knows."""
@@ -152,7 +157,24 @@ class PlannerLoop:
         async with asyncio.TaskGroup() as tasks:
             for command in decided:
                 tasks.create_task(self._submit(session, view, command))
+            for command in self._upkeep(state):
+                tasks.create_task(self._submit_upkeep(command))
         return bool(decided) or any(shard.targets or shard.target_leader for shard in view.shards)
+
+    def _upkeep(self, state: ClusterState) -> list[ClusterCommand]:
+        """The commands that are due for tables, whatever their shards do."""
+        due: list[ClusterCommand] = [*expired_tables(state, self._pipeline.now_ms())[:DROPS_AT_ONCE]]
+        lacks_uids = any(table.number and not table.uid for table in state.tables.values())
+        if lacks_uids and self._leadership.level() >= Feature.NAMED_HISTORY.level:
+            due.append(IdentifyTables())
+        return due
+
+    async def _submit_upkeep(self, command: ClusterCommand) -> None:
+        """A table that cannot be dropped now, as without a quorum, is reported for that reason, and tried again."""
+        try:
+            await self._pipeline.submit(command)
+        except ServiceError as error:
+            self._log.info("a planned command could not be logged", reason=error.message)
 
     async def _submit(self, session: LeaderSession, view: ClusterView, command: ClusterCommand) -> None:
         try:

@@ -157,6 +157,7 @@ def cluster_state(state: ClusterState, scope: MapScope) -> pb.ClusterState:
             map(table_record, _others(filter(lambda one: scope.has(one.table_id), state.tables.values())))
         )
         made.dropped.extend(dropped_groups(state))
+        made.dropped_uids.extend(state.former.uids)
     if state.default_table is not None:
         made.partitioning.CopyFrom(table_config(state.default_table))
     return made
@@ -170,14 +171,14 @@ def table_options(table: Table) -> pb.TableOptions | None:
     """None if all options have their defaults."""
     options = table.options
     restoring = table.restoring is not None
-    mirrored = table.mirror is not None
-    if options == TableOptions() and not (restoring or mirrored or table.takeover or table.origin or table.indexes):
+    read_only = options.read_only or restoring or table.mirror is not None or table.kept is not None
+    if options == TableOptions() and not (read_only or table.takeover or table.origin or table.indexes):
         return None
-    read_only = options.read_only or restoring or mirrored
+    kept = None if table.kept is None else message_of(pb.Kept, table.kept)
     takeover = None if table.takeover is None else message_of(pb.Takeover, table.takeover)
     origin = None if table.origin is None else message_of(pb.Origin, table.origin)
     indexes = map(index_definition, table.indexes)
-    derived = {"mirror": _mirror_of(table), "takeover": takeover, "origin": origin, "indexes": indexes}
+    derived = {"mirror": _mirror_of(table), "takeover": takeover, "origin": origin, "kept": kept, "indexes": indexes}
     return message_of(pb.TableOptions, options, read_only=read_only, restoring=restoring, **derived)
 
 
@@ -207,7 +208,8 @@ def _mirror_of(table: Table) -> pb.MirrorOf | None:
     mirror = table.mirror
     if mirror is None:
         return None
-    return message_of(pb.MirrorOf, mirror, name=table.stands_for, read_only=table.options.read_only)
+    read_only = table.options.read_only or table.kept is not None
+    return message_of(pb.MirrorOf, mirror, name=table.stands_for, read_only=read_only)
 
 
 def table_record(table: Table) -> pb.TableRecord:
@@ -248,6 +250,8 @@ def delta_message(state: ClusterState, delta: Delta) -> pb.ShardMapDelta:
     # Nodes may wait for children that were dropped with their table, or keep replicas of shards that were replaced.
     if message.removed_shards or message.HasField("partitioning"):
         message.dropped.extend(dropped_groups(state))
+    if message.removed_tables:
+        message.dropped_uids.extend(state.former.uids[-len(message.removed_tables) :])
     return message
 
 

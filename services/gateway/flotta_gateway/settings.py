@@ -17,6 +17,7 @@ from flotta_runtime.config.setting_types import (
     OptionalAddressList,
     OptionalName,
     OptionalPath,
+    Retention,
     SizeBytes,
     StringList,
 )
@@ -222,6 +223,11 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         default=FLOTTA,
         description="`armada`: `mirror_source` has the replication addresses of an Armada or Regatta leader "
         "cluster, whose tables are migrated. They are read-only here until they are promoted.",
+    )
+    mirror_keep: Retention = Field(
+        default=7 * 86_400_000,
+        description="How long mirrors keep what they remove: tables that the source has dropped, and rows that a new "
+        "copy replaces. 0: nothing is kept. Use the same value on all gateways of a cluster.",
     )
     mirror_spool_bytes_max: SizeBytes = Field(
         default=8 * 1024 * 1024 * 1024,

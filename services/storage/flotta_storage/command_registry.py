@@ -18,6 +18,7 @@ from flotta_storage.calls.calls_command import CALLS, apply_calls
 from flotta_storage.core import keys
 from flotta_storage.core.commands import apply_members, apply_writes
 from flotta_storage.core.log_commands import Effect, LogCommand
+from flotta_storage.core.named_terms import TERM, end_term, name_term
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.unsafe_recovery import RECOVERY, apply_recoveries
 from flotta_storage.core.write_runs import apply_write_runs
@@ -43,13 +44,21 @@ from flotta_storage.merge.merge_target import (
     START_MERGE,
     cancel_merge,
     copy,
+    copy_with_lineage,
     merge,
-    merge_with_proofs,
+    merge_mirror,
     start_merge,
 )
-from flotta_storage.mirrors.mirror_command import MIRROR, REOPEN, apply_steps, record_split, reopen
+from flotta_storage.mirrors.mirror_command import (
+    MIRROR,
+    REOPEN,
+    apply_steps,
+    apply_witnessed_step,
+    record_split,
+    reopen,
+)
 from flotta_storage.mirrors.request_ids import IMPORT, import_ids
-from flotta_storage.mirrors.term_log import TERM, record_term
+from flotta_storage.mirrors.timed_terms import record_term
 from flotta_storage.queues.take_command import TAKE, apply_take
 from flotta_storage.split.split_commands import (
     PRUNE,
@@ -113,9 +122,11 @@ COMMANDS: Final = (
     # Mirrors
     LogCommand(MIRROR, 1, Feature.MIRRORS, _MIRROR_EFFECTS, apply_steps),
     LogCommand(MIRROR, 2, Feature.MIRRORED_SPLITS, _MIRROR_EFFECTS, one_by_one(record_split)),
+    LogCommand(MIRROR, 3, Feature.NAMED_HISTORY, _MIRROR_EFFECTS, one_by_one(apply_witnessed_step)),
     LogCommand(REOPEN, 1, Feature.REJOINS, Effect.CHANGES_SHARD, one_by_one(reopen)),
     LogCommand(IMPORT, 1, Feature.IMPORTED_IDS, Effect.CHANGES_SHARD, one_by_one(import_ids)),
     LogCommand(TERM, 1, Feature.TERM_LOGS, Effect.CHANGES_SHARD, one_by_one(record_term)),
+    LogCommand(TERM, 2, Feature.NAMED_HISTORY, Effect.CHANGES_SHARD, one_by_one(name_term)),
     # Splits
     LogCommand(SPLIT, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(split_shard)),
     LogCommand(PRUNE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(prune_rows)),
@@ -127,8 +138,9 @@ COMMANDS: Final = (
     LogCommand(END_HISTORY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(end_history)),
     LogCommand(START_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(start_merge)),
     LogCommand(COPY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(copy)),
+    LogCommand(COPY, 2, Feature.NAMED_HISTORY, Effect.CHANGES_SHARD, one_by_one(copy_with_lineage)),
     LogCommand(MERGE, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(merge)),
-    LogCommand(MERGE, 2, Feature.MERGED_TERMS, _COPY_EFFECTS, one_by_one(merge_with_proofs)),
+    LogCommand(MERGE, 2, Feature.MERGED_TERMS, _COPY_EFFECTS, one_by_one(merge_mirror)),
     LogCommand(CANCEL_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(cancel_merge)),
 )
 
@@ -141,6 +153,7 @@ _KEPT_ROWS: Final = (
     keys.MIRROR_KEY,
     keys.TERMS_KEY,
     keys.MERGED_TERMS_KEY,
+    keys.NAMED_TERMS_KEY,
     keys.INDEXES_KEY,
 )
 
@@ -153,6 +166,7 @@ def new_registry() -> Registry:
     registry.bulk(bulk_with_indexes(apply_part_runs))
     registry.bulk(bulk_with_indexes(apply_txn_runs))
     registry.on_members(apply_members)
+    registry.on_term(end_term)
     for row_key in _KEPT_ROWS:
         registry.keep_row(row_key)
     return registry

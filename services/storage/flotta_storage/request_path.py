@@ -30,6 +30,7 @@ from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.deletion.clear_requests import check_bounds, serve_clear
 from flotta_storage.disk.full_disk import groups_needing_full_voters, refusal, stalled_groups
 from flotta_storage.locks.lock_requests import Locks
+from flotta_storage.mirrors.kept_rows import serve_kept_rows
 from flotta_storage.mirrors.mirror_requests import serve_mirror_step
 from flotta_storage.mirrors.request_id_requests import serve_id_transfer
 from flotta_storage.mirrors.term_requests import serve_term_log
@@ -225,6 +226,7 @@ def request_parts(
         "watches": watches,
         "takes": takes,
         "mirrors": UnbatchedRequests(shards, serve_mirror_step),
+        "kept rows": UnbatchedRequests(shards, serve_kept_rows),
         "terms": UnbatchedRequests(shards, serve_term_log),
         "request ids": UnbatchedRequests(shards, serve_id_transfer),
     }

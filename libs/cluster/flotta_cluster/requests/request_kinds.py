@@ -66,6 +66,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     # Not `is_write`, as for LOCK.
     pb.MIRROR: RequestKind("mirrors", Right.ADMIN, AtLock.IS_REFUSED, feature=Feature.MIRRORS),
     pb.TERMS: RequestKind("terms", Right.READ, AtLock.PASSES),
+    pb.KEEP_ROWS: RequestKind("kept rows", Right.ADMIN, AtLock.PASSES),  # not `is_write`, as for LOCK
     # The records contain the results of others' requests.
     pb.EXPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES),
     pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES, feature=Feature.IMPORTED_IDS),

@@ -32,9 +32,14 @@ def tables_by_name(state: pb.ClusterState) -> list[pb.TableRecord]:
     return sorted(tables_of(state), key=lambda table: table.name)
 
 
+def is_kept(table: pb.TableRecord) -> bool:
+    """Whether the table has rows that a mirror has removed. Ordinary lists of tables leave it out."""
+    return table.options.HasField("kept")
+
+
 def chosen_tables(state: pb.ClusterState, names: Collection[str] | None) -> list[pb.TableRecord]:
-    """The tables with these names; None: all but unfinished ones. NotFound for a missing table, PreconditionFailed for
-    one that is only partly restored."""
+    """The tables with these names; None: all but unfinished and kept ones. NotFound for a missing table,
+    PreconditionFailed for one that is only partly restored."""
     found = {table.name: table for table in tables_of(state)}
     for name in names or ():
         if name not in found:
@@ -44,7 +49,8 @@ def chosen_tables(state: pb.ClusterState, names: Collection[str] | None) -> list
                 f"tables: {name} is only partly restored: run the same restore again to finish it first"
             )
     if names is None:
-        return [one for one in found.values() if not is_restore_table(one.name) and not one.options.restoring]
+        finished = (one for one in found.values() if not is_restore_table(one.name) and not one.options.restoring)
+        return [one for one in finished if not is_kept(one)]
     return [one for one in found.values() if one.name in names]
 
 

@@ -90,6 +90,8 @@ SizeBytes = Annotated[int, Field(ge=1), SIZE]
 """Whole bytes, or with a unit: `512MiB`."""
 LongDuration = Annotated[int, Field(ge=60_000, le=36_500 * 86_400_000), DURATION]
 """Whole milliseconds, or with a unit: `7d`."""
+Retention = Annotated[int, Field(ge=0, le=36_500 * 86_400_000), DURATION]
+"""Like `LongDuration`, but it may be short, or 0."""
 
 
 def env(*names: str) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterable, Sequence
+from typing import Literal
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
 from flotta_cluster.health import findings as cluster_findings
@@ -22,6 +23,7 @@ from flotta_admin.models.cluster import (
     PartitioningStrings,
     ShardMapSnapshot,
 )
+from flotta_admin.models.mirrors import KeptTable
 from flotta_admin.models.nodes import Node
 from flotta_admin.models.operations import Operation, Order
 from flotta_admin.models.shards import KeyRange, Shard
@@ -199,3 +201,12 @@ def _name(enum: object, number: int) -> str:
     """The name of an enum's number. Numbers from a newer coordinator count as unspecified."""
     names: dict[int, str] = {value: key for key, value in enum.items()}  # type: ignore[attr-defined]
     return names.get(number, names[0])
+
+
+def kept_table(table: coordinator_pb2.TableRecord) -> KeptTable:
+    kept = table.options.kept
+    reason: Literal["dropped", "replaced", "copied"] = "dropped"
+    if kept.copy:
+        reason = "replaced" if kept.whole else "copied"
+    times = {"since_ms": kept.since_ms, "until_ms": kept.until_ms}
+    return KeptTable(name=table.name, table_id=table.table_id, mirror=kept.name, reason=reason, **times)

@@ -13,7 +13,7 @@ from flotta_cluster.health.cluster_tolerance import table_placements
 from flotta_cluster.health.map_survey import survey
 from flotta_cluster.health.mirror_reports import MirrorReport, mirrors_on_map
 from flotta_cluster.health.table_health import TableHealth, health_of_tables
-from flotta_cluster.tables.table_records import tables_of
+from flotta_cluster.tables.table_records import is_kept, tables_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 
@@ -25,17 +25,18 @@ class CountedMap:
         self.state = state
         self.survey = survey(state)
         self.placements = table_placements(state)
-        self.tables: Sequence[pb.TableRecord] = sorted(tables_of(state), key=lambda table: table.name)
-        """All tables by name, without those that are being dropped; `default` once it has shards."""
+        self._with_kept = sorted(tables_of(state), key=lambda table: table.name)
+        self.tables: Sequence[pb.TableRecord] = [table for table in self._with_kept if not is_kept(table)]
+        """All tables by name, without kept ones and those that are being dropped; `default` once it has shards."""
         self.mirrors: Sequence[MirrorReport] = tuple(mirrors_on_map(state))
 
     @cached_property
     def tables_by_name(self) -> Mapping[str, pb.TableRecord]:
-        return {table.name: table for table in self.tables}
+        return {table.name: table for table in self._with_kept}
 
     @cached_property
     def tables_by_id(self) -> Mapping[str, pb.TableRecord]:
-        return {table.table_id: table for table in self.tables}
+        return {table.table_id: table for table in self._with_kept}
 
     @cached_property
     def health(self) -> Mapping[str, TableHealth]:

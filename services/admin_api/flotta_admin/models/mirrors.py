@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from pydantic import Field, StrictBool, StrictStr
 
 from flotta_admin.models.base import Answer, MapVersionNumber, Request
@@ -60,6 +62,27 @@ class RejoinRequest(Request):
 
     name: StrictStr = Field(description="The table's name.")
     cluster_id: StrictStr = Field(description="Its `rejoin_cluster_id`, to confirm whose rows replace the table's.")
+
+
+class KeptTable(Answer):
+    """A read-only table with rows that a mirror has removed."""
+
+    name: str = Field(description="The name under which it can be read.")
+    table_id: str = Field(description="Its id.")
+    mirror: str = Field(description="The name of the mirror that had the rows.")
+    reason: Literal["dropped", "replaced", "copied"] = Field(
+        description="`dropped`: the source dropped the table. `replaced`: another table took its name there. "
+        "`copied`: the mirror was copied again, and only rows that differed were kept."
+    )
+    since_ms: int = Field(description="When it was first kept, in Unix ms.")
+    until_ms: int = Field(description="When it will be dropped, in Unix ms.")
+
+
+class RestoreKeptRequest(Request):
+    """Turns a kept table into an ordinary table."""
+
+    name: StrictStr = Field(description="The kept table's name.")
+    new_name: StrictStr | None = Field(default=None, description="The name that it gets; null: that of its mirror.")
 
 
 class MirrorChanged(Answer):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from flotta_cluster.errors import PreconditionFailed
+from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.health.mirror_reports import behind, reports_of_list, silence_of
 from flotta_cluster.tables.table_options import is_read_only
-from flotta_cluster.tables.table_records import table_or_mirror
+from flotta_cluster.tables.table_records import is_kept, table_or_mirror, tables_of
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import TableRecord
 
@@ -68,6 +68,22 @@ async def copy(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
         raise PreconditionFailed(f"name: {name} is an ordinary table, not a mirror")
     request = pb.CopyMirrorRequest(table_id=table.table_id, copy=table.options.mirror.copy, by_operator=True)
     return await _change(coordinators, name, table, "Copy", request)
+
+
+async def restore(coordinators: CoordinatorClient, name: str, new_name: str | None) -> MirrorChanged:
+    """Make an ordinary table of a kept table."""
+    tables = tables_of(await coordinators.state(all_tables=True))
+    table = next((table for table in tables if table.name == name and is_kept(table)), None)
+    if table is None:
+        raise NotFound(f"name: there is no kept table {name!r:.100}")
+    if new_name is None:
+        if not table.options.kept.whole:
+            text = f"{name} has only some rows of {table.options.kept.name}, so it needs a name of its own"
+            raise PreconditionFailed(f"new_name: {text}")
+        new_name = table.options.kept.name
+    done = await coordinators.change_mirror("Restore", pb.RestoreKeptRequest(table_id=table.table_id, name=new_name))
+    read_only = is_read_only(table_or_mirror(await coordinators.state(all_tables=True), new_name).options)
+    return MirrorChanged(name=new_name, message=done.message, map_version=done.map_version, read_only=read_only)
 
 
 async def _change(

@@ -39,6 +39,7 @@ from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
 from flotta_coordinator.core.commands.index_commands import MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.copy_space import table_needs
+from flotta_coordinator.core.kept_tables import kept_for_copy
 from flotta_coordinator.core.mirrors import mirror_of
 from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mirrors
@@ -100,6 +101,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         command = mirror_commands.CreateMirror(
             request.cluster_id, source.table_id, source.name, source.num_shards, self._replicas, anonymous=anonymous
         )
+        command = replace(command, source_uid=self._uid_to_log(source.uid))
         if not is_done(member, command):
             check_coordinators(member, Feature.MIRRORS)
             if anonymous is not None:
@@ -108,7 +110,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         sizes = {source.name: request.file_bytes}
         with reserve_space(member, command, "the copy", lambda state: table_needs(state, sizes)):
             done = reply_of(await submit_with_nodes(member, command, context))
-        table = mirror_of(member.store.state(), request.cluster_id, source.table_id)
+        table = mirror_of(member.store.state(), request.cluster_id, source.table_id, command.source_uid)
         made = await wait_for_leaders(member, table, source.name, done.message, context)
         self._remember_new(made.table.table_id)
         if table is not None and not table.stands_for:
@@ -133,6 +135,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
             anonymous=source.anonymous if source.HasField("anonymous") else None,
             moved_at=source.takeover.moved_at if is_of_table else 0,
             confirmed=request.confirmed,
+            source_uid=self._uid_to_log(source.uid),
         )
         if request.confirmed and table.mirror is None:
             command = await self._stop_writes(table, command, context)
@@ -182,6 +185,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
             # Only gateways name the copy that they know without being operators. A new source has other rows anyway.
             guarded = bool(request.copy) and not request.by_operator and not request.source_id
             command = replace(command, guarded=guarded, copied_before=Copied.SOME if copied is None else copied)
+        if request.source_id and self._member.level() >= Feature.KEPT_TABLES.level:
+            command = replace(command, replaces=True, source_uid=self._uid_to_log(request.source_uid))
         done = await self._submit(command)
         await wait_for_nodes_to_follow(self._member, request.table_id, done, context)
         return _answer(done)
@@ -237,6 +242,33 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         return _answer(await self._submit(command, Feature.CANCELLABLE_PROMOTIONS))
 
     @at_leader()
+    async def SetAside(self, request: pb.SetAsideRequest, context: Context) -> pb.MirrorResponse:
+        mirror = request.mirror
+        source = (mirror.cluster_id, mirror.source_id)
+        command = mirror_commands.SetAsideMirror(mirror.table_id, *source, request.keep_ms, request.revision)
+        return _answer(await self._submit(command, Feature.KEPT_TABLES))
+
+    @at_leader()
+    async def KeepRows(self, request: pb.KeepRowsRequest, context: Context) -> pb.CreateMirrorResponse:
+        member = self._member
+        command = mirror_commands.KeepRows(request.table_id, request.copy, request.keep_ms)
+        done = await self._submit(command, Feature.KEPT_TABLES)
+        table = kept_for_copy(member.store.state(), request.table_id, request.copy)
+        made = await wait_for_leaders(member, table, "the kept table", done.message, context)
+        return pb.CreateMirrorResponse(table_id=made.table.table_id, map_version=made.map_version)
+
+    @at_leader()
+    async def Restore(self, request: pb.RestoreKeptRequest, context: Context) -> pb.MirrorResponse:
+        done = await self._submit(mirror_commands.RestoreKept(request.table_id, request.name), Feature.KEPT_TABLES)
+        await wait_for_nodes_to_follow(self._member, request.table_id, done, context)
+        return _answer(done)
+
+    @at_leader()
+    async def NoteSource(self, request: pb.NoteSourceRequest, context: Context) -> pb.MirrorResponse:
+        command = wire.record_of(mirror_commands.NoteSource, request)
+        return _answer(await self._submit(command, Feature.NAMED_HISTORY))
+
+    @at_leader()
     async def Finish(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
         await self._member.ready_session()
         table = self._member.store.state().tables.get(request.table_id)
@@ -257,6 +289,10 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         if not is_done(self._member, command):
             check_coordinators(self._member, feature)
         return reply_of(await self._member.pipeline.submit(command))
+
+    def _uid_to_log(self, uid: int) -> int:
+        """0 beside an older coordinator. Gateways record the uid after the upgrade then."""
+        return uid if self._member.level() >= Feature.NAMED_HISTORY.level else 0
 
     async def _check_whole(self, request: pb.PromoteMirrorRequest, context: Context) -> None:
         """Refuse to promote a mirror that never had all rows of its source. One without any rows may be promoted

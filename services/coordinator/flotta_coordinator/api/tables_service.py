@@ -169,10 +169,11 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
 
     async def List(self, request: pb.ListTablesRequest, context: Context) -> pb.ListTablesResponse:
         state = await self._member.fresh(context)
-        found = sorted(
-            (one for one in state.tables.values() if not one.dropping and request.name in ("", one.name)),
-            key=lambda table: table.name,
-        )
+        living = (table for table in state.tables.values() if not table.dropping)
+        if request.name:
+            found = [table for table in living if table.name == request.name]
+        else:
+            found = sorted((table for table in living if table.kept is None), key=lambda table: table.name)
         return pb.ListTablesResponse(
             tables=_messages(state, found, with_shards=request.with_shards),
             map_version=state.map_version,

@@ -20,7 +20,7 @@ from flotta_coordinator.core.commands.copy_commands import SavedGrant
 from flotta_coordinator.core.credentials import Credential, Grant, Token
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.tables.table_grants import close
+from flotta_coordinator.core.tables.table_grants import close, limit_kept_tables
 
 CREDENTIALS_MAX: Final = 10_000
 TOKENS_MAX: Final = 8  # per credential
@@ -126,6 +126,8 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
     draft.put_credential(changed)
     if command.name == ANONYMOUS:
         close(draft, draft.base.tables if command.scope == ALL_TABLES else [command.scope])
+    if command.scope in tables:
+        limit_kept_tables(draft, command.name, tables[command.scope], command.right)
     limits = "".join(
         f", up to {getattr(command, field)} {what}/s"
         for field, what in (("rate", "requests"), ("bytes", "bytes"), ("keys", "keys"))

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from hashlib import blake2b
 from itertools import islice
 from typing import TypeVar
 
-from flotta_cluster.cluster_limits import TABLE_NUMBER_MIN
+from flotta_cluster.cluster_limits import DROPPED_UIDS_MAX, TABLE_NUMBER_MIN
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ANONYMOUS
 
@@ -50,14 +51,15 @@ V = TypeVar("V")
 
 
 class Draft:
-    """`by`: who requested the change. Its decisions and its operation name them. `is_coded`: see
-    `ClusterCommand.coded`."""
+    """`by`: who requested the change. Its decisions and its operation name them. `is_coded` and `seed`: see
+    `ClusterCommand`."""
 
-    def __init__(self, base: ClusterState, now_ms: int, by: str = "", *, is_coded: bool = False) -> None:
+    def __init__(self, base: ClusterState, now_ms: int, by: str = "", *, is_coded: bool = False, seed: int = 0) -> None:
         self.base = base
         self.now_ms = now_ms
         self._by = by
         self._is_coded = is_coded
+        self._seed = seed
         self.cluster_id = base.cluster_id
         self.counters = base.counters
         self.nodes: dict[str, Node] = {}  # changed records only
@@ -194,6 +196,8 @@ class Draft:
 
     def remove_table(self, table_id: str) -> None:
         """Remove a table whose shards are all removed."""
+        if uid := self.table(table_id).uid:
+            self.former = replace(self.former, uids=(*self.former.uids, uid)[-DROPPED_UIDS_MAX:])
         self.tables.pop(table_id, None)
         self._dropped.add(table_id)
 
@@ -201,6 +205,13 @@ class Draft:
         """Call this before the table's shards get their groups: the number follows from the first of these groups,
         which is never used again either."""
         return TABLE_NUMBER_MIN + self.counters.group_id
+
+    def with_uid(self, table: Table) -> Table:
+        """The table with a random id, if it needs one and the command has a seed. `default` is never dropped."""
+        if table.uid or not table.number or not self._seed:
+            return table
+        digest = blake2b(f"{self._seed} {table.number}".encode(), digest_size=8).digest()
+        return replace(table, uid=int.from_bytes(digest) >> 1 | 1)
 
     def decide(self, code: str, subject: str, /, **arguments: Value) -> None:
         """Record a decision. `code`: its kind, with `/` and a variant if the kind has several sentences. An argument

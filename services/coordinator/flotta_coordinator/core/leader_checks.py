@@ -18,7 +18,7 @@ from flotta_coordinator.core.commands.copy_commands import (
     CreateTablesForRestore,
     RestoreTables,
 )
-from flotta_coordinator.core.commands.mirror_commands import CreateMirror
+from flotta_coordinator.core.commands.mirror_commands import CreateMirror, KeepRows
 from flotta_coordinator.core.commands.node_commands import RegisterNode
 from flotta_coordinator.core.commands.planner_commands import HandOver
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, SetShardLeader, SetShardReplicas
@@ -26,6 +26,7 @@ from flotta_coordinator.core.commands.table_commands import (
     CreateNamespace,
     CreateTable,
     DropLostTable,
+    IdentifyTables,
     InitShards,
     StageTable,
 )
@@ -35,7 +36,7 @@ from flotta_coordinator.core.results import Applied, CommandRejection, RejectCod
 from flotta_coordinator.core.state import ClusterState, NodeStatus
 from flotta_coordinator.core.transitions import apply
 
-CreatesTables = CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror | DropLostTable
+CreatesTables = CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror | DropLostTable | KeepRows
 Doubt = Callable[[str], str]
 """Why the address of the node with this id is in doubt; empty if it is not."""
 IsUnfit = Callable[[str], bool]
@@ -59,6 +60,12 @@ def prepare_for_log(
         avoid = _avoided(state, doubt, is_unfit)
         return replace(command, avoid=avoid) if avoid else command
     return command
+
+
+def with_seed(command: ClusterCommand, level: int, random_id: Callable[[], int]) -> ClusterCommand:
+    """The command with a seed for uids, if it gives tables any and every coordinator knows that field."""
+    needs_seed = isinstance(command, CreatesTables | CreateTablesForRestore | IdentifyTables)
+    return replace(command, seed=random_id()) if needs_seed and level >= Feature.NAMED_HISTORY.level else command
 
 
 def _avoided(state: ClusterState, doubt: Doubt, is_unfit: IsUnfit) -> tuple[str, ...]:

@@ -35,7 +35,7 @@ def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
     name = table.stands_for or table.name
     check_new(draft.base, command, name)
     checks.check_range("num_shards", command.num_shards, 1, SHARDS_MAX)
-    known = mirror_of(draft.base, command.cluster_id, command.source_id)
+    known = mirror_of(draft.base, command.cluster_id, command.source_id, command.source_uid)
     if known is not None and known.table_id == table.table_id:
         return draft.finish(f"{name} is already a mirror of this table")
     if known is not None:
@@ -47,7 +47,7 @@ def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
 
     copy = 1 + max(UNRECORDED_COPIES, table.last_copy, table.mirror.copy if table.mirror is not None else 0)
     mirror = MirrorRecord(command.cluster_id, command.source_id, copy, anonymous=command.anonymous, first_copy=copy)
-    mirror = replace(mirror, guarded=not command.confirmed)
+    mirror = replace(mirror, guarded=not command.confirmed, source_uid=command.source_uid)
     options = table.options
     if options.moved_to:
         options = replace(options, read_only=options.was_read_only, moved_to="", moved_at=0, was_read_only=False)

@@ -27,7 +27,9 @@ from flotta_coordinator.core.commands.mirror_commands import (
     CreateMirror,
     DropMirror,
     LimitMirror,
+    NoteSource,
     RejoinMirror,
+    SetAsideMirror,
     ShowMirror,
     SplitMirror,
 )
@@ -38,7 +40,7 @@ from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, OperationKind, Prepare, Promotion, Table
 from flotta_coordinator.core.tables.split_transitions import change_shard_count
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
-from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, close, give, lower
+from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, close, give, limit_kept_tables, lower
 from flotta_coordinator.core.tables.table_transitions import (
     begin_drop,
     check_free,
@@ -48,18 +50,17 @@ from flotta_coordinator.core.tables.table_transitions import (
 )
 
 COPIES_MAX: Final = (1 << 32) - 1
+_AWAITS_OPERATOR: Final = "may have rows that its source has lost, so only an operator can remove them"
 _TABLE_ID: Final = re.compile(rf"{DEFAULT_TABLE}|[tg][1-9][0-9]{{0,18}}", re.ASCII)
 
 
-def mirror_of(state: ClusterState, cluster_id: str, source_id: str) -> Table | None:
-    """The mirror of this table of another cluster."""
+def mirror_of(state: ClusterState, cluster_id: str, source_id: str, source_uid: int = 0) -> Table | None:
+    """The mirror of this table of another cluster. After a rollback there, two tables may have had its id."""
     for table in state.tables.values():
         mirror = table.mirror
-        if (
-            mirror is not None
-            and (mirror.cluster_id, mirror.table_id) == (cluster_id, source_id)
-            and not table.dropping
-        ):
+        if mirror is None or table.dropping or (mirror.cluster_id, mirror.table_id) != (cluster_id, source_id):
+            continue
+        if table.kept is None and (not source_uid or mirror.source_uid in (0, source_uid)):
             return table
     return None
 
@@ -70,8 +71,10 @@ def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     state = draft.base
     check_new(state, command, name)
     checks.check_table_size(command.num_shards, command.replication_factor)
-    mirror = MirrorRecord(command.cluster_id, command.source_id, anonymous=command.anonymous)
-    known = mirror_of(state, mirror.cluster_id, mirror.table_id)
+    mirror = MirrorRecord(
+        command.cluster_id, command.source_id, anonymous=command.anonymous, source_uid=command.source_uid
+    )
+    known = mirror_of(state, mirror.cluster_id, mirror.table_id, mirror.source_uid)
     if known is not None:
         check_stays(state, known)
         return draft.finish(f"{known.name} is already a mirror of this table")
@@ -145,12 +148,18 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     if has_tags(source_id) != table.tags:
         text = f"the source partitions its keys differently from {table.name}: drop the mirror to have it recreated"
         raise checks.unmet("source_id", text)
-    other = mirror_of(draft.base, mirror.cluster_id, source_id)
+    if command.replaces and mirror.rolled_back and not command.by_operator:
+        raise checks.unmet("table_id", f"{table.name} {_AWAITS_OPERATOR}")
+    source_uid = command.source_uid if command.source_id else mirror.source_uid
+    other = mirror_of(draft.base, mirror.cluster_id, source_id, source_uid)
     if other is not None and other.table_id != table.table_id:
         raise checks.already_exists("source_id", f"{other.name} is already a mirror of this table")
     guarded = command.guarded and not table.stands_for  # no client has seen the rows of a hidden mirror
     mirror = replace(
         mirror, table_id=source_id, copy=mirror.copy + 1, guarded=guarded, copied_before=command.copied_before
+    )
+    mirror = replace(
+        mirror, source_uid=source_uid, replaces=command.replaces, rolled_back=mirror.rolled_back and guarded
     )
     table = replace(table, mirror=mirror)
     draft.put_table(table)
@@ -190,11 +199,31 @@ def split_mirror(draft: Draft, command: SplitMirror) -> Applied:
     return draft.finish(message, operation=number)
 
 
+def note_source(draft: Draft, command: NoteSource) -> Applied:
+    """A mirror keeps the first uid that it learns."""
+    table, mirror = found_mirror(draft, command.table_id)
+    if command.copy != mirror.copy:
+        return draft.finish(f"copy {mirror.copy} of {table.name} is in progress")
+    noted = replace(mirror, source_uid=mirror.source_uid or command.source_uid, rolled_back=command.rolled_back)
+    if noted != mirror:
+        draft.put_table(replace(table, mirror=noted))
+    if noted.rolled_back != mirror.rolled_back:
+        draft.decide("mirror-stopped" if noted.rolled_back else "mirror-resumed", table.table_id, table=table.name)
+    return draft.finish(f"the source of {table.name} is recorded")
+
+
 def drop_mirror(draft: Draft, command: DropMirror) -> Applied:
-    """A gateway that was cut off may order this for a table that was promoted meanwhile, and has the only rows."""
     known = draft.base.tables.get(command.table_id)
     if known is not None and known.dropping:
         return draft.finish(f"{known.name} is already being dropped")
+    table, _ = removable_mirror(draft, command)
+    begin_drop(draft, table, "table-dropped/source", table.name)
+    return draft.finish(f"{table.name} is being dropped")
+
+
+def removable_mirror(draft: Draft, command: DropMirror | SetAsideMirror) -> tuple[Table, MirrorRecord]:
+    """The mirror whose source was dropped. A gateway that was cut off may name a table that was promoted meanwhile, and
+    has the only rows."""
     table, mirror = found_mirror(draft, command.table_id)
     if mirror.promotion is not Promotion.NONE:
         raise checks.unmet("table_id", f"{table.name} is being promoted")
@@ -202,8 +231,9 @@ def drop_mirror(draft: Draft, command: DropMirror) -> Applied:
         raise checks.unmet("source_id", f"{table.name} now follows a different table")
     if table.name == DEFAULT_TABLE:
         raise checks.unmet("table_id", "default cannot be dropped: KvDB's clients need it")
-    begin_drop(draft, table, "table-dropped/source", table.name)
-    return draft.finish(f"{table.name} is being dropped")
+    if mirror.rolled_back:
+        raise checks.unmet("table_id", f"{table.name} {_AWAITS_OPERATOR}")
+    return table, mirror
 
 
 def found_mirror(draft: Draft, table_id: str) -> tuple[Table, MirrorRecord]:
@@ -277,6 +307,8 @@ def limit_new(draft: Draft, table: Table, mirror: MirrorRecord) -> None:
 
 def _limit(draft: Draft, table: Table, most: Right) -> None:
     """Let clients without a token do at most what they may do at the source."""
+    if most < Right.ADMIN:
+        limit_kept_tables(draft, ANONYMOUS, table, most)
     if not lower(draft, draft.anonymous(), table.table_id, most):
         return
     name = table.stands_for or table.name

@@ -207,6 +207,21 @@ class MirrorRecord:
     copied_before: Copied = later(Copied.ALL)  # noqa: RUF009 - it is a field
     first_copy: int = later(0)  # `copy` when the table rejoined; 0: it had no rows when it became a mirror
     source_moved_at: int = later(0)  # the source's `moved_at`, once a planned promotion has all its changes
+    source_uid: int = later(0)  # the source's `Table.uid`; 0: unknown
+    rolled_back: bool = later(False)  # the source may have lost rows that are here, so an operator has to decide
+    replaces: bool = later(False)  # this copy is of another table than the one before
+
+
+@dataclass(frozen=True, slots=True)
+class KeptRecord:
+    """A table has rows that a mirror has removed. The fields are those of kvdb.coordinator.Kept."""
+
+    name: str
+    table_id: str
+    copy: int
+    whole: bool
+    since_ms: int  # group time
+    until_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +261,8 @@ class Table:
     last_copy: int = later(0)  # `MirrorRecord.copy` when it was last promoted after a rejoin
     indexes: tuple[IndexRecord, ...] = later(())
     origin: Origin | None = later(None)  # noqa: RUF009 - it is a field
+    uid: int = later(0)  # random, unlike `number`, which a rollback reuses; 0: of `default`, or none yet
+    kept: KeptRecord | None = later(None)  # noqa: RUF009 - it is a field
 
     @property
     def index_specs(self) -> list[TableIndexSpec]:
@@ -445,6 +462,7 @@ class Former:
     names: tuple[FormerName, ...] = ()  # the newest FORMER_NAMES_MAX, oldest first
     version: int = 0  # the greatest version under all names that were forgotten
     abandoned: tuple[AbandonedGroups, ...] = later(())  # oldest first; they are in `groups`, too
+    uids: tuple[int, ...] = later(())  # the newest DROPPED_UIDS_MAX, oldest first
 
     def version_of(self, name: str) -> int:
         """No dropped table with this name had a greater version."""

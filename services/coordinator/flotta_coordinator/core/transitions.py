@@ -17,6 +17,7 @@ from flotta_coordinator.core import (
     access_transitions,
     checks,
     codec,
+    kept_tables,
     mirror_promotions,
     mirror_rejoins,
     mirrors,
@@ -64,7 +65,7 @@ from flotta_coordinator.core.tables import (
 def apply(state: ClusterState, command: ClusterCommand, now_ms: int) -> Result:
     """The next state with its changes, or a rejection that changes nothing. Deterministic."""
     try:
-        draft = Draft(state, now_ms, command.author, is_coded=command.coded)
+        draft = Draft(state, now_ms, command.author, is_coded=command.coded, seed=command.seed)
         return _TRANSITIONS[type(command)](draft, command)
     except CommandRefused as refused:
         return refused.rejection
@@ -92,6 +93,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "create_namespace.1": (table_commands.CreateNamespace, namespaces.create_namespace),
     "drop_table.1": (table_commands.DropTable, table_transitions.drop_table),
     "drop_lost_table.1": (table_commands.DropLostTable, lost_tables.drop_lost_table),
+    "identify_tables.1": (table_commands.IdentifyTables, table_transitions.identify_tables),
     "stage_table.1": (table_commands.StageTable, staged_tables.stage_table),
     "replace_table.1": (table_commands.ReplaceTable, staged_tables.replace_table),
     "unstage_table.1": (table_commands.UnstageTable, staged_tables.unstage_table),
@@ -141,6 +143,11 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "cancel_mirror.1": (mirror_commands.CancelMirror, mirror_promotions.cancel_mirror),
     "drop_mirror.1": (mirror_commands.DropMirror, mirrors.drop_mirror),
     "finish_mirror.1": (mirror_commands.FinishMirror, mirror_promotions.finish_mirror),
+    "note_source.1": (mirror_commands.NoteSource, mirrors.note_source),
+    "set_aside_mirror.1": (mirror_commands.SetAsideMirror, kept_tables.set_aside_mirror),
+    "keep_rows.1": (mirror_commands.KeepRows, kept_tables.keep_rows),
+    "restore_kept.1": (mirror_commands.RestoreKept, kept_tables.restore_kept),
+    "drop_kept.1": (mirror_commands.DropKept, kept_tables.drop_kept),
     "expect_archive.1": (archive_commands.ExpectArchive, archive_transitions.expect_archive),
     "mark_archive_stopped.1": (archive_commands.MarkArchiveStopped, archive_transitions.mark_archive_stopped),
     "end_archives.1": (archive_commands.EndArchives, archive_transitions.end_archives),

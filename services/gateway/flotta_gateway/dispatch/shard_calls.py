@@ -33,8 +33,9 @@ class PinnedTable:
         return current.route_at(routes, index) if routes is not None else None
 
     def why_gone(self, current: ShardMap) -> ServiceError | None:
-        """The error for watches of this table if it was dropped."""
-        if self.routes_in(current) is not None:
+        """The error for watches of this table if it was dropped, or set aside under another name."""
+        routes = self.routes_in(current)
+        if routes is not None and (not routes.is_kept or current.table(self.name) is routes):
             return None
         if current.table(self.name) is not None:
             return HistoryCompacted(f"another table is called {self.name!r} now: read its rows, and watch from there")

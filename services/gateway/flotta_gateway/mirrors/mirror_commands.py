@@ -1,29 +1,30 @@
-"""The commands with which a gateway creates, recopies, splits, shows and drops mirrors. Each is idempotent."""
+"""The commands with which a gateway creates, recopies, splits, shows and removes mirrors. Each is idempotent."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from functools import partial
 from math import gcd
 from typing import Any, Final
 
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import ShardMap
+from flotta_cluster.witnesses import shows_all
 from flotta_proto.flotta.mirror_pb2 import (
     CopyMirrorRequest,
     CreateMirrorRequest,
     DropMirrorRequest,
     LimitMirrorRequest,
     MirrorRequest,
+    NoteSourceRequest,
     Progress,
     PromoteMirrorRequest,
     RejoinMirrorRequest,
+    SetAsideRequest,
     SetMirrorIndexesRequest,
     SourceTable,
 )
-from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.coordinators import CoordinatorChannels
@@ -32,15 +33,15 @@ from flotta_gateway.dispatch.call import Maps
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import rejoins
+from flotta_gateway.mirrors.gone_sources import Absence, Fate, judge
 from flotta_gateway.mirrors.mirrored_indexes import method_to_set
-from flotta_gateway.mirrors.replication.local_shard import LocalShard
+from flotta_gateway.mirrors.replication.coordinator_calls import CoordinatorCalls
+from flotta_gateway.mirrors.replication.local_shard import Landed, LocalShard
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
-from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, why_doubtful
-from flotta_gateway.mirrors.replication.source_proofs import has_branched
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, has_lost_change, why_doubtful
 from flotta_gateway.mirrors.replication.source_splits import can_follow_split, is_at_split, record_split
-from flotta_gateway.mirrors.replication.table_mirror import TableMirror
+from flotta_gateway.mirrors.replication.table_mirror import Gone, TableMirror
 from flotta_gateway.mirrors.replication.table_plan import (
-    DROP_AFTER_MS,
     LocalMirror,
     Renewal,
     SourceTables,
@@ -49,10 +50,8 @@ from flotta_gateway.mirrors.replication.table_plan import (
     renewal_of,
     replacement_of,
 )
-from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, SourceId
 
-COMMAND_TIMEOUT_MS: Final = 30_000
-MAP_LOOK_MS: Final = 50
 CREATED_AT_ONCE: Final = 16
 
 
@@ -68,10 +67,8 @@ class MirrorCommands:
     ) -> None:
         self._parts = parts
         self._maps = maps
-        self._coordinators = coordinators
+        self._calls = CoordinatorCalls(coordinators, maps, parts.clock)
         self._is_wanted = is_wanted
-        # Dropped sources: when that was found, and the number of the mirror's copy then.
-        self._dropped: dict[tuple[str, str], tuple[int, int]] = {}
         self._failed: dict[str, str] = {}  # tables whose mirror could not be created → why
         self.refused: dict[str, str] = {}  # tables of the source that cannot be mirrored → why
         self.absent: set[str] = set()  # those of them of which this cluster has no table at all
@@ -131,14 +128,14 @@ class MirrorCommands:
         """Returns why the mirror could not be created; empty if it was. `rejoin`: one that is proven safe."""
         try:
             if rejoin is not None:
-                await self._run_command(MirrorsStub, "Rejoin", rejoin)
+                await self._run_command("Rejoin", rejoin)
                 return ""
             await self._check_unused(source, current)
             is_limited = source.HasField("anonymous") and source.anonymous < Right.ADMIN
             method = "CreateLimited" if is_limited else "Create"
             file_bytes = await self._parts.source.file_bytes(cluster_id, source.table_id)
             request = CreateMirrorRequest(cluster_id=cluster_id, source=source, file_bytes=file_bytes)
-            await self._run_command(MirrorsStub, method, request)
+            await self._run_command(method, request)
         except (MirrorFailure, RequestFailed, ServiceError) as failure:
             return str(failure)
         return ""
@@ -146,25 +143,40 @@ class MirrorCommands:
     async def limit(self, table: TableMirror, permission: Right) -> bool:
         """Record what clients without a token may do at the source. Returns and raises the same as `give`."""
         request = LimitMirrorRequest(table_id=table.mirror.table.table_id, anonymous=permission)
-        return await self._run_command(MirrorsStub, "Limit", request)
+        return await self._run_command("Limit", request)
 
     async def give(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Submit the command that a mirror needs now. Returns whether there was one. Raises a MirrorFailure,
         RequestFailed or ServiceError."""
+        if table.is_doubtful and await self._note_source(table, rolled_back=True):
+            return True
+        try:
+            return await self._give(table, there)
+        except SourceDoubtful:
+            await self._note_source(table, rolled_back=True)
+            raise
+
+    async def _give(self, table: TableMirror, there: SourceTables | None) -> bool:
         mirror = table.mirror
-        if there is not None and mirror.of.table_id in there.dropped:
-            return await self._handle_dropped_source(table, there)
+        if there is not None and there.has_dropped(mirror):
+            return await self._handle_gone_source(table, there)
         if there is not None and mirror.table.table_id in there.mirrored:
             return await self._end_loop(table, there)
+        if there is not None and there.has_lost(mirror):
+            return await self._handle_gone_source(table, there)
         if there is not None:
-            self._dropped.pop(_source_of(mirror), None)  # it has older disks: what it said does not count any more
+            table.gone = None  # it has older disks: what it said does not count any more
+            source = there.source_of(mirror)
+            is_verified = source is not None and table.is_current and source.num_shards == mirror.num_shards
+            if source is not None and is_verified and await self._note_source(table, rolled_back=False, uid=source.uid):
+                return True
         if await self.renew(table, there):
             return True
         if mirror.is_hidden and table.is_whole:
-            return await self._run_command(MirrorsStub, "Show", MirrorRequest(table_id=mirror.table.table_id))
+            return await self._run_command("Show", MirrorRequest(table_id=mirror.table.table_id))
         if there is not None and (indexes := new_indexes(mirror, there)) is not None:
             request = SetMirrorIndexesRequest(table_id=mirror.table.table_id, indexes=indexes)
-            return await self._run_command(MirrorsStub, method_to_set(indexes), request)
+            return await self._run_command(method_to_set(indexes), request)
         return False
 
     async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:
@@ -178,7 +190,7 @@ class MirrorCommands:
         if self._maps.current.cluster_id > there.cluster_id:
             return False
         self._log.info("abandoning a mirror because its source mirrors this table", table=mirror.name)
-        return await self._run_command(MirrorsStub, "Promote", PromoteMirrorRequest(name=mirror.name, unsafe=True))
+        return await self._run_command("Promote", PromoteMirrorRequest(name=mirror.name, unsafe=True))
 
     async def renew(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Request a split or a new copy if the mirror cannot continue without one. Returns and raises the same as
@@ -191,13 +203,13 @@ class MirrorCommands:
             landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
             positions = [one.progress for one in landed]
             # An operator's copy cannot begin while the shard counts differ, so this copy takes its place.
-            is_ordered = not mirror.of.guarded and all(0 < at.copy < mirror.of.copy for at in positions)
+            is_ordered = _is_ordered(mirror, landed)
             follows = can_follow_split(table, positions, renewal.num_shards)
             if follows and not is_at_split(table):
                 table.awaits_split = True
                 return False
             if not is_ordered:
-                await self._check_source(mirror, positions, renewal.num_shards)
+                await self._check_source(mirror, landed, renewal.num_shards)
             if follows and not is_at_split(table):
                 return False  # a shard has lost contact with the source meanwhile
             if follows and (count := await record_split(table)):
@@ -206,32 +218,49 @@ class MirrorCommands:
             return await self._renew(table, renewal, by_operator=is_ordered and not mirror.of.promotion)
         return False
 
-    async def _handle_dropped_source(self, table: TableMirror, there: SourceTables) -> bool:
-        """The source was dropped. The mirror is dropped as well: some time later, or at once while it is hidden. If the
-        source has replaced it by then (`replacement_of`), the new table is copied. An operator who orders a new copy
-        need not wait."""
+    async def _note_source(self, table: TableMirror, *, rolled_back: bool, uid: int = 0) -> bool:
+        """Record what the map does not say yet, so that it outlives this gateway. A mirror that an earlier release
+        created learns its source's uid like this."""
+        mirror = table.mirror
+        is_news = rolled_back != mirror.of.rolled_back or bool(uid and not mirror.of.source_uid)
+        if not is_news or not mirror.uid:
+            return False
+        request = NoteSourceRequest(table_id=mirror.table.table_id, copy=mirror.of.copy)
+        request.rolled_back = rolled_back
+        request.source_uid = uid
+        return await self._run_command("NoteSource", request)
+
+    async def _handle_gone_source(self, table: TableMirror, there: SourceTables) -> bool:
+        """The source does not list the mirror's table (`gone_sources.py`)."""
         mirror = table.mirror
         now_ms = self._parts.clock.monotonic_ms()
-        since_ms, copy = self._dropped.setdefault(_source_of(mirror), (now_ms, mirror.of.copy))
-        if mirror.is_changing:
-            return False
-        left_ms = 0 if copy != mirror.of.copy or mirror.is_hidden else since_ms + DROP_AFTER_MS - now_ms
-        heir = replacement_of(mirror, there)
-        if left_ms > 0:
-            table.is_source_gone = True
-            end = "dropped here, too" if heir is None else "replaced by the new table that has its name there"
-            table.problem = (
-                f"the source has dropped this table, so it will be {end}, in {left_ms // 1000} s: promote it with "
-                "--unsafe to keep it"
-            )
-            return False
-        del self._dropped[_source_of(mirror)]
-        if heir is not None:
+        is_dropped = there.has_dropped(mirror)
+        if table.gone is None or table.gone.is_dropped != is_dropped:
+            table.gone = Gone(now_ms, mirror.of.copy, is_dropped)
+        is_overruled = mirror.of.copy != table.gone.copy and not mirror.of.guarded
+        absence = Absence(now_ms - table.gone.since_ms, is_overruled, table.is_doubtful or mirror.of.rolled_back)
+        fate, table.problem = judge(mirror, there, absence)
+        table.is_source_gone = bool(table.problem)
+        if fate is Fate.STOP and not mirror.of.source_uid:  # a later drop of another table may show this one's id
+            return await self._note_source(table, rolled_back=True)
+        if fate is Fate.REPLACE and (heir := replacement_of(mirror, there)) is not None:
             return await self._renew(table, heir)
-        self._log.info("dropping a mirror because its source was dropped", table=mirror.name)
-        cluster_id, source_id = _source_of(mirror)
-        request = DropMirrorRequest(table_id=mirror.table.table_id, cluster_id=cluster_id, source_id=source_id)
-        return await self._run_command(MirrorsStub, "Drop", request)
+        return fate is Fate.REMOVE and await self._remove(table)
+
+    async def _remove(self, table: TableMirror) -> bool:
+        of = table.mirror.of
+        request = DropMirrorRequest(table_id=table.mirror.table.table_id, cluster_id=of.cluster_id)
+        request.source_id = of.table_id
+        keeping = self._parts.keeping
+        if keeping is None:
+            self._log.info("dropping a mirror because its source was dropped", table=table.mirror.name)
+            return await self._run_command("Drop", request)
+        self._log.info("setting a mirror aside because its source was dropped", table=table.mirror.name)
+        landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
+        revision = max(shard.revision for shard in landed)
+        return await self._run_command(
+            "SetAside", SetAsideRequest(mirror=request, keep_ms=keeping.keep_ms, revision=revision)
+        )
 
     async def _renew(self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False) -> bool:
         mirror = table.mirror
@@ -247,7 +276,7 @@ class MirrorCommands:
         request.by_operator = by_operator
         request.follows_split = follows_split
         request.known_shards = mirror.num_shards
-        return await self._run_command(MirrorsStub, "Copy", request)
+        return await self._run_command("Copy", request)
 
     async def _check_unused(self, source: SourceTable, current: ShardMap) -> None:
         """Raise if clients may have written to the table that is to become a mirror."""
@@ -260,33 +289,27 @@ class MirrorCommands:
             if landed.progress != Progress():
                 raise MirrorFailure("it was a mirror before, and clients may have written to it since")
 
-    async def _check_source(self, mirror: LocalMirror, positions: Sequence[Progress], there: int) -> None:
+    async def _check_source(self, mirror: LocalMirror, landed: Sequence[Landed], there: int) -> None:
         """Raise SourceDoubtful if the source's shards, of which it has `there` now, have gone back or were recovered
-        unsafely since they were copied. Splits and merges keep the source's revisions, but they erase the `positions`
-        of the shards here. Only their witnesses are left then, and an older storage node keeps none."""
-        source_of = partial(self._parts.source.shard, mirror.of.cluster_id, mirror.of.table_id, mirror.name)
-        sources = [source_of((index, there)) for index in range(there)]
+        unsafely since they were copied. Splits and merges keep the source's revisions, but they erase the positions of
+        the shards here."""
+        source_id = SourceId.of(mirror.of)
+        sources = [self._parts.source.shard(source_id, mirror.name, (index, there)) for index in range(there)]
         revisions = await asyncio.gather(*(source.revision() for source in sources))
         logs = await asyncio.gather(*(source.terms() for source in sources))
-        shared = gcd(len(positions), there)
-        for index, at in enumerate(positions):
+        shared = gcd(len(landed), there)
+        for index, shard in enumerate(landed):
             for other in range(index % shared, there, shared):  # the shards that may have keys of this one
-                if doubt := why_doubtful(at, revisions[other]):
+                if doubt := why_doubtful(shard.progress, revisions[other]):
                     raise SourceDoubtful(doubt)
-                if has_branched(at, (index, len(positions)), logs[other]):
+                if not shows_all(logs[other], shard.witnesses) or has_lost_change(logs[other], shard.progress):
                     raise SourceDoubtful(UNPROVEN)
 
-    async def _run_command(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:
-        """Returns once the command is carried out, and this gateway's map shows that or the deadline has passed. False:
-        the coordinators had nothing to do."""
-        deadline_ms = self._parts.clock.monotonic_ms() + COMMAND_TIMEOUT_MS
-        answer = await self._coordinators.call(stub, method, request, deadline_ms)
-        while self._maps.current.version < answer.map_version and self._parts.clock.monotonic_ms() < deadline_ms:
-            self._maps.refresh_soon()
-            await asyncio.sleep(MAP_LOOK_MS / 1000)
-        return bool(answer.map_version)
+    async def _run_command(self, method: str, request: Any) -> bool:
+        """Returns once the command is carried out. False: the coordinators had nothing to do."""
+        return bool((await self._calls.run(method, request)).map_version)
 
 
-def _source_of(mirror: LocalMirror) -> tuple[str, str]:
-    """Tables of two clusters may have the same id."""
-    return mirror.of.cluster_id, mirror.of.table_id
+def _is_ordered(mirror: LocalMirror, landed: Sequence[Landed]) -> bool:
+    """Whether an operator has requested a copy that no shard has begun."""
+    return not mirror.of.guarded and all(0 < shard.progress.copy < mirror.of.copy for shard in landed)

@@ -4,8 +4,8 @@ Every few seconds, the gateway asks for the tables of the source, and compares t
 gateways with the same `mirror_source`, one copies each table; for a while it may be two, which does no harm. The others
 check its progress only while writes of their clients wait for it, and copy too if it is stalled then.
 
-Invariant: a mirror is dropped, or gets another source, only if its source was certainly dropped, or if an operator
-requests it. `source_checks.py` says when a mirror keeps rows that its source lacks.
+`gone_sources.py` says when a mirror is removed, `replication/source_lineage.py` when it stops because its source may
+have lost rows, and `replication/kept_rows.py` how it keeps the rows that it replaces.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ from flotta_gateway.mirrors.open_mirrors import (
     source_permission,
 )
 from flotta_gateway.mirrors.promotion import MirrorPromotion
+from flotta_gateway.mirrors.replication.coordinator_calls import CoordinatorCalls
+from flotta_gateway.mirrors.replication.kept_rows import Keeping
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.source_splits import is_at_split
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
@@ -52,7 +54,7 @@ from flotta_gateway.mirrors.replication.table_plan import (
     owner_of,
     unmirrored,
 )
-from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, TableSource
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, SourceId, TableSource
 from flotta_gateway.settings import GatewaySettings
 
 ROUND_MS: Final = 5_000
@@ -94,7 +96,10 @@ class Mirrors:
         self._clock = clock
         self._coordinators = coordinators
         shared = ChangeRate(clock.monotonic_ms()), SourceThrottle(clock)
-        self._parts = MirrorContext(source, dispatcher, clock, jitter, spawn, *shared)
+        keeping = Keeping(settings.mirror_keep, CoordinatorCalls(coordinators, maps, clock), maps, dispatcher, clock)
+        self._parts = MirrorContext(
+            source, dispatcher, clock, jitter, spawn, *shared, keeping=keeping if settings.mirror_keep else None
+        )
         self._commands = MirrorCommands(self._parts, maps, coordinators, settings.mirrors_table)
         self._command_slots = asyncio.Semaphore(COMMANDS_MAX)
         self._tables: dict[str, TableMirror] = {}  # by the mirror's id
@@ -123,8 +128,7 @@ class Mirrors:
         mirror = self._mirrors.get(mirror_table_id)
         if mirror is None:
             raise SourceLost(False, f"table {mirror_table_id} is no longer a mirror")
-        of = mirror.of  # tables of two clusters may have the same id
-        return await self._source.ask(of.cluster_id, of.table_id, shard_index, request, deadline_ms)
+        return await self._source.ask(SourceId.of(mirror.of), shard_index, request, deadline_ms)
 
     async def reach(
         self, mirror_table_id: str, shard_index: int, revision: int, deadline_ms: float, key: bytes | None = None
@@ -263,8 +267,8 @@ class Mirrors:
         except Exception as error:  # the next round tries again
             get_logger("gateway.mirrors").error("mirrors could not be created", exc_info=error)
 
-    def _source_ids(self) -> list[str]:
-        return [mirror.of.table_id for mirror in self._mirrors.values()]
+    def _source_ids(self) -> list[SourceId]:
+        return [SourceId.of(mirror.of) for mirror in self._mirrors.values()]
 
     async def _reconcile(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Follow a mirror, and submit the command that it needs. Returns whether there was one."""

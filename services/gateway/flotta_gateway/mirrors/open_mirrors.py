@@ -37,8 +37,7 @@ def source_permission(mirror: LocalMirror, there: SourceTables | None) -> Right 
         return None
     if mirror.of.table_id in there.closed:
         return Right.NONE
-    is_dropped = mirror.of.table_id in there.dropped
-    source = there.by_name.get(mirror.name) if is_dropped else there.by_id.get(mirror.of.table_id)
+    source = there.source_of(mirror) or there.by_name.get(mirror.name)
     if source is None or not source.HasField("anonymous"):
         return None
     return Right(min(source.anonymous, Right.ADMIN))

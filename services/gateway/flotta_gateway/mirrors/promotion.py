@@ -38,8 +38,8 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, MirrorOf
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.mirror_failures import MovedOn, SourceDoubtful, SourceRefused
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.mirror_commands import COMMAND_TIMEOUT_MS
 from flotta_gateway.mirrors.mirrored_indexes import method_to_set, offered_indexes
+from flotta_gateway.mirrors.replication.coordinator_calls import COMMAND_TIMEOUT_MS
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
@@ -100,8 +100,8 @@ class MirrorPromotion:
         of = self._table.mirror.of
         if there is None:
             raise PreconditionFailed("the source does not answer, so it cannot be made read-only")
-        source = there.by_id.get(of.table_id)
-        if of.table_id in there.dropped:
+        source = there.source_of(table.mirror)
+        if there.has_dropped(table.mirror):
             raise SourceDoubtful("the source has dropped this table: promote it with --unsafe to keep its rows")
         if source is None:
             raise PreconditionFailed("the source does not list this table, so it cannot be made read-only")

@@ -188,6 +188,7 @@ def _rules(found: ShardMap, table_ids: Iterable[str]) -> dict[str, TableRule]:
                 *(name, options.read_only, options.value_bytes_max, options.closed, options.restoring),
                 mirror_copy=options.mirror.copy,
                 moved=bool(options.moved_to),
+                is_kept=options.HasField("kept"),
             )
     return rules
 

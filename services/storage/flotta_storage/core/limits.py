@@ -29,6 +29,7 @@ class TableRule:
     restoring: bool = False  # it lacks rows of a backup; `read_only` is then set, too
     mirror_copy: int = 0  # for a mirror: the number of its newest copy; `read_only` is then set, too
     moved: bool = False  # another cluster takes the table over, with its locks; `read_only` is then set, too
+    is_kept: bool = False  # it has rows that a mirror has removed; `read_only` is then set, too
 
     @property
     def is_mirror(self) -> bool:

@@ -8,18 +8,17 @@ The exception is a split that follows one of the source. The row then has format
 children inherit it, so the shard and each child continue where their sources began after that split. The shard need not
 wait until all replicas have made the children: meanwhile its row has format 3, and also the row that they inherit.
 
-An erased position still yields a *witness*, by which the source proves that it had all that the shard has copied.
-`kv.merge@2` stores the witnesses of all merged shards in a row of format 4, which lasts until the next step.
+A row of format 5 wraps any other, and adds the shard's *witnesses*: the points in its source's history that its rows
+were copied from. They outlive a position that a split or a merge erases, because the new copy needs them as proof.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from flotta_cluster.term_logs import had_some_keys
-from flotta_cluster.witnesses import witness_of
+from flotta_cluster.witnesses import has_some_keys
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_replica.codec import decode_value, encode_value
@@ -28,6 +27,7 @@ FORMAT: Final = 1
 FORMAT_AT_SPLIT: Final = 2
 FORMAT_AFTER_SPLIT: Final = 3
 FORMAT_AFTER_MERGE: Final = 4
+FORMAT_WITH_WITNESSES: Final = 5
 
 
 class MirrorProgress(NamedTuple):
@@ -75,34 +75,48 @@ def encode_after_split(progress: MirrorProgress, shard_count: int, split_revisio
     return encode_value([FORMAT_AFTER_SPLIT, shard_count, *progress, [split_revision, inherited]])
 
 
-def row_after_merge(row: bytes, shard_count: int, witnesses: Sequence[bytes]) -> bytes:
-    """The row of a merge's target, which now has `shard_count`. `witnesses`: serialised."""
+def row_after_merge(row: bytes, shard_count: int, timed_witnesses: Sequence[bytes]) -> bytes:
+    """The row of a merge's target, which now has `shard_count`. Only releases up to 0.9.0 log `timed_witnesses`."""
     progress = decode_progress(row, shard_count)
     if progress.ended_ms:
         return row
-    return encode_value([FORMAT_AFTER_MERGE, shard_count, *MirrorProgress(progress.copy), list(witnesses)])
+    merged = encode_value([FORMAT_AFTER_MERGE, shard_count, *MirrorProgress(progress.copy), list(timed_witnesses)])
+    return with_witnesses(merged, all_witnesses(row))
+
+
+def with_witnesses(row: bytes, witnesses: Iterable[bytes]) -> bytes:
+    """The row with these serialised witnesses instead of its own."""
+    distinct = sorted(set(witnesses))
+    position = _position(row)
+    return encode_value([FORMAT_WITH_WITNESSES, position, distinct]) if distinct else position
+
+
+def all_witnesses(row: bytes) -> list[bytes]:
+    """The serialised witnesses of a row, including those that a child has inherited about other keys."""
+    row_format, *fields = decode_value(row)
+    return list(fields[-1]) if row_format == FORMAT_WITH_WITNESSES else []
 
 
 def witnesses_in(row: bytes, shard_count: int, shard_index: int) -> list[bytes]:
-    """The serialised witnesses for all keys of a shard; empty if a merge has not kept them, or the mirror has ended."""
-    found, known_count, *fields = decode_value(row)
-    progress = decode_progress(row, known_count)
-    if shard_count % known_count or progress.ended_ms:
-        return []
-    if found == FORMAT_AFTER_MERGE:
-        return [raw for raw in fields[-1] if had_some_keys(pb.Witness.FromString(raw), shard_index, shard_count)]
-    return [witness_of(progress.to_message(), shard_index % known_count, known_count).SerializeToString()]
+    """The serialised witnesses that are about keys of this shard."""
+    return [raw for raw in all_witnesses(row) if has_some_keys(pb.Witness.FromString(raw), shard_index, shard_count)]
+
+
+def _position(row: bytes) -> bytes:
+    """The row without its witnesses."""
+    row_format, *fields = decode_value(row)
+    return bytes(fields[0]) if row_format == FORMAT_WITH_WITNESSES else row
 
 
 def row_for_children(row: bytes, split_revision: int) -> bytes:
     """The row as it was when the shard split at this revision of its own."""
-    found, *_, last = decode_value(row)
+    found, *_, last = decode_value(_position(row))
     return bytes(last[1]) if found == FORMAT_AFTER_SPLIT and last[0] == split_revision else row
 
 
 def has_followed_split(row: bytes, shard_count: int) -> bool:
     """Whether the shard got this count by following a split of its source. Earlier releases write no such row."""
-    found, known_count, *_, last = decode_value(row)
+    found, known_count, *_, last = decode_value(_position(row))
     is_of_split = found in (FORMAT_AT_SPLIT, FORMAT_AFTER_SPLIT)
     return bool(shard_count == (last[0] if found == FORMAT_AT_SPLIT else known_count) and is_of_split)
 
@@ -110,9 +124,10 @@ def has_followed_split(row: bytes, shard_count: int) -> bool:
 @lru_cache(maxsize=256)
 def decode_progress(row: bytes, shard_count: int, shard_index: int = 0) -> MirrorProgress:
     """The progress of a shard whose table has so many shards now. Only `revision` depends on `shard_index`."""
-    found, known_count, *fields = decode_value(row)
+    found, known_count, *fields = decode_value(_position(row))
     if found not in (FORMAT, FORMAT_AT_SPLIT, FORMAT_AFTER_SPLIT, FORMAT_AFTER_MERGE):
-        raise ValueError(f"the progress of a mirror has format {found}, this build reads up to {FORMAT_AFTER_MERGE}")
+        text = f"the progress of a mirror has format {found}, this build reads up to {FORMAT_WITH_WITNESSES}"
+        raise ValueError(text)
     if found in (FORMAT_AFTER_SPLIT, FORMAT_AFTER_MERGE):
         fields.pop()
     split_count, revision, child_revision = fields.pop() if found == FORMAT_AT_SPLIT else (0, 0, 0)

@@ -84,6 +84,8 @@ def read_only_refusal(rule: TableRule) -> Refusal:
     why = "is read-only"
     if rule.restoring:
         why = "is being restored: it accepts no writes until it has all rows"
+    elif rule.is_kept:
+        why = "is a kept table, which is read-only: `flotta mirror restore` makes it an ordinary table"
     elif rule.is_mirror:
         why = "follows a table of another cluster: write through a gateway that has `mirror_source`"
     return Refusal("table", f"table {rule.name} {why}", unmet=True, mirrored=rule.is_mirror)

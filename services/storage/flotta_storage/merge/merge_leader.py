@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -41,11 +42,10 @@ from flotta_storage.merge.merge_target import (
     cancel_merge_payload,
     copy_payload,
     merge_payload,
-    merge_with_proofs_payload,
+    mirror_merge_payload,
     start_merge_payload,
 )
-from flotta_storage.merge.merged_terms import AskPage, NoTerms, TermCollector
-from flotta_storage.merge.merged_witnesses import collect_witnesses
+from flotta_storage.merge.source_pages import AskPage
 from flotta_storage.mirrors.mirror_command import begin_payload, mirror_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
@@ -68,7 +68,6 @@ class MergeLeader:
         self._stamp_ms = parts.stamps.of
         self._upkeep_stamp_ms = partial(upkeep_stamp_ms, parts.stamps.of)
         self._page = page
-        self._terms = TermCollector(parts, groups, page)
         self._account = parts.disk_account
         self._on_change = on_change
         self._caught_up: dict[int, int] = {}  # by group: the merge that lacks only the newest changes
@@ -150,7 +149,6 @@ class MergeLeader:
     async def _cancel_merge(self, replica: Replica, open_merge: OpenMerge) -> None:
         self._caught_up.pop(replica.group, None)
         self._draining.discard(replica.group)
-        self._terms.forget(replica.group)
         payload = cancel_merge_payload(self._upkeep_stamp_ms(replica), open_merge.order)
         await self._propose(replica, payload, "merge cancelled")
 
@@ -218,6 +216,8 @@ class MergeLeader:
             )
             # An empty page of a shard that was never written to does not count as a write to the target.
             stamp_ms = got_ms if page.rows or page.group_time_ms else self._upkeep_stamp_ms(replica)
+            if 0 <= replica.level(self._levels) < Feature.NAMED_HISTORY.level:  # an older node has joined
+                page = replace(page, named_terms=b"", witnesses=())
             payload = copy_payload(stamp_ms, order, source, with_earlier_times(page, by_ms))
             landed = await self._propose(replica, payload)
             return page if landed is True else None
@@ -226,27 +226,24 @@ class MergeLeader:
         gap = open_merge.revision - replica.applied_revision()
         if gap >= 0:
             await self._propose(replica, raise_revisions(gap + 1))
-        witnesses = await collect_witnesses(replica, open_merge, self._page)
-        terms = await self._terms.collect(replica, open_merge)
-        if terms is NoTerms.NOT_YET:
-            return
-        stamp_ms = self._upkeep_stamp_ms(replica)
-        term_logs = b"" if terms is NoTerms.NEVER else terms.SerializeToString()
-        has_proofs = bool(term_logs or witnesses) and self._terms.is_known_to_all(replica)
-        if has_proofs:
-            payload = merge_with_proofs_payload(stamp_ms, open_merge.order, term_logs, witnesses)
-        else:
-            payload = merge_payload(stamp_ms, open_merge.order)
-        if await self._propose(replica, payload) is MergeKind.MERGED:
-            if not has_proofs:
+        erases_position = self._may_erase_position(replica)
+        encode = mirror_merge_payload if erases_position else merge_payload
+        if await self._propose(replica, encode(self._upkeep_stamp_ms(replica), open_merge.order)) is MergeKind.MERGED:
+            if not erases_position:
                 await self._erase_position(replica)
-            self._terms.forget(replica.group)
             self._caught_up.pop(replica.group, None)
             self._draining.discard(replica.group)
             for source in open_merge.sources:
                 self._differences_ms.pop((source.group, source.token), None)
             self._log.info("shards merged", shard=replica.shard_id, shard_count=open_merge.shard_count)
             self._on_change()
+
+    def _may_erase_position(self, replica: Replica) -> bool:
+        """Whether the target is a mirror's shard that may use `kv.merge@2`. Its witnesses show that it may."""
+        if replica.mirror_progress() is None:
+            return False
+        nodes = self._model.view.numbers
+        return bool(replica.witnesses()) or replica.may_begin(Feature.MERGED_TERMS, self._levels, nodes)
 
     async def _erase_position(self, replica: Replica) -> None:
         """`kv.merge@1` leaves a mirror's position in its row, where it would count again at its old shard count, even

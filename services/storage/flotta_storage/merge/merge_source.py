@@ -27,10 +27,12 @@ from flotta_replica.machine_header import read_header
 from flotta_storage.core import keys
 from flotta_storage.core.dedup import records_of
 from flotta_storage.core.ledger import read_ledger
+from flotta_storage.core.mirror_progress import witnesses_in
+from flotta_storage.core.named_terms import ended_at
 from flotta_storage.core.noted_changes import HistoryEnds
 from flotta_storage.core.open_merges import CopyPhase
 from flotta_storage.core.open_splits import DEDUP, SLICE_BYTES, SLICE_ROWS, TIMED_IDS, row_kinds
-from flotta_storage.core.shard_state import Stage, decode_state, encode_state, read_state
+from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state, read_state
 from flotta_storage.core.timed_ids import indexed_key
 
 START_HISTORY: Final = "kv.follow"
@@ -57,8 +59,8 @@ class SourcePage:
     rows: tuple[tuple[bytes, bytes | None], ...] = ()
     time_ms: int = 0
     undrained: bool = False  # the source cannot be sealed yet
-    term_log: bytes = b""  # only after the last page (`merged_terms.py`)
-    witnesses: tuple[bytes, ...] = ()  # likewise (`merged_witnesses.py`)
+    named_terms: bytes = b""  # only with the last page: its row of `core/named_terms.py`
+    witnesses: tuple[bytes, ...] = ()  # likewise: those of a mirror's shard
 
 
 def _without_arguments(name: str, version: int = VERSION) -> Callable[[int], bytes]:
@@ -133,7 +135,15 @@ def page_of(view: View, phase: CopyPhase, cursor: bytes, token: int = 0) -> Sour
         return page
     if phase is CopyPhase.ROWS:
         return _rows(view, page)
-    return _changes(view, page, sealed=state.sealed)
+    page = _changes(view, page, sealed=state.sealed)
+    return _with_lineage(view, page, state) if page.phase is CopyPhase.WHOLE else page
+
+
+def _with_lineage(view: View, page: SourcePage, state: ShardState) -> SourcePage:
+    """The last page, with what the target must know as the source of a mirror, or as a mirror."""
+    terms, progress = view.multi_get([keys.NAMED_TERMS_KEY, keys.MIRROR_KEY])
+    witnesses = [] if progress is None else witnesses_in(progress, state.shard_count, state.shard_index)
+    return replace(page, named_terms=ended_at(terms or b"", page.revision), witnesses=tuple(witnesses))
 
 
 def _rows(view: View, page: SourcePage) -> SourcePage:

@@ -1,4 +1,4 @@
-"""The target of a merge: what it has copied from its sources, and the commands `kv.absorb@1`, `kv.copy@1`, `kv.merge`
+"""The target of a merge: what it has copied from its sources, and the commands `kv.absorb@1`, `kv.copy`, `kv.merge`
 and `kv.let_go@1`. Pure.
 
 Example: a table has 4 shards, and is to have 2. Shard 1 has the keys whose hash modulo 4 is 1, and shard 3 those whose
@@ -22,13 +22,14 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
-from flotta_storage.core.mirror_progress import row_after_merge
+from flotta_storage.core.mirror_progress import all_witnesses, row_after_merge, with_witnesses
+from flotta_storage.core.named_terms import with_merged
 from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.open_merges import CopyPhase, MergeSource, OpenMerge, decode_open_merge, encode_open_merge
 from flotta_storage.core.open_splits import DATA, DEDUP, OpenSplit, encode_open_split
@@ -43,8 +44,9 @@ VERSION: Final = 1
 
 _encode_start_merge = command_encoder(START_MERGE, VERSION)
 _encode_copy = command_encoder(COPY, VERSION)
+_encode_copy_with_lineage = command_encoder(COPY, 2)
 _encode_merge = command_encoder(MERGE, VERSION)
-_encode_merge_with_proofs = command_encoder(MERGE, 2)
+_encode_mirror_merge = command_encoder(MERGE, 2)
 _encode_cancel_merge = command_encoder(CANCEL_MERGE, VERSION)
 
 
@@ -66,18 +68,20 @@ def copy_payload(stamp_ms: int, order: int, source: MergeSource, page: SourcePag
     rows = [[key, row] for key, row in page.rows]
     before = [source.token or page.token, int(source.phase), source.cursor]
     after = [page.token, int(page.phase), page.cursor, page.revision]
-    args = encode_value([order, source.group, before, after, rows])
-    return _encode_copy(max(stamp_ms, page.group_time_ms), args)
+    fields = [order, source.group, before, after, rows]
+    stamp_ms = max(stamp_ms, page.group_time_ms)
+    if page.named_terms or page.witnesses:
+        return _encode_copy_with_lineage(stamp_ms, encode_value([fields, page.named_terms, list(page.witnesses)]))
+    return _encode_copy(stamp_ms, encode_value(fields))
 
 
 def merge_payload(stamp_ms: int, order: int) -> bytes:
     return _encode_merge(stamp_ms, encode_value(order))
 
 
-def merge_with_proofs_payload(stamp_ms: int, order: int, terms: bytes, witnesses: Sequence[bytes]) -> bytes:
-    """`terms`: a serialised `MergedTerms` (`merged_terms.py`). `witnesses`: see `merged_witnesses.py`. Either may be
-    empty."""
-    return _encode_merge_with_proofs(stamp_ms, encode_value([order, terms, list(witnesses)]))
+def mirror_merge_payload(stamp_ms: int, order: int) -> bytes:
+    """The log entry that merges shards of a mirror, and erases the target's position."""
+    return _encode_mirror_merge(stamp_ms, encode_value([order, b"", []]))
 
 
 def cancel_merge_payload(stamp_ms: int, order: int) -> bytes:
@@ -110,7 +114,25 @@ def fits(state: ShardState, wanted: OpenMerge) -> bool:
 
 def copy(overlay: Overlay, command: Command) -> bool:
     """`kv.copy@1`. Returns whether the page was applied."""
-    order, group, before, after, rows = decode_value(command.args)
+    return _copy(overlay, decode_value(command.args))
+
+
+def copy_with_lineage(overlay: Overlay, command: Command) -> bool:
+    """`kv.copy@2`: the last page of a source with named terms, or with a mirror's witnesses. The source is deleted
+    after the merge, so the target takes both over with the rows."""
+    fields, terms, witnesses = decode_value(command.args)
+    if not _copy(overlay, fields):
+        return False
+    own_terms, progress = overlay.multi_get([keys.NAMED_TERMS_KEY, keys.MIRROR_KEY])
+    if terms:
+        overlay.put(keys.NAMED_TERMS_KEY, with_merged(own_terms, terms))
+    if witnesses and progress is not None:
+        overlay.put(keys.MIRROR_KEY, with_witnesses(progress, [*all_witnesses(progress), *witnesses]))
+    return True
+
+
+def _copy(overlay: Overlay, fields: Sequence[Any]) -> bool:
+    order, group, before, after, rows = fields
     _, found = _read(overlay)
     source = found.source(group) if found is not None and found.order == order else None
     if found is None or source is None:
@@ -132,8 +154,8 @@ def merge(overlay: Overlay, command: Command) -> MergeKind:
     return _merge(overlay, command, decode_value(command.args))
 
 
-def merge_with_proofs(overlay: Overlay, command: Command) -> MergeKind:
-    """`kv.merge@2`, which also stores the term logs of a mirror's source, and the witnesses of a mirror."""
+def merge_mirror(overlay: Overlay, command: Command) -> MergeKind:
+    """`kv.merge@2`, which also erases a mirror's position. Only releases up to 0.9.0 log terms and witnesses in it."""
     order, terms, witnesses = decode_value(command.args)
     _, found = _read(overlay)
     kind = _merge(overlay, command, order)

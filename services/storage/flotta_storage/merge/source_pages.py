@@ -8,6 +8,7 @@ scans jump over key ranges that are known to have no rows.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from flotta_proto.flotta import storage_pb2 as pb
@@ -15,12 +16,13 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.open_merges import CopyPhase, MergeSource
 from flotta_storage.merge.merge_source import SourcePage, page_of
-from flotta_storage.mirrors.term_requests import read_term_log
 from flotta_storage.replicas.membership import NodeClient
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import Stamps
 
 PAGE_TIMEOUT_MS: Final = 5_000
+
+AskPage = Callable[[MergeSource, bool], Awaitable[SourcePage | None]]
 
 
 def page_response(replica: Replica | None, request: pb.FollowRequest, stamps: Stamps) -> pb.FollowResponse:
@@ -43,8 +45,8 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamps: St
         group_time_ms=page.group_time_ms,
         time_ms=stamps.of(replica),
         undrained=not replica.ledger().is_drained,
-        term_log=read_term_log(replica, stamps).SerializeToString() if phase is CopyPhase.WHOLE else b"",
-        witnesses=replica.witnesses() if phase is CopyPhase.WHOLE else (),
+        named_terms=page.named_terms,
+        named_witnesses=page.witnesses,
     )
 
 
@@ -73,6 +75,6 @@ async def fetch_page(nodes: NodeClient, model: MapModel, source: MergeSource, dr
         tuple((one.key, None if one.gone else one.row) for one in answer.rows),
         answer.time_ms,
         answer.undrained,
-        answer.term_log,
-        tuple(answer.witnesses),
+        answer.named_terms,
+        tuple(answer.named_witnesses),
     )

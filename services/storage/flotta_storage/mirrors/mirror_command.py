@@ -3,6 +3,7 @@
 The entry has the bytes of a `flotta.mirror.v1.Step`. Its `after` becomes the shard's progress in the same batch as its
 rows, so each step lands whole, and once. An entry with an empty step comes first. It makes the shard part of a mirror,
 if no client ever wrote to it. `kv.mirror@2` is a step without rows that also records the source's split.
+`kv.mirror@3` is either of them, and also stores the step's witness.
 
 Invariants:
 - A step is taken only if the shard is exactly at its `before`, or if it begins a later copy of the table. So a page
@@ -27,7 +28,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import compress
 from typing import Any, Final, NamedTuple
 
-from flotta_proto.flotta.mirror_pb2 import Step
+from flotta_proto.flotta.mirror_pb2 import Step, Witness
 from flotta_proto.flotta.watch_pb2 import Row
 from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder
@@ -37,6 +38,7 @@ from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,
+    all_witnesses,
     decode_progress,
     encode_after_split,
     encode_at_split,
@@ -45,6 +47,7 @@ from flotta_storage.core.mirror_progress import (
     of_message,
     row_for_children,
     takes,
+    with_witnesses,
 )
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.open_splits import DATA, decode_open_split, holds_shard
@@ -59,6 +62,7 @@ REOPEN_VERSION: Final = 1
 _EPOCH = struct.Struct(">Q")
 _encode = command_encoder(MIRROR, 1)
 _encode_split = command_encoder(MIRROR, 2)
+_encode_with_witness = command_encoder(MIRROR, 3)
 _REOPEN_ARGS = struct.Struct(">QI")
 _encode_reopen = command_encoder(REOPEN, REOPEN_VERSION)
 
@@ -90,6 +94,11 @@ def split_step_payload(stamp_ms: int, epoch: int, step: bytes) -> bytes:
     return _encode_split(stamp_ms, _EPOCH.pack(epoch) + step)
 
 
+def witnessed_step_payload(stamp_ms: int, epoch: int, step: bytes) -> bytes:
+    """The log entry of any serialised `Step`, for a shard that stores witnesses."""
+    return _encode_with_witness(stamp_ms, _EPOCH.pack(epoch) + step)
+
+
 def begin_payload(epoch: int) -> bytes:
     """The log entry that makes the shard a mirror's. It has no stamp, so that a shard without a write still has no
     group time (`replicas/stamps.py`)."""
@@ -119,16 +128,45 @@ def reopen(overlay: Overlay, command: Command) -> StepOutcome:
 
 def apply_steps(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     """A run of `kv.mirror@1` in log order."""
-    return [StepOutcome(_apply(overlay, command), command.revision) for command in commands]
+    return [StepOutcome(_apply(overlay, command, _step_of(command)), command.revision) for command in commands]
 
 
 def record_split(overlay: Overlay, command: Command) -> StepOutcome:
     """Apply `kv.mirror@2`. Any later step removes the record."""
-    kind = _apply(overlay, command)
-    if kind is StepKind.DONE:
-        step = Step.FromString(command.args[_EPOCH.size :])
-        overlay.put(keys.MIRROR_KEY, encode_at_split(of_message(step.after), step.num_shards, step.split))
+    return StepOutcome(_record_split(overlay, command, _step_of(command)), command.revision)
+
+
+def apply_witnessed_step(overlay: Overlay, command: Command) -> StepOutcome:
+    """Apply `kv.mirror@3`. A step without a witness keeps the earlier ones only if it copies nothing."""
+    step = _step_of(command)
+    before = overlay.get(keys.MIRROR_KEY)
+    apply = _record_split if step.HasField("split") else _apply
+    kind = apply(overlay, command, step)
+    after = overlay.get(keys.MIRROR_KEY)
+    if kind is StepKind.DONE and before is not None and after is not None:
+        if step.HasField("witness"):
+            overlay.put(keys.MIRROR_KEY, with_witnesses(after, [_stored_witness(step.witness)]))
+        elif of_message(step.before) == of_message(step.after):
+            overlay.put(keys.MIRROR_KEY, with_witnesses(after, all_witnesses(before)))
     return StepOutcome(kind, command.revision)
+
+
+def _stored_witness(witness: Witness) -> bytes:
+    """Only the fields that this version of the command knows, so that all releases store the same bytes."""
+    known = Witness(revision=witness.revision, shard_index=witness.shard_index, shard_count=witness.shard_count)
+    known.term_id = witness.term_id
+    return known.SerializeToString()
+
+
+def _step_of(command: Command) -> Step:
+    return Step.FromString(command.args[_EPOCH.size :])
+
+
+def _record_split(overlay: Overlay, command: Command, step: Step) -> StepKind:
+    kind = _apply(overlay, command, step)
+    if kind is StepKind.DONE:
+        overlay.put(keys.MIRROR_KEY, encode_at_split(of_message(step.after), step.num_shards, step.split))
+    return kind
 
 
 def must_wait(state: ShardState, split: bytes | None, progress: bytes | None) -> bool:
@@ -138,9 +176,8 @@ def must_wait(state: ShardState, split: bytes | None, progress: bytes | None) ->
     return holds_shard(split) and (progress is None or not has_followed_split(progress, state.shard_count))
 
 
-def _apply(overlay: Overlay, command: Command) -> StepKind:
+def _apply(overlay: Overlay, command: Command, step: Step) -> StepKind:
     (epoch,) = _EPOCH.unpack_from(command.args)
-    step = Step.FromString(command.args[_EPOCH.size :])
     state = read_state(overlay)
     if state is None or state.sealed or state.epoch != epoch:
         return StepKind.SHARD_MOVED

@@ -10,6 +10,7 @@ way, and finds out whether there were any. The exception is a table that has rej
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -31,6 +32,7 @@ from flotta_storage.mirrors.mirror_command import (
     mirror_payload,
     reopen_payload,
     split_step_payload,
+    witnessed_step_payload,
 )
 from flotta_storage.mirrors.step_checks import check_step
 from flotta_storage.replicas.replica_table import Replica
@@ -118,9 +120,19 @@ def _propose_step(request: LeaderRequest, step: Step) -> None:
     now_ms = request.shards.stamps.now_ms()
     # Rows keep their times if the clocks of the two clusters differ as little as correct clocks do.
     stamp_ms = max(request.shards.stamps.of(request.replica, now_ms), min(newest_ms, now_ms + AHEAD_MS))
-    payload_of = split_step_payload if step.HasField("split") else mirror_payload
-    payloads.append(payload_of(stamp_ms, request.state.epoch, request.operation.value))
+    payloads.append(_encoder_for(request, step)(stamp_ms, request.state.epoch, request.operation.value))
     request.propose(payloads, partial(_reply, request, step))
+
+
+def _encoder_for(request: LeaderRequest, step: Step) -> Callable[[int, int, bytes], bytes]:
+    """Once a shard has witnesses, the replicas' levels do not count: one that is down must not cost it its proof."""
+    shards = request.shards
+    replica = request.replica
+    if replica.witnesses():
+        return witnessed_step_payload
+    if step.HasField("witness") and replica.may_begin(Feature.NAMED_HISTORY, shards.levels, shards.hints.nodes):
+        return witnessed_step_payload
+    return split_step_payload if step.HasField("split") else mirror_payload
 
 
 def _is_late(request: LeaderRequest, step: Step) -> bool:
@@ -160,8 +172,7 @@ def _progress(request: Operation, replica: Replica, revision: int = 0, *, has_sp
         return _written(request)
     message = (progress or NOTHING_COPIED).to_message()
     message.has_split = has_split
-    if message.copy and not (message.revision or message.whole or message.key):
-        message.witnesses.extend(map(Witness.FromString, replica.witnesses()))
+    message.named.extend(map(Witness.FromString, replica.witnesses()))
     return replies.done(request, message.SerializeToString(), revision=max(revision, replica.applied_revision()))
 
 

@@ -21,6 +21,9 @@ def check_step(step: Step) -> Refusal | None:
         return Refusal("before.copy", text)
     if step.after.revision > VERSION_MAX:
         return Refusal("after.revision", f"after.revision is {step.after.revision}, it must be at most {VERSION_MAX}")
+    witness = step.witness
+    if step.HasField("witness") and not (witness.term_id and witness.shard_index < witness.shard_count):
+        return Refusal("witness", "witness must have a term_id, and a shard_index below its shard_count")
     for row in step.rows:
         size = len(row.key)
         if not 0 < size <= KEY_BYTES_MAX:

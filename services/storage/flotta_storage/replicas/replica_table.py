@@ -9,15 +9,26 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 
+from flotta_cluster.features import Feature
 from flotta_consensus.groups import Groups
 from flotta_replica.group_time import GroupTime
 from flotta_replica.machine import Machine
 
 from flotta_storage.core.index_catalog import IndexCatalog, IndexSpec, decode_catalog
 from flotta_storage.core.invalid_rows import count_invalid_rows
-from flotta_storage.core.keys import HISTORY_KEY, INDEXES_KEY, LEDGER_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
+from flotta_storage.core.keys import (
+    HISTORY_KEY,
+    INDEXES_KEY,
+    LEDGER_KEY,
+    MERGE_KEY,
+    MIRROR_KEY,
+    NAMED_TERMS_KEY,
+    SHARD_KEY,
+    SPLIT_KEY,
+)
 from flotta_storage.core.ledger import Ledger, decode_ledger
 from flotta_storage.core.mirror_progress import MirrorProgress, decode_progress, witnesses_in
+from flotta_storage.core.named_terms import current_term_id
 from flotta_storage.core.open_merges import OpenMerge, decode_open_merge
 from flotta_storage.core.open_splits import OpenSplit, decode_open_split, holds_shard
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
@@ -98,6 +109,11 @@ class Replica:
         state = self.state()
         return [] if raw is None or state is None else witnesses_in(raw, state.shard_count, state.shard_index)
 
+    def lacks_term_name(self) -> bool:
+        """Whether the shard names its terms, and the newest one that was applied here has no name yet."""
+        row = self.machine.kept_row(NAMED_TERMS_KEY)
+        return row is not None and not current_term_id(row)
+
     def promoted_ms(self) -> int:
         """The group time at which the shard stopped following its source, as applied here; 0: it never had one, or
         still follows it."""
@@ -126,6 +142,12 @@ class Replica:
         """The level of log entries that all replicas of the shard know. A replica stops at an entry that it does not
         know. `others`: further nodes to count, for an entry whose rows an older node could not read after a move."""
         return levels((*self.machine.members().nodes(), *others))
+
+    def may_begin(self, feature: Feature, levels: Levels, nodes: Iterable[int]) -> bool:
+        """Whether the shard may begin to store rows that need a feature. It also waits for those of all `nodes` that
+        are known to be older, because the planner may still move a replica there."""
+        has_older_node = any(0 <= levels((node,)) < feature.level for node in nodes)
+        return self.level(levels) >= feature.level and not has_older_node
 
 
 class ReplicaTable:

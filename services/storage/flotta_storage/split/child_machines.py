@@ -17,9 +17,18 @@ from flotta_replica.machine_header import Header
 from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, NewMachine, begin, finish
 from flotta_replica.registry import Registry
 
+from flotta_storage.core import named_terms
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.index_catalog import decode_catalog
-from flotta_storage.core.keys import INDEXES_KEY, MERGED_TERMS_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY, TERMS_KEY
+from flotta_storage.core.keys import (
+    INDEXES_KEY,
+    MERGED_TERMS_KEY,
+    MIRROR_KEY,
+    NAMED_TERMS_KEY,
+    SHARD_KEY,
+    SPLIT_KEY,
+    TERMS_KEY,
+)
 from flotta_storage.core.mirror_progress import row_for_children
 from flotta_storage.core.open_splits import OpenSplit, decode_open_split
 from flotta_storage.core.replica_decisions import LocalReplica
@@ -49,6 +58,8 @@ def complete_children(
     progress = copy.parent.kept_row(MIRROR_KEY)
     inherited = [] if progress is None else [(MIRROR_KEY, row_for_children(progress, open_split.revision))]
     inherited += [(key, row) for key in (TERMS_KEY, MERGED_TERMS_KEY) if (row := copy.parent.kept_row(key)) is not None]
+    if terms := named_terms.row_for_children(copy.parent.kept_row(NAMED_TERMS_KEY) or b"", open_split.revision):
+        inherited.append((NAMED_TERMS_KEY, terms))
     indexes = copy.parent.kept_row(INDEXES_KEY)
     inherited += [] if indexes is None else [(INDEXES_KEY, decode_catalog(indexes).row_for_children())]
     children = [copy.children[record.shard_index] for record in records]

@@ -157,6 +157,8 @@ class SplitLeader:
         state = replica.state()
         if state is None or members.outgoing:
             return
+        if replica.lacks_term_name():
+            return  # the children must inherit a name for every change that a mirror may copy
         self._replicas.hold(replica, RESHAPING, self._clock.monotonic_ms())
         if replica.ledger().parts:
             return  # they drain until the next round

@@ -1,5 +1,5 @@
 """The duties of a shard's leader besides requests: it changes the members, hands leadership over, sweeps expired rows,
-splits and merges the shard, and records its term for mirrors.
+splits and merges the shard, and names its term for mirrors.
 
 A round looks only at shards that have changed, had something to do in the last round, or have a group time ahead of the
 clocks. Every tenth round looks at all, and so does each round while shards split or merge. `core/moves.py` decides
@@ -24,7 +24,7 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta.storage_pb2 import CaughtUpRequest
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.core.keys import TERMS_KEY
+from flotta_storage.core.keys import NAMED_TERMS_KEY
 from flotta_storage.core.moves import (
     ChangeMembers,
     Intent,
@@ -43,8 +43,8 @@ from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
 from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX, expire_payload, held_sweep_payload, sweep_payload
 from flotta_storage.merge.merge_leader import MergeLeader
-from flotta_storage.merge.merged_terms import AskPage
-from flotta_storage.mirrors.term_requests import due_term_payload
+from flotta_storage.merge.source_pages import AskPage
+from flotta_storage.mirrors.term_requests import due_name_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.queues.older_nodes import promotion_obstacle
 from flotta_storage.replicas.replica_table import Replica
@@ -102,19 +102,19 @@ class LeaderDuties:
                 self._run_round(number, tasks)
 
     def role_changed(self, change: RoleChange) -> None:
-        """A new leader of a mirror's source records its term without waiting for a round. Until then, a flush and a
-        restart would lose the term's start, by which a mirror detects a rollback. If this fails, a round repeats it."""
+        """A new leader of a mirror's source names its term without waiting for a round, because the mirror takes no
+        changes until then. If this fails, a round repeats it."""
         replica = self._replicas.of_group(change.group)
-        if not change.is_leader or replica is None or replica.machine.kept_row(TERMS_KEY) is None:
+        if not change.is_leader or replica is None or replica.machine.kept_row(NAMED_TERMS_KEY) is None:
             return
 
-        def record_term(outcome: ReadOutcome) -> None:
+        def name_term(outcome: ReadOutcome) -> None:
             if not isinstance(outcome, ReadReady):
                 return
-            if payload := due_term_payload(replica, self._host, self._stamps, self._levels):
+            if payload := due_name_payload(replica, self._host):
                 self._host.propose_many_with(replica.group, [payload], lambda _: None, EXPIRE_TIMEOUT_MS)
 
-        self._host.read_barrier_with(replica.group, record_term, EXPIRE_TIMEOUT_MS)
+        self._host.read_barrier_with(replica.group, name_term, EXPIRE_TIMEOUT_MS)
 
     def _run_round(self, number: int, tasks: asyncio.TaskGroup) -> None:
         """One round. It keeps no replica in a variable afterwards, because one may be removed."""
@@ -137,10 +137,10 @@ class LeaderDuties:
             splits = self.splitting.is_due(replica)
             merges = self.merging.is_due(replica)
             epoch = self._first_epoch(replica)
-            term = due_term_payload(replica, self._host, self._stamps, self._levels)
+            term = due_name_payload(replica, self._host)
             if term is not None:
                 self._busy.add(replica.group)
-                tasks.create_task(self._record_term(replica, term))
+                tasks.create_task(self._name_term(replica, term))
             elif intent is not None or rows or splits or merges or epoch:
                 self._busy.add(replica.group)
                 work = self._serve(replica, intent, (stamp_ms, rows), epoch, splits=splits, merges=merges)
@@ -155,14 +155,11 @@ class LeaderDuties:
             return 0  # the next leader sweeps
 
     def _may_switch_ids(self, replica: Replica) -> bool:
-        """Whether the shard is ready to store request ids by their time. It waits for other nodes that are known to be
-        older, too, because the planner may still move a replica there."""
+        """Whether the shard is ready to store request ids by their time."""
         state = replica.state()
         if state is None or state.has_timed_ids or replica.is_held_by_split():
             return False
-        if replica.level(self._levels) < Feature.TIMED_IDS.level:
-            return False
-        return not any(0 <= self._levels((node,)) < Feature.TIMED_IDS.level for node in self._model.view.numbers)
+        return replica.may_begin(Feature.TIMED_IDS, self._levels, self._model.view.numbers)
 
     def _due_replicas(self, number: int) -> list[Replica]:
         """The replicas to look at in this round. An idle node with a thousand replicas would spend most of its time on
@@ -205,7 +202,7 @@ class LeaderDuties:
             self._busy.discard(replica.group)
             self._seen.pop(replica.group, None)  # look again in the next round
 
-    async def _record_term(self, replica: Replica, payload: bytes) -> None:
+    async def _name_term(self, replica: Replica, payload: bytes) -> None:
         try:
             await self._host.propose(replica.group, payload, EXPIRE_TIMEOUT_MS)
         finally:

@@ -38,7 +38,8 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges, Shar
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.new_machine import FIRST_INDEX
 
-from flotta_storage.core.keys import TERMS_KEY
+from flotta_storage.core.keys import NAMED_TERMS_KEY
+from flotta_storage.core.named_terms import term_id_at
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.history.files import ReplicaFiles
@@ -172,7 +173,7 @@ class ShardWatches:
         elif request.changes.strong and (refusal := self._unless_leader(request, replica)):
             answer([refusal], 0)
         else:
-            if request.changes.strong or replica.machine.kept_row(TERMS_KEY):  # an archive, or a mirror's source
+            if request.changes.strong or replica.machine.kept_row(NAMED_TERMS_KEY):  # an archive or a mirror
                 self._advises_until_ms = self._groups.now_ms() + ADVICE_MS
             if request.changes.at_once:  # a write that was answered may not be applied yet
                 self._groups.catch_up(replica.group)
@@ -244,7 +245,7 @@ class ShardWatches:
         upto = history.revision()
         reply = self._changes(one, history, state, upto)
         one.seen = upto
-        return reply
+        return None if reply is None else _with_term(reply, replica)
 
     def _without_shard(self, poll: Poll) -> Reply:
         request = poll.request
@@ -425,7 +426,15 @@ class ShardWatches:
         role = self._groups.role(replica.group)
         if role is None or not role.leader:
             return replies.not_leader(one.request, self._shards.hints, role)
-        return _done(one.request, state, one.seen)
+        return _with_term(_done(one.request, state, one.seen), replica)
+
+
+def _with_term(reply: Reply, replica: Replica) -> Reply:
+    """The reply with the id of the term that covers its changes, if the shard is the source of a mirror."""
+    row = replica.machine.kept_row(NAMED_TERMS_KEY)
+    if row is not None and reply.code == Status.OK:
+        reply.value += ShardChanges(term_id=term_id_at(row, reply.revision)).SerializeToString()
+    return reply
 
 
 def _split_message(split: HistorySplits) -> bytes:

@@ -1,4 +1,4 @@
-"""`flotta mirror`: lists, promotes, copies and rejoins mirrors through the admin service."""
+"""`flotta mirror`: lists, promotes, copies and rejoins mirrors, and restores what they have kept."""
 
 from __future__ import annotations
 
@@ -26,9 +26,16 @@ from flotta.command_line.commands.tables import is_terminal
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, confirm_by_typing, explained, fail
 from flotta.command_line.tables import PlainConsole, coloured, console, table
+from flotta.command_line.times import local_time
 from flotta.errors import FlottaError, NotFoundError, PreconditionFailedError
 
 ABOUT = "`flotta mirror` lists the mirrors, `flotta table list` all tables"
+ABOUT_KEPT = "`flotta mirror kept` lists the kept tables"
+CONTENTS = {
+    "dropped": "a table that the source dropped",
+    "replaced": "a table that the source replaced",
+    "copied": "rows that a new copy replaced",
+}
 LOST = "changes that have not reached this cluster are lost"
 CORRECT = (
     "fix that; if the source is permanently lost, rerun the command with --unsafe; to leave the table where it is, "
@@ -193,7 +200,7 @@ def copy(
     """Copy a mirror from its source again.
 
     Copies all rows as they are now in the source. Reads continue during the copy. Rows that the source does not have
-    are deleted from the mirror.
+    are deleted from the mirror, after they are saved: see `flotta mirror kept`.
 
     Examples:
         flotta mirror copy orders
@@ -204,7 +211,7 @@ def copy(
             text = f"{name} has stalled and may have rows that its source has lost, so nothing was done"
             fail(text, Exit.USAGE, "add --yes to copy it anyway")
         typer.echo(printable(_problems([known])[0]), err=True)
-        typer.confirm("Rows that exist only in this cluster will be lost. Copy it again?", abort=True, err=True)
+        typer.confirm("Rows that exist only in this cluster will be removed. Copy it again?", abort=True, err=True)
     done = service.ask("post", "ops", "mirrors", "copy", body={"name": name})
     service.report(done, f"{done['message']}; `flotta mirror` shows the progress")
 
@@ -220,8 +227,8 @@ def rejoin(
 ) -> None:
     """Turn existing tables into mirrors.
 
-    The source's rows replace the table's rows. This cannot be undone: rows that exist only in this cluster are lost, so
-    take a backup first. The tables keep their permissions and options.
+    The source's rows replace the table's rows. Rows that exist only in this cluster are removed, and saved only for a
+    while: see `flotta mirror kept`. The tables keep their permissions and options.
 
     Use it when a lost site comes back, or after the source was restored into a new cluster. After a planned switchover,
     tables rejoin automatically.
@@ -253,6 +260,54 @@ def rejoin(
     followed = {name: one["cluster_id"] or "" for name, one in found.items()} | sources
     orders = [_request(service, name, "rejoin", cluster_id=followed.get(name, "")) for name in wanted]
     _print_outcomes(service, orders, "{} has not rejoined")
+
+
+@group.command()
+@admin_command("5s", ABOUT)
+def kept(service: Service) -> None:
+    """List what mirrors have removed and still keep.
+
+    Each is a read-only table that other lists omit: a table that the source has dropped or replaced, or the rows that
+    a new copy has overwritten or deleted. Read it by its name. `flotta table drop` frees its space early.
+
+    Examples:
+        flotta mirror kept
+    """
+    tables = service.ask("get", "mirrors", "kept")
+    if service.prints_json:
+        print(json.dumps(tables, indent=2))
+        return
+    if not tables:
+        print("mirrors keep nothing at present")
+        return
+    shown = table("table", "mirror", "contents", "kept since", "until")
+    for entry in tables:
+        contents = CONTENTS.get(entry["reason"], entry["reason"])
+        shown.add_row(
+            entry["name"], entry["mirror"], contents, local_time(entry["since_ms"]), local_time(entry["until_ms"])
+        )
+    console().print(shown)
+
+
+@group.command()
+@admin_command("30s", ABOUT_KEPT)
+def restore(
+    service: Service,
+    name: Annotated[str, Argument(metavar="NAME", help="The kept table.")],
+    new_name: Annotated[
+        str | None, Option("--as", metavar="NAME", help="The name that it gets. Default: that of its mirror.")
+    ] = None,
+) -> None:
+    """Turn a kept table into an ordinary table.
+
+    It accepts writes, follows no source, and is not dropped when its retention ends. It keeps its permissions.
+
+    Examples:
+        flotta mirror restore orders.kept-10042
+        flotta mirror restore orders.kept-10042 --as old-orders
+    """
+    done = service.ask("post", "ops", "mirrors", "restore", body={"name": name, "new_name": new_name})
+    service.report(done, done["message"])
 
 
 def _print_dry_run(service: Service, names: list[str], effects: dict[str, str], refusal: str) -> None:

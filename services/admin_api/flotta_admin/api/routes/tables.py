@@ -10,7 +10,7 @@ from flotta_cluster.errors import NotFound
 from flotta_cluster.tables.table_options import (
     options_in,
 )
-from flotta_cluster.tables.table_records import tables_by_name
+from flotta_cluster.tables.table_records import is_kept, tables_by_name
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Responses, TablePath, error_response
 from flotta_admin.cluster import convert
@@ -45,9 +45,10 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("", responses=BAD_REQUEST)
     async def list_tables(after: After = "", limit: Limit = None, q: Search = "") -> list[models.Table]:
-        """List tables by name, except those being dropped. `default` is listed once it has shards. To paginate, set
-        `limit` and pass the last name of each page as `after` until a page is not full."""
-        tables = tables_by_name(await context.coordinators.state(all_tables=True))
+        """List tables by name, except kept ones and those being dropped. `default` is listed once it has shards. To
+        paginate, set `limit` and pass the last name of each page as `after` until a page is not full."""
+        every = tables_by_name(await context.coordinators.state(all_tables=True))
+        tables = [table for table in every if not is_kept(table)]
         page = page_of(matching(tables, q) if q else tables, after, limit or len(tables))
         return [convert.table_facts(one) for one in page.tables]
 

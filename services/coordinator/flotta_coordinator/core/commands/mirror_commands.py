@@ -21,6 +21,7 @@ class CreateMirror(ClusterCommand):
     replication_factor: int
     avoid: tuple[str, ...] = ()  # as in `CreateTable`
     anonymous: int | None = codec.later(None)  # as `MirrorRecord.anonymous`
+    source_uid: int = codec.later(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +35,7 @@ class RejoinMirror(ClusterCommand):
     anonymous: int | None  # as `MirrorRecord.anonymous`
     moved_at: int  # that the table must still have, unless it is a mirror
     confirmed: bool  # by an operator; otherwise the source's `Takeover` has this `moved_at`
+    source_uid: int = codec.later(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,8 @@ class CopyMirror(ClusterCommand):
     by_operator: bool = codec.later(False)  # not by a gateway, which may need a copy to end a planned promotion
     guarded: bool = codec.later(False)  # as in `MirrorRecord`
     copied_before: Copied = codec.later(Copied.ALL)  # noqa: RUF009 - it is a field
+    source_uid: int = codec.later(0)  # with `source_id`
+    replaces: bool = codec.later(False)  # as in `MirrorRecord`
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,5 +116,51 @@ class DropMirror(ClusterCommand):
 @dataclass(frozen=True, slots=True)
 class FinishMirror(ClusterCommand):
     """Every shard has ended its mirror: the table becomes an ordinary one."""
+
+    table_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class NoteSource(ClusterCommand):
+    """Record what a gateway has learnt about the source of a mirror."""
+
+    table_id: str
+    copy: int  # that the gateway knows
+    source_uid: int  # for a mirror that has none; 0: unknown
+    rolled_back: bool  # as in `MirrorRecord`
+
+
+@dataclass(frozen=True, slots=True)
+class SetAsideMirror(ClusterCommand):
+    """Make a kept table of a mirror because its source was dropped, if it still follows that source."""
+
+    table_id: str
+    cluster_id: str
+    source_id: str
+    keep_ms: int
+    revision: int  # no version in the mirror is greater
+
+
+@dataclass(frozen=True, slots=True)
+class KeepRows(ClusterCommand):
+    """Create the kept table for the rows that a copy of a mirror replaces, or renew its retention."""
+
+    table_id: str  # of the mirror
+    copy: int
+    keep_ms: int
+    avoid: tuple[str, ...] = ()  # as in `CreateTable`
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreKept(ClusterCommand):
+    """Make an ordinary table of a kept table."""
+
+    table_id: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class DropKept(ClusterCommand):
+    """Drop a kept table, if its retention has ended."""
 
     table_id: str

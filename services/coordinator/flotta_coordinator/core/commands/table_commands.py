@@ -109,3 +109,8 @@ class SetShardCount(ClusterCommand):
     table: str
     num_shards: int
     prepare: bool = codec.later(False)  # a split waits for `SwitchSplit`
+
+
+@dataclass(frozen=True, slots=True)
+class IdentifyTables(ClusterCommand):
+    """Give a uid to each table that was created without one."""

@@ -63,7 +63,9 @@ SENTENCES: Final = {
     "mirror-rejoined/confirmed": (
         "{table} becomes a mirror of table {source_table} of cluster {source_cluster}: an operator gives up its rows"
     ),
+    "mirror-resumed": "{table} follows its source again, which has all its rows",
     "mirror-shown": "{table} has all rows of its source: it is {name} now",
+    "mirror-stopped": "the source of {table} may have lost rows, so only an operator can remove them",
     "node-alive": "{subject} was {status} and sent a heartbeat",
     "node-alive/registered": "{subject} was {status} and was registered again",
     "node-dead": (
@@ -164,6 +166,7 @@ SENTENCES: Final = {
     ),
     "table-dropped": "an operator drops {table}: {shards:count shard} will be sealed",
     "table-dropped/abandoned": "an operator abandoned the restore of {table}: {shards:count shard} will be sealed",
+    "table-dropped/kept": "the retention of {table} has ended: {shards:count shard} will be sealed",
     "table-dropped/replaced": "another table is to take the place of {table}: {shards:count shard} will be sealed",
     "table-dropped/restored": "{table} is being restored: {shards:count shard} will be sealed",
     "table-dropped/source": "the source of {table} was dropped: {shards:count shard} will be sealed",
@@ -173,6 +176,9 @@ SENTENCES: Final = {
     "table-gone/replaced": "every shard of {table} is sealed: {successor} has its name now",
     "table-held": "operation {operation} checks if default is empty; it takes no writes",
     "table-lost": "{shards:some} of {table} permanently lost quorum, and an operator drops the table",
+    "table-kept/copy": "{name} keeps the rows that copy {copy} of {table} replaces",
+    "table-kept/restored": "an operator restores {table} as {name}",
+    "table-kept/source": "the source of {table} was dropped, so it is set aside as {name}",
     "table-options": "an operator changed the options of the table: {options}",
     "table-options/taken-over": "cluster {cluster} takes {table} over, so {options}",
     "table-replaced": "{table} has its rows: it is {name} now",

@@ -41,11 +41,16 @@ def lower(draft: Draft, known: Credential, table_id: str, most: Right) -> bool:
     """Reduce the credential's right on a table to `most`, keeping its rate limits. Returns whether it had more."""
     if known.permission_on(table_id) <= most:
         return False
+    _set_right(draft, known, table_id, most)
+    return True
+
+
+def _set_right(draft: Draft, known: Credential, table_id: str, right: int) -> None:
     living = {ALL_TABLES, CLUSTER, *draft.base.tables, *draft.tables}
     grants = {grant.scope: grant for grant in known.grants if grant.scope in living}
-    grants[table_id] = replace(grants.get(table_id) or grants[ALL_TABLES], scope=table_id, right=int(most))
+    earlier = grants.get(table_id) or grants.get(ALL_TABLES) or Grant(table_id, Right.NONE)
+    grants[table_id] = replace(earlier, scope=table_id, right=int(right))
     draft.put_credential(replace(known, grants=tuple(grants[scope] for scope in sorted(grants))))
-    return True
 
 
 def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
@@ -58,6 +63,19 @@ def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
             there[new_id] = replace(there[old_id], scope=new_id)
             living = {ALL_TABLES, CLUSTER, new_id, *draft.base.tables}
             draft.put_credential(replace(known, grants=tuple(there[one] for one in sorted(there) if one in living)))
+
+
+def limit_kept_tables(draft: Draft, credential_name: str, table: Table, most: int) -> None:
+    """Apply a credential's permission on a table to the kept tables of its name, where that is not more than they
+    allow. The grant is explicit, so that a later one for all tables does not open them."""
+    name = table.stands_for or table.name
+    for kept in draft.base.tables.values():
+        if kept.kept is None or kept.kept.name != name or kept.dropping:
+            continue
+        known = draft.anonymous() if credential_name == ANONYMOUS else draft.credential(credential_name)
+        if known is not None and most <= known.permission_on(kept.table_id):
+            _set_right(draft, known, kept.table_id, most)
+            close(draft, [kept.table_id])
 
 
 def keep_limits_of_name(draft: Draft, table: Table) -> None:

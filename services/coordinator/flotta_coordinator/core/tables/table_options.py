@@ -25,6 +25,8 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         checks.check_id("moved_to", command.moved_to)
     if command.dated and table.mirror is not None:  # a late request of the promotion before its rejoin
         raise checks.unmet("moved_to", f"{table.name} is a mirror, so no cluster can take it over")
+    if table.kept is not None and (changes or command.moved_to):
+        raise checks.unmet("name", f"{table.name} is a kept table: first restore it with `flotta mirror restore`")
     if command.grow and (obstacle := why_never_grows(table)):
         raise checks.unmet("grow", obstacle)
     check_leader_zone(draft.base, command.leader_zone or "")

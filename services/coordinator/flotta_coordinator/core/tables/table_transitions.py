@@ -23,7 +23,7 @@ from flotta_cluster.tables.table_options import (
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.copy_commands import CreateTablesForRestore, RestoredTable, TableForRestore
-from flotta_coordinator.core.commands.table_commands import CreateTable, DropTable, InitShards
+from flotta_coordinator.core.commands.table_commands import CreateTable, DropTable, IdentifyTables, InitShards
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operation_progress import running
@@ -159,6 +159,14 @@ def check_restore_fits(
     check_nodes_ready(draft, max(one.replication_factor for one in tables))
 
 
+def identify_tables(draft: Draft, command: IdentifyTables) -> Applied:
+    for table in draft.base.tables.values():
+        identified = draft.with_uid(table)
+        if identified != table:
+            draft.put_table(identified)
+    return draft.finish("the tables have random ids")
+
+
 def drop_table(draft: Draft, command: DropTable) -> Applied:
     table = draft.existing_table(command.table_id, or_dropping=True)
     if table.name == DEFAULT_TABLE:
@@ -248,13 +256,18 @@ def remove_sealed(draft: Draft, table: Table, changed: list[Shard], successor: s
 
 def with_former(former: Former, name: str, shards: list[Shard]) -> Former:
     """The record of former tables with these sealed shards."""
-    version = max(former.version_of(name), *(shard.sealed_at for shard in shards))
+    former = with_former_name(former, name, max(shard.sealed_at for shard in shards))
+    return replace(former, groups=with_groups(former, shards))
+
+
+def with_former_name(former: Former, name: str, version: int) -> Former:
+    """The record of former tables after one with this name has reached a version."""
+    newest = FormerName(name, max(former.version_of(name), version))
     names = [one for one in former.names if one.name != name]
     forgotten = max(0, len(names) + 1 - FORMER_NAMES_MAX)
     return replace(
         former,
-        groups=with_groups(former, shards),
-        names=(*names[forgotten:], FormerName(name, version)),
+        names=(*names[forgotten:], newest),
         version=max(former.version, *(one.version for one in names[:forgotten]), 0),
     )
 
@@ -287,7 +300,7 @@ def without_shards(draft: Draft, table: Table, num_shards: int) -> int:
 
 def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int, *, epoch: int = 1) -> str:
     """Put the table and its shards on the map. Returns a remark if they get fewer replicas than ordered."""
-    table = apply_limits_of_name(draft, table)
+    table = apply_limits_of_name(draft, draft.with_uid(table))
     draft.put_table(table)
     zones = {node_id: draft.base.nodes[node_id].zone for node_id in node_ids}
     machines = {node_id: draft.base.nodes[node_id].machine for node_id in node_ids}

@@ -51,7 +51,7 @@ class RegattaClusterService(ClusterServicer):
         shown = {
             name: table
             for name, table in current.others.items()
-            if self._access.is_shown(name) and permissions.may(Right.READ, table.table_id)
+            if self._access.is_shown(name) and not table.is_kept and permissions.may(Right.READ, table.table_id)
         }
         template = Operation(kind=SCAN, consistency=STRONG, scan=ScanRange(keys_only=True, rows_max=1, bytes_max=1))
         names = sorted(shown)

@@ -27,7 +27,7 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.log import Spool
 from flotta_gateway.mirrors.armada.shard import ArmadaShard
-from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, SourceId
 
 QUIET_MS: Final = 1_000
 _WRITE_THERE: Final = (
@@ -52,7 +52,7 @@ class ArmadaSource:
         self._names: dict[str, str] = {}  # by id
 
     async def describe(
-        self, _table_ids: Iterable[str], deadline_ms: float, _known: bytes = b"", _own_id: str = ""
+        self, _sources: Iterable[SourceId], deadline_ms: float, _known: bytes = b"", _own_id: str = ""
     ) -> DescribeResponse:
         """Armada answers at once."""
         try:
@@ -69,14 +69,12 @@ class ArmadaSource:
         ]
         return DescribeResponse(cluster_id=ARMADA_CLUSTER_ID, tables=tables)
 
-    async def ask(
-        self, _cluster_id: str, _table_id: str, _shard_index: int, _request: Operation, _deadline_ms: float
-    ) -> Reply:
+    async def ask(self, _source: SourceId, _shard_index: int, _request: Operation, _deadline_ms: float) -> Reply:
         """Only writes of clients come here."""
         return Reply(code=Status.PRECONDITION_FAILED, message=_WRITE_THERE)
 
-    def shard(self, _cluster_id: str, table_id: str, name: str, _residue: Residue) -> ArmadaShard:
-        return ArmadaShard(self._client, self._names.get(table_id, name), self._clock, self._spool)
+    def shard(self, source: SourceId, name: str, _residue: Residue) -> ArmadaShard:
+        return ArmadaShard(self._client, self._names.get(source.table_id, name), self._clock, self._spool)
 
     async def file_bytes(self, _cluster_id: str, _table_id: str) -> int:
         return 0  # unknown

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
+from heapq import nlargest
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import KvCode
-from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Step
-from flotta_proto.flotta.storage_pb2 import IMPORT_IDS, MIRROR, SCAN, Operation, Reply, ScanPart, ScanRange
+from flotta_cluster.hashing import table_key_hash
+from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Step, Witness
+from flotta_proto.flotta.storage_pb2 import IMPORT_IDS, KEEP_ROWS, MIRROR, SCAN, Operation, Reply, ScanPart, ScanRange
 from flotta_proto.flotta.watch_pb2 import Row
 from flotta_proto.kvdb.gateway_pb2 import STRONG, KeyValue
 from flotta_runtime.clock import Clock
+from flotta_runtime.saved_rows import SavedRow, encode_row
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
 from flotta_gateway.dispatch.dispatcher import Dispatcher
@@ -28,6 +32,7 @@ class Landed(NamedTuple):
 
     progress: Progress
     revision: int
+    witnesses: Sequence[Witness] = ()  # of what its rows were copied from
 
 
 class _MirrorCall(PinnedCall):
@@ -44,6 +49,7 @@ class LocalShard:
         self.first_copy = first_copy
         self._dispatcher = dispatcher
         self._table = table
+        self.table_id = table.table_id
         self.index = index
         self._clock = clock
 
@@ -69,24 +75,51 @@ class LocalShard:
         """Store request ids of the source. An empty page only finds out whether the shard could."""
         await self._ask(Operation(kind=IMPORT_IDS, value=page.SerializeToString()))
 
-    async def newest_row(self, end: bytes = b"") -> Row | None:
-        """The row that was written last, without its value, among the keys before `end`; empty: among all. This scans
-        the shard."""
-        newest: tuple[int, int, bytes, bytes] | None = None
-        scan = ScanRange(end=end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, keys_only=True)
+    async def keep(self, rows: Sequence[Row]) -> None:
+        """Save rows in this shard of a kept table, unless it has their keys already."""
+        saved = (
+            SavedRow(row.key, row.value, row.version, row.create_time_ms, row.update_time_ms, row.expire_time_ms)
+            for row in rows
+        )
+        await self._ask(Operation(kind=KEEP_ROWS, value=b"".join(map(encode_row, saved))))
+
+    async def pages(self, start: bytes, end: bytes, *, keys_only: bool = False) -> AsyncIterator[list[Row]]:
+        """The rows from `start` on and before `end`; empty: no end. A row that is larger than a page comes alone."""
+        scan = ScanRange(start=start, end=end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, keys_only=keys_only)
         while True:
-            part = ScanPart.FromString((await self._ask(Operation(kind=SCAN, consistency=STRONG, scan=scan))).value)
-            for key, raw in zip(part.keys, part.entries, strict=True):
-                entry = KeyValue.FromString(raw)
-                if newest is None or (entry.update_time_ms, entry.version) > newest[:2]:
-                    newest = (entry.update_time_ms, entry.version, key, raw)
+            part = await self._scan(scan)
+            if part.rest and part.rest == scan.start:
+                part = await self._scan(ScanRange(start=scan.start, end=end, rows_max=1, keys_only=keys_only))
+            yield [row_of(key, KeyValue.FromString(entry)) for key, entry in zip(part.keys, part.entries, strict=True)]
             if not part.rest:
-                return None if newest is None else row_of(newest[2], KeyValue.FromString(newest[3]))
+                return
             scan.start = part.rest
+
+    async def newest_row(self, end: bytes = b"", without: Sequence[Witness] = ()) -> Row | None:
+        """The row that was written last, without its value, among the keys before `end`; empty: among all. The keys
+        of the witnesses `without` do not count. This scans the shard."""
+        skipped: dict[int, set[int]] = {}  # shard indexes by shard count
+        for witness in without:
+            skipped.setdefault(witness.shard_count, set()).add(witness.shard_index)
+
+        def counts(row: Row) -> bool:
+            return not any(table_key_hash(self.table_id, row.key) % count in skipped[count] for count in skipped)
+
+        newest: list[Row] = []
+        async for rows in self.pages(b"", end, keys_only=True):
+            newest = nlargest(1, [*newest, *filter(counts, rows)], key=lambda row: (row.update_time_ms, row.version))
+        return newest[0] if newest else None
+
+    async def _scan(self, scan: ScanRange) -> ScanPart:
+        return ScanPart.FromString((await self._ask(Operation(kind=SCAN, consistency=STRONG, scan=scan))).value)
 
     async def _send(self, value: bytes) -> Landed:
         reply = await self._ask(Operation(kind=MIRROR, value=value))
-        return Landed(Progress.FromString(reply.value), reply.revision)
+        answer = Progress.FromString(reply.value)
+        progress = Progress.FromString(reply.value)
+        progress.ClearField("named")
+        progress.ClearField("witnesses")
+        return Landed(progress, reply.revision, tuple(answer.named))
 
     async def _ask(self, request: Operation) -> Reply:
         deadline_ms = self._clock.monotonic_ms() + LAND_MS

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode, ServiceError
 from flotta_cluster.retry import pause_ms
-from flotta_proto.flotta.mirror_pb2 import Progress, Step, TermLog
+from flotta_proto.flotta.mirror_pb2 import Progress, Step, Witness
 from flotta_proto.flotta.storage_pb2 import ShardChanges, ShardSplit
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
@@ -39,13 +39,13 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.replication.idle_waits import WAIT_MS, IdleWaits
-from flotta_gateway.mirrors.replication.local_shard import LocalShard
+from flotta_gateway.mirrors.replication.kept_rows import Keeping, RowKeeper
+from flotta_gateway.mirrors.replication.local_shard import Landed, LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
-from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful
+from flotta_gateway.mirrors.replication.source_checks import has_lost_change, newest_change, why_doubtful
+from flotta_gateway.mirrors.replication.source_lineage import SourceLineage
 from flotta_gateway.mirrors.replication.source_proofs import (
     check_newest_row,
-    has_branched,
-    observe_revision,
     prove_rows,
     prove_takeover,
 )
@@ -68,7 +68,7 @@ SHORT_MS: Final = 100  # a source that answers sooner without changes is asked a
 FAST_EVERY_MS: Final = 40
 """Limits how often the source is polled while mirrors change fast and no caller waits for a revision: each answer is a
 log entry."""
-TERMS_EVERY_MS: Final = 60_000  # how often a source without a term log is asked to start one, as after its upgrade
+TERMS_EVERY_MS: Final = 60_000  # how often a shard without a witness tries to get one, as after an upgrade
 REPORT_AFTER_MS: Final = 5_000  # shorter problems end by themselves
 AT_SPLIT_MS: Final = 1_000  # how often a shard that waits at a split asks the source again
 AT_SPLIT: Final = "the source has split its shards, and the mirror continues once its own have split too"
@@ -88,12 +88,14 @@ class MirrorContext:
     waits: IdleWaits = field(default_factory=IdleWaits)
     copying: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
     importing: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
+    keeping: Keeping | None = None  # None: `mirror_keep` is 0
 
 
 class _CopyRound(NamedTuple):
     """`rows`: how many were copied. `is_last`: the source seemed to have no further changes."""
 
     steps: Sequence[Step]
+    witness: Witness | None  # of all steps
     rows: int = 0
     is_last: bool = True
 
@@ -110,12 +112,15 @@ class ShardCopier:
         reached: ReachedRevisions,
         *,
         is_guarded: bool = False,
+        keeper: RowKeeper | None = None,
     ) -> None:
         self._copy = copy
         self._is_guarded = is_guarded
-        self._terms_due_ms: int | None = None  # None: the source keeps a term log
+        self._keeper = keeper
+        self._witness_due_ms: int | None = None  # None: the shard has stored a witness
         self._source = source
         self._local = local
+        self._lineage = SourceLineage(source, self._keys)
         self._reached = reached
         self._parts = parts
         self._clock = clock = parts.clock
@@ -143,6 +148,11 @@ class ShardCopier:
     @property
     def is_whole(self) -> bool:
         return self.at.whole and self.at.copy == self._copy
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the shard follows a source that has passed all checks, and has had all its changes."""
+        return self._was_current and self.stopped is None and not self._problem
 
     @property
     def split(self) -> ShardSplit | None:
@@ -228,6 +238,9 @@ class ShardCopier:
             return
         if at.copy > self._copy:
             raise MirrorFailure("this gateway does not know yet that a new copy was requested")
+        is_overruled = at.copy < self._copy and not self._is_guarded
+        self._lineage = SourceLineage(self._source, self._keys, () if is_overruled else landed.witnesses)
+        self._note_witnesses(landed)
         if at.copy < self._copy:
             at = Progress(copy=self._copy)
         self.at = at
@@ -237,22 +250,14 @@ class ShardCopier:
         if at.key:
             self.rows = max(self.rows, 1)  # another gateway has copied some
         try:
-            async with self._parts.throttle.there:
-                self._newest = await check_source(self._source, at)
-                log = await self._terms()
-            self._parts.throttle.answered()
-            if has_branched(at, self._keys, log):
-                await self._prove(at)
-            elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
-                async with self._parts.copying:  # it scans the shard
-                    await check_newest_row(self._source, self._local, at, log)
+            await self._check_source(at)
             if not at.whole:
                 async with self._parts.copying:
                     if self._is_guarded and not at.key and self._copy == self._local.first_copy:
                         await prove_takeover(self._source, self._local)
                     elif self._is_guarded and not at.key:
                         await check_source(self._source, landed.progress)
-                        await prove_rows(self._source, self._local, landed.progress)
+                        await prove_rows(self._source, self._local, self._lineage, landed.progress)
                     at = await self._work(at, is_copying=True)
             await self._work(at, is_copying=False)
         except SourceHistoryGone:
@@ -260,16 +265,39 @@ class ShardCopier:
             await self._prove(self.at)
             raise
 
+    async def _check_source(self, at: Progress) -> None:
+        """Raise SourceDoubtful if the shard must not continue from where it is."""
+        async with self._parts.throttle.there:
+            self._newest = await check_source(self._source, at)
+            log = await self._lineage.verify()
+        self._parts.throttle.answered()
+        if log.named:
+            return
+        if has_lost_change(log, at):
+            await self._prove(at)
+        elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
+            async with self._parts.copying:  # it scans the shard
+                await check_newest_row(self._source, self._local, at, log)
+
     async def _prove(self, at: Progress) -> None:
         """Raise SourceDoubtful unless the source once had the rows that this copy has brought."""
         if at.whole or at.key:
-            await prove_rows(self._source, self._local, at, at.key)
+            await prove_rows(self._source, self._local, self._lineage, at, at.key)
 
-    async def _terms(self) -> TermLog:
-        """The source can prove later that it had a change only if its term log began before."""
-        log = await self._source.terms()
-        self._terms_due_ms = None if log.terms else self._clock.monotonic_ms() + TERMS_EVERY_MS
-        return log
+    def _note_witnesses(self, landed: Landed) -> None:
+        if landed.witnesses:
+            self._witness_due_ms = None
+        elif self._witness_due_ms is None:
+            self._witness_due_ms = self._clock.monotonic_ms() + TERMS_EVERY_MS
+
+    async def _renew_witness(self, at: Progress) -> _CopyRound:
+        """Have an upgraded source name its terms. An empty step lets an upgraded shard store the witness that it
+        has ignored so far."""
+        self._witness_due_ms = self._clock.monotonic_ms() + TERMS_EVERY_MS
+        await self._lineage.verify()
+        witness = self._lineage.witness
+        steps = [] if witness is None else [Step(before=at, after=at)]
+        return _CopyRound(steps, witness, is_last=not self._behind_ms)
 
     async def _work(self, at: Progress, *, is_copying: bool) -> Progress:
         """Run rounds until all rows are copied, or for ever. Returns where the shard is then."""
@@ -298,7 +326,12 @@ class ShardCopier:
             self._behind_ms = self._behind_ms or self._clock.monotonic_ms()
         for step in copy_round.steps:
             step.num_shards = self._source.num_shards
+            if copy_round.witness is not None:
+                step.witness.CopyFrom(copy_round.witness)
+            if self._keeper is not None:
+                await self._keeper.save_before(step)
             landed = await self._local.take(step)
+            self._note_witnesses(landed)
             self._reached.land(landed)
             if landed.progress != step.after:
                 raise MovedOn("another gateway has moved the shard")
@@ -313,8 +346,8 @@ class ShardCopier:
     async def _follow(self, at: Progress) -> _CopyRound:
         """Wait for the next changes."""
         now_ms = self._clock.monotonic_ms()
-        if self._terms_due_ms is not None and now_ms >= self._terms_due_ms:
-            await self._terms()
+        if self._witness_due_ms is not None and now_ms >= self._witness_due_ms and self._split is None:
+            return await self._renew_witness(at)
         rest_ms = self._asked_ms + FAST_EVERY_MS - now_ms
         if rest_ms > 0 and self._parts.rate.is_fast(now_ms) and not self._reached.lowest_wanted:
             await asyncio.sleep(rest_ms / 1000)
@@ -323,6 +356,7 @@ class ShardCopier:
         self._asked_ms = self._clock.monotonic_ms()
         found = await self._wait(at.revision)
         _check_revision(at, found.upto)
+        await self._lineage.admit(found.term_id, found.upto)
         split = found.split if found.HasField("split") else None
         # A source that was started again has forgotten its revisions until then. Those without a change must not count.
         self._is_settled = self._has_caught_up and found.upto == at.revision
@@ -339,9 +373,11 @@ class ShardCopier:
         is_last = found.ByteSize() < CHANGES_BYTES // 2 and split is None and found.newest <= found.upto
         if not is_last and self._newest <= found.upto:
             self._newest = await self._source.revision(may_have_split=True)
-        seen_ms = await observe_revision(self._source, self._keys, at, found.upto)
-        self._newest, self._split = max(self._newest, found.upto), split
-        return _CopyRound(fold(at, found.changes, found.upto, mark=self._mark(), seen_ms=seen_ms), is_last=is_last)
+        self._newest = max(self._newest, found.upto)
+        self._split = split
+        return _CopyRound(
+            fold(at, found.changes, found.upto, mark=self._mark()), self._lineage.witness, is_last=is_last
+        )
 
     async def _wait(self, revision: int) -> ShardChanges:
         if not self._has_caught_up:  # the time of a wait may be too short for a large change
@@ -361,6 +397,7 @@ class ShardCopier:
         read again in the next one."""
         page = await self._source.page(at.key, at.revision)
         _check_revision(at, page.revision)
+        await self._lineage.admit_page(page.revision)
         changes = [] if at.key else await self._last_change(page.revision)
         size = 0
         upto = at.revision
@@ -371,14 +408,16 @@ class ShardCopier:
                 if self._clock.monotonic_ms() - began_ms >= ANSWER_MS:
                     raise MirrorFailure("the source has rows that are newer than the changes it returned")
                 await asyncio.sleep(SHORT_MS / 1000)  # a replica that is behind has answered
+                continue
+            await self._lineage.admit(found.term_id, found.upto)
             changes += found.changes
-            size, upto = size + found.ByteSize(), max(upto, found.upto)
+            size += found.ByteSize()
+            upto = found.upto
             if size > CHANGES_BYTES_MAX:
-                return _CopyRound(fold(at, changes, upto, mark=self._mark()))
+                return _CopyRound(fold(at, changes, upto, mark=self._mark()), self._lineage.witness)
         self._heard_ms = self._clock.monotonic_ms()
         self._newest = max(self._newest, page.revision)
-        seen_ms = 0 if changes else await observe_revision(self._source, self._keys, at, max(upto, page.revision))
-        return _CopyRound(fold(at, changes, upto, page, mark=self._mark(), seen_ms=seen_ms), len(page.rows))
+        return _CopyRound(fold(at, changes, upto, page, mark=self._mark()), self._lineage.witness, len(page.rows))
 
     async def _last_change(self, revision: int) -> list[Change]:
         """The source's last change up to a revision; none if it is forgotten. A copy begins with it, because a source

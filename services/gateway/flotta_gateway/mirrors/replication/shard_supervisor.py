@@ -8,6 +8,7 @@ from typing import Final
 
 from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import ServiceError
+from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
 from flotta_gateway.core.mirror_failures import (
     MirrorFailure,
@@ -21,11 +22,14 @@ from flotta_gateway.core.mirror_failures import (
 )
 from flotta_gateway.dispatch.forwarding import ANY_REVISION
 from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.mirrors.replication.kept_rows import RowKeeper
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorContext, ShardCopier
+from flotta_gateway.mirrors.replication.source_lineage import SourceLineage
 from flotta_gateway.mirrors.replication.source_shard import check_source
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
+from flotta_gateway.mirrors.replication.table_sources import SourceId
 
 HELP_AFTER_MS: Final = 10  # most writes are shown sooner
 HELP_EVERY_MS_MAX: Final = 20
@@ -36,12 +40,11 @@ LINGER_MS: Final = 10_000  # and it stops this long after the last write
 class MirrorShard:
     def __init__(self, parts: MirrorContext, mirror: LocalMirror, index: int) -> None:
         self._parts = parts
-        self._copy = mirror.of.copy
-        self._is_guarded = mirror.of.guarded
+        self._of = mirror.of  # as of the beginning of the present copy
         self._name = f"mirror {mirror.table.table_id}-{index}"
         of = mirror.of
-        residue = (index, mirror.num_shards)
-        self.source = parts.source.shard(of.cluster_id, of.table_id, mirror.name, residue)
+        self._keys = (index, mirror.num_shards)
+        self.source = parts.source.shard(SourceId.of(of), mirror.name, self._keys)
         self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock, of.first_copy)
         self.reached = ReachedRevisions(parts.clock)
         self.following: ShardCopier | None = None
@@ -57,8 +60,10 @@ class MirrorShard:
         self._only_helps = False
         if self.following is None:
             parts = self._parts
+            of = self._of
+            keeper = None if parts.keeping is None else RowKeeper(parts.keeping, self.local, keeps_all=of.replaces)
             self.following = ShardCopier(
-                parts, self._copy, self.source, self.local, self.reached, is_guarded=self._is_guarded
+                parts, of.copy, self.source, self.local, self.reached, is_guarded=of.guarded, keeper=keeper
             )
             parts.waits.shards += 1
             self._task = parts.spawn(self._name, self.following.run())
@@ -74,13 +79,12 @@ class MirrorShard:
             self._task.add_done_callback(lambda _: self.source.rest())  # until then it may ask for more
             self._task = None
 
-    def begin_copy(self, copy: int, *, is_guarded: bool = False) -> None:
+    def begin_copy(self, of: MirrorOf) -> None:
         """A new copy of all rows was ordered. This gateway makes it if it follows the source. Writes that wait for a
         revision keep waiting."""
         is_followed = self.following is not None
         self.leave()
-        self._copy = copy
-        self._is_guarded = is_guarded
+        self._of = of
         self._stopped = None
         if is_followed:
             self.follow()
@@ -129,10 +133,13 @@ class MirrorShard:
     async def _check_source(self) -> None:
         """Find out whether the source still has what the shard has copied."""
         with suppress(SourceLost, SourceRefused, SourceChanging, RequestFailed, ServiceError):  # nothing is known then
-            at = (await self.local.progress()).progress
+            landed = await self.local.progress()
+            at = landed.progress
             try:
-                if at.copy == self._copy:
+                if at.copy == self._of.copy:
                     await check_source(self.source, at)
+                    if landed.witnesses:
+                        await SourceLineage(self.source, self._keys, landed.witnesses).verify()
                     if at.whole and self._stopped is not None:
                         await self.source.changes(at.revision, at_once=True, bytes_max=1)
                 self._stopped = None

@@ -1,23 +1,19 @@
 """Recognises a source that may lack rows that it had: its disks are older ones or a copy, or its shards were recovered
 unsafely. Pure.
 
-The mirror may have the only copy of acknowledged writes then. So it keeps its rows, and stops. While the source
-remembers its recent changes, these show whether it has the mirror's newest one. Before a new copy replaces the rows,
-the source must prove that without them: by its term log, or else by still having the mirror's newest row.
+The mirror may have the only copy of acknowledged writes then. So it keeps its rows, and stops. `source_lineage.py` has
+the proof that a mirror needs to continue. These checks add what it cannot see, and serve rows without a witness.
 """
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_cluster.term_logs import all_terms, complete_since_ms, had_all_keys, had_some_keys
-from flotta_cluster.witnesses import witness_of
-from flotta_proto.flotta.mirror_pb2 import Progress, TermLog, Witness
-from flotta_proto.flotta.watch_pb2 import Change, Row
+from flotta_cluster.witnesses import has_all_keys
+from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
+from flotta_proto.flotta.watch_pb2 import Change
 
-from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.replication.steps import has_part
 
 LEAP_MIN: Final = (1 << 32) - (1 << 28)
@@ -32,47 +28,24 @@ UNPROVEN: Final = (
 NOT_TAKEN_OVER: Final = f"the source has gone back to a state from before it took this table over: {_ADVICE}"
 
 
-class Lineage(enum.Enum):
-    PROVEN = enum.auto()  # the source's log contains the witness
-    BRANCHED = enum.auto()  # the source has restarted since, from a log that ended before it
-    UNKNOWN = enum.auto()
+def has_restarted_before(log: TermLog, revision: int, time_ms: int) -> bool:
+    """Whether a source of a release up to 0.9.0 shows that it lost the change with this revision and time: a leader
+    that started after the change began its term at or before it."""
+    own_terms = (term for term in log.terms if has_all_keys(term, log.shard_index, log.shard_count))
+    return any(term.leader_started_ms > time_ms and term.first_revision <= revision for term in own_terms)
 
 
-def lineage_of(witness: Witness, log: TermLog) -> Lineage:
-    """Decide from the term log whether the source's shard had a witness's revision at its time.
-
-    A source can only go back by a restart. The first leader after it has started later than the lost changes were made,
-    and its term begins at or before their revisions. Splits and merges never lower the revision of a key, so this holds
-    for every shard that has had some of the witness's keys. Other shards have unrelated revisions.
-
-    A shard's time may have been ahead of the clocks. Older disks set it back then, so a later leader seems to have
-    started earlier. But a shard that had a change is never at a time before it."""
-    has_keys = witness.shard_count > 0
-    if not witness.time_ms or (has_keys and not had_some_keys(witness, log.shard_index, log.shard_count)):
-        return Lineage.UNKNOWN
-    if 0 < log.time_ms < witness.time_ms:
-        return Lineage.UNKNOWN if witness.observed else Lineage.BRANCHED
-    for term in all_terms(log):
-        had_its_keys = has_keys and had_some_keys(term, witness.shard_index, witness.shard_count)
-        is_related = had_all_keys(term, log) or had_its_keys
-        if is_related and term.leader_started_ms > witness.time_ms and term.first_revision <= witness.revision:
-            return Lineage.BRANCHED
-    if has_keys and not had_all_keys(witness, log) and not had_all_keys(log.merged, log):
-        return Lineage.UNKNOWN  # its shard has merged since, and the merge has kept no logs
-    since_ms = complete_since_ms(log)
-    return Lineage.PROVEN if since_ms is not None and since_ms <= witness.time_ms else Lineage.UNKNOWN
+def has_lost_change(log: TermLog, at: Progress) -> bool:
+    """The same for the newest change that a mirror's shard has."""
+    return bool(newest_change(at)) and has_restarted_before(log, at.changed, at.changed_ms)
 
 
-def lineage_of_row(row: Row, log: TermLog) -> Lineage:
-    """The same for the newest row of a mirror's shard. The logs of merged shards are left out: they would prove the
-    row, but not the later deletions."""
-    own = TermLog(terms=log.terms, shard_index=log.shard_index, shard_count=log.shard_count, time_ms=log.time_ms)
-    return lineage_of(Witness(revision=row.version, time_ms=row.update_time_ms), own)
-
-
-def lineages_of(at: Progress, keys: Residue, log: TermLog) -> set[Lineage]:
-    """The verdicts on all witnesses of the mirror's shard with these keys."""
-    return {lineage_of(witness, log) for witness in at.witnesses or [witness_of(at, *keys)]}
+def has_run_since(log: TermLog, time_ms: int) -> bool:
+    """Whether the leader of the source has been running since a time, so that its disks cannot be older. Earlier
+    terms prove nothing, because such a log may lack the term that followed a rollback. Older disks may set the
+    shard's time back, and with it the leader's start."""
+    is_set_back = 0 < log.time_ms < time_ms
+    return bool(log.terms) and not is_set_back and log.terms[-1].leader_started_ms <= time_ms
 
 
 def why_doubtful(at: Progress, revision: int) -> str:

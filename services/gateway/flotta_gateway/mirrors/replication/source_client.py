@@ -34,6 +34,7 @@ from flotta_runtime.security.credentials import HEADER
 from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
+from flotta_gateway.mirrors.replication.table_sources import SourceId
 
 CALLS_MAX: Final = 500  # on one connection: a server takes up calls beyond 1,000 later, and many calls wait for changes
 REACH_MS: Final = 2_000  # longest wait for a connection to one gateway
@@ -61,20 +62,22 @@ class SourceClient:
         self._first = 0  # position of the gateway that is asked first
 
     async def describe(
-        self, table_ids: Iterable[str], deadline_ms: float, known: bytes = b"", own_id: str = ""
+        self, sources: Iterable[SourceId], deadline_ms: float, known: bytes = b"", own_id: str = ""
     ) -> DescribeResponse:
         """The source's tables. `own_id`: of this cluster. `known`: wait until their `state` is another one, or until
         shortly before the deadline. Raises SourceLost, or the ServiceError that a gateway has answered."""
-        request = DescribeRequest(table_ids=table_ids, known=known, cluster_id=own_id)
+        request = DescribeRequest(known=known, cluster_id=own_id)
+        for source in sources:
+            request.table_ids.append(source.table_id)
+            if source.uid:
+                request.table_uids.append(source.uid)
         return cast("DescribeResponse", await self._call(SourcesStub, "Describe", request, "", deadline_ms))
 
-    async def ask(
-        self, cluster_id: str, table_id: str, shard_index: int, request: Operation, deadline_ms: float
-    ) -> Reply:
+    async def ask(self, source: SourceId, shard_index: int, request: Operation, deadline_ms: float) -> Reply:
         """The answer to one request to a table of the source. Raises SourceLost."""
-        wanted = AskRequest(table_id=table_id, shard_index=shard_index, request=request)
+        wanted = AskRequest(table_id=source.table_id, table_uid=source.uid, shard_index=shard_index, request=request)
         try:
-            answer: AskResponse = await self._call(SourcesStub, "Ask", wanted, cluster_id, deadline_ms)
+            answer: AskResponse = await self._call(SourcesStub, "Ask", wanted, source.cluster_id, deadline_ms)
         except ServiceError as error:
             code = cast("Any", int(error.kv_code))
             return Reply(code=code, message=error.message, retry_after_ms=error.retry_after_ms)
@@ -82,9 +85,9 @@ class SourceClient:
             self._first = (self._first + 1) % len(self._addresses)  # the next request goes to another gateway
         return answer.reply
 
-    def shard(self, cluster_id: str, table_id: str, _name: str, residue: Residue) -> SourceShard:
+    def shard(self, source: SourceId, _name: str, residue: Residue) -> SourceShard:
         """One shard of a table of the source."""
-        return SourceShard(partial(self.ask, cluster_id, table_id), residue, self._clock)
+        return SourceShard(partial(self.ask, source), residue, self._clock)
 
     async def file_bytes(self, cluster_id: str, table_id: str) -> int:
         """The estimated files of one copy of a table; 0: unknown. A source can be copied even if its coordinators are

@@ -40,6 +40,26 @@ def has_part(at: Progress) -> bool:
     return at.changed > at.revision
 
 
+def replaced_range(step: Step) -> Bounds | None:
+    """The keys whose rows of an earlier copy the step replaces; None if it only applies changes of the source."""
+    before = step.before
+    after = step.after
+    if before.whole or not (after.whole or after.key > before.key):
+        return None
+    return before.key, after.key
+
+
+def rows_lost_to(step: Step, rows: Iterable[Row]) -> list[Row]:
+    """Those of these rows in `replaced_range` that the step deletes, or whose value or expiry it changes."""
+    written = {row.key: row for row in step.rows if not row.deleted}
+
+    def survives(row: Row) -> bool:
+        new = written.get(row.key)
+        return new is not None and (new.value, new.expire_time_ms) == (row.value, row.expire_time_ms)
+
+    return [row for row in rows if not survives(row)]
+
+
 def fold(
     at: Progress,
     changes: Iterable[Change],
@@ -47,13 +67,12 @@ def fold(
     page: CopiedPage | None = None,
     *,
     mark: int = 0,
-    seen_ms: int = 0,
     step_bytes: int = STEP_BYTES,
 ) -> list[Step]:
     """The steps from `at` to the source's revision `upto`, and to the end of `page`. `changes` are all that followed
     `at.revision`, up to `upto`, which is not before the page; a shard without rows needs only those after the page. The
-    pieces of changes have marks from `mark` on. `seen_ms`: the time of the witness while no change is known."""
-    folding = _Folding(at, mark, seen_ms, step_bytes)
+    pieces of changes have marks from `mark` on."""
+    folding = _Folding(at, mark, step_bytes)
     if page is None:
         folding.add_changes(changes)
     else:
@@ -69,12 +88,12 @@ def fold(
 class _Folding:
     """The state after all that was added, and the step that is being made."""
 
-    def __init__(self, at: Progress, mark: int, seen_ms: int, step_bytes: int) -> None:
+    def __init__(self, at: Progress, mark: int, step_bytes: int) -> None:
         self.revision = at.revision
         self._copy = at.copy
         self._whole = at.whole
         self._key = at.key
-        self._changed = (at.changed, at.changed_ms if at.changed else seen_ms)
+        self._changed = (at.changed, at.changed_ms)
         self._mark = mark
         self._step_bytes = step_bytes
         self._steps: list[Step] = []

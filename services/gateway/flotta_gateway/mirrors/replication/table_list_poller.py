@@ -16,7 +16,7 @@ from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.mirror_failures import MirrorFailure
 from flotta_gateway.mirrors.replication.table_plan import SourceTables
-from flotta_gateway.mirrors.replication.table_sources import TableSource
+from flotta_gateway.mirrors.replication.table_sources import SourceId, TableSource
 
 LATE_MS: Final = 1_000  # a source that answers does so by then
 OWN: Final = "mirror_source points to this cluster's own gateways, so nothing is mirrored: point it to another cluster"
@@ -43,11 +43,11 @@ class TableListPoller:
         """Since the source last listed its tables, or since this gateway started."""
         return self._clock.monotonic_ms() - self._heard_ms
 
-    def poll_until(self, at_ms: float, table_ids: Iterable[str]) -> None:
+    def poll_until(self, at_ms: float, sources: Iterable[SourceId]) -> None:
         """Let the source answer as soon as its tables change, and otherwise at this time."""
         self.stop()
         if self._state:
-            coming = self._source.describe(table_ids, at_ms + LATE_MS, self._state, self._own_id)
+            coming = self._source.describe(sources, at_ms + LATE_MS, self._state, self._own_id)
             self._coming = asyncio.create_task(coming)
             self._coming.add_done_callback(
                 lambda ended: ended.cancelled() or ended.exception()
@@ -68,12 +68,12 @@ class TableListPoller:
             return False
         return coming.result().state != self._state
 
-    async def tables(self, table_ids: Iterable[str], own_id: str, deadline_ms: float) -> SourceTables | None:
+    async def tables(self, sources: Iterable[SourceId], own_id: str, deadline_ms: float) -> SourceTables | None:
         """The tables; None if the source does not answer, or is no source for the cluster `own_id`."""
         coming, self._coming = self._coming, None
         self._own_id = own_id
         try:
-            described = await (coming or self._source.describe(table_ids, deadline_ms, b"", own_id))
+            described = await (coming or self._source.describe(sources, deadline_ms, b"", own_id))
         except (MirrorFailure, ServiceError) as failure:
             self._misses, self.refusal = self._misses + 1, failure
             if self.is_lost:

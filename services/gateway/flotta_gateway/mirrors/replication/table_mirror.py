@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
@@ -13,11 +13,19 @@ from flotta_gateway.mirrors.replication.shard_copier import MirrorContext, Shard
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import newest_change
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
-from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, SourceId
 
 TEXT_CHARS_MAX: Final = 400  # of a problem, in which the source may say anything
 PROBLEMS_MAX: Final = 5
 NAME_CHARS_MAX: Final = 50
+
+
+class Gone(NamedTuple):
+    """When this gateway first found that the source does not list a mirror's table."""
+
+    since_ms: int
+    copy: int  # of the mirror then
+    is_dropped: bool  # the source showed its drop
 
 
 class TableMirror:
@@ -28,6 +36,7 @@ class TableMirror:
         self.is_followed = False  # this gateway copies it
         self.problem = ""  # of the whole table
         self.is_source_gone = False  # it was dropped, for example, so only an unsafe promotion can end
+        self.gone: Gone | None = None
         self.rejoin: RejoinMirrorRequest | None = None  # if the gateway's source is another cluster by now
         self.file_bytes: int | None = None  # of the source, for the first copy; None: not asked yet
         self.promotion = ""  # how far it is
@@ -39,7 +48,7 @@ class TableMirror:
         """Whether the mirror still has the same shards and the same source."""
         known = self.mirror
         now = mirror
-        sources = [(one.num_shards, one.of.cluster_id, one.of.table_id, one.of.first_copy) for one in (known, now)]
+        sources = [(one.num_shards, SourceId.of(one.of), one.of.first_copy) for one in (known, now)]
         return sources[0] == sources[1]
 
     def take_over(self, earlier: TableMirror) -> None:
@@ -58,7 +67,7 @@ class TableMirror:
         if mirror.of.copy != self.mirror.of.copy:
             self._was_whole = False
             for shard in self.shards:
-                shard.begin_copy(mirror.of.copy, is_guarded=mirror.of.guarded)
+                shard.begin_copy(mirror.of)
         self.mirror = mirror
 
     def fail(self, failure: Exception) -> None:
@@ -100,7 +109,17 @@ class TableMirror:
     @property
     def only_unsafe(self) -> bool:
         """Whether a planned promotion would wait for ever."""
-        return self.is_source_gone or any(isinstance(one.stopped, SourceDoubtful) for one in self._following())
+        return self.is_source_gone or self.is_doubtful
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether a shard that is followed here has stopped, because the source may have lost its rows."""
+        return any(isinstance(copier.stopped, SourceDoubtful) for copier in self._following())
+
+    @property
+    def is_current(self) -> bool:
+        """Whether every shard follows a source that has passed all checks."""
+        return self.is_whole and all(copier.is_current for copier in self._following())
 
     @property
     def trouble(self) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import blake2b
-from typing import Final, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, shard_name
 from flotta_cluster.indexes.definitions import definitions_of
@@ -17,10 +17,7 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, MirrorOf
 
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors.mirrored_indexes import offered_indexes
-
-DROP_AFTER_MS: Final = 300_000
-"""So long a mirror that clients use outlives its source, because that may have been dropped by mistake. An operator who
-orders a new copy ends this sooner."""
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
 
 
 class LocalMirror(NamedTuple):
@@ -32,6 +29,7 @@ class LocalMirror(NamedTuple):
     is_changing: bool  # its shards are being split or merged
     of: MirrorOf
     indexes: Sequence[IndexDefinition] = ()
+    uid: int = 0  # its own; it has one once all coordinators know uids, unless it is `default`
 
     @property
     def is_hidden(self) -> bool:
@@ -49,7 +47,8 @@ def mirrors_of(current: ShardMap) -> dict[str, LocalMirror]:
             is_changing = len(table.routes) != count or shard_name(table.table_id, count) in current.shards
             known = PinnedTable(name, table.table_id)
             indexes = tuple(definitions_of(table.options))
-            found[table.table_id] = LocalMirror(known, of.name or name, count, is_changing, of, indexes)
+            uid = current.tables[table.table_id].uid if table.table_id in current.tables else 0
+            found[table.table_id] = LocalMirror(known, of.name or name, count, is_changing, of, indexes, uid)
     return found
 
 
@@ -62,13 +61,37 @@ class SourceTables(NamedTuple):
     dropped: frozenset[str]  # ids
     mirrored: frozenset[str] = frozenset()  # ids of tables here that the source's cluster mirrors
     closed: frozenset[str] = frozenset()  # ids of sources that this cluster may not read
+    dropped_uids: frozenset[int] = frozenset()
 
     @classmethod
     def of(cls, described: DescribeResponse) -> Self:
         by_id = {source.table_id: source for source in described.tables}
         by_name = {source.name: source for source in by_id.values()}
         dropped, mirrored, closed = map(frozenset, (described.dropped, described.mirrored, described.closed))
-        return cls(described.cluster_id, by_id, by_name, dropped, mirrored, closed)
+        return cls(described.cluster_id, by_id, by_name, dropped, mirrored, closed, frozenset(described.dropped_uids))
+
+    def source_of(self, mirror: LocalMirror) -> SourceTable | None:
+        """The table that the mirror follows, if it is listed. After a rollback, another table may have its id."""
+        source = self.by_id.get(mirror.of.table_id)
+        if source is None or _has_other_uid(source, mirror):
+            return None
+        is_identified = bool(source.uid and mirror.of.source_uid)
+        return source if is_identified or source.name == mirror.name else None
+
+    def has_dropped(self, mirror: LocalMirror) -> bool:
+        """Whether the source has dropped the mirror's table. Without a uid, it may have been another with its id."""
+        if mirror.of.source_uid:
+            return mirror.of.source_uid in self.dropped_uids
+        return mirror.of.table_id in self.dropped
+
+    def has_lost(self, mirror: LocalMirror) -> bool:
+        """Whether the source shows neither the mirror's table nor its drop. Armada shows no drops at all."""
+        is_explained = self.has_dropped(mirror) or mirror.of.table_id in self.closed
+        return self.cluster_id != ARMADA_CLUSTER_ID and not is_explained and self.source_of(mirror) is None
+
+
+def _has_other_uid(source: SourceTable, mirror: LocalMirror) -> bool:
+    return bool(source.uid and mirror.of.source_uid) and source.uid != mirror.of.source_uid
 
 
 class Missing(NamedTuple):
@@ -84,8 +107,9 @@ def unmirrored(there: SourceTables, known: Iterable[LocalMirror]) -> list[Source
     sources = set()
     for mirror in known:
         names.add(mirror.name)
-        if mirror.of.cluster_id == there.cluster_id:
-            sources.add(mirror.of.table_id)
+        source = there.by_id.get(mirror.of.table_id)
+        if mirror.of.cluster_id == there.cluster_id and source is not None and not _has_other_uid(source, mirror):
+            sources.add(source.table_id)
     return [one for one in there.by_id.values() if one.table_id not in sources and one.name not in names]
 
 
@@ -138,12 +162,13 @@ class Renewal(NamedTuple):
 
     source_id: str
     num_shards: int
+    source_uid: int = 0
 
 
 def renewal_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
     """The new copy that a mirror needs because the source has another number of shards by now. None while the shards of
     the mirror are being split or merged."""
-    source = there.by_id.get(mirror.of.table_id)
+    source = there.source_of(mirror)
     if source is None or source.num_shards == mirror.num_shards or mirror.is_changing:
         return None
     return Renewal("", source.num_shards)
@@ -151,7 +176,7 @@ def renewal_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
 
 def new_indexes(mirror: LocalMirror, there: SourceTables) -> Sequence[IndexDefinition] | None:
     """The source's indexes, if the mirror has others. It first has to get the source's number of shards."""
-    source = there.by_id.get(mirror.of.table_id)
+    source = there.source_of(mirror)
     if source is None or not source.HasField("indexes") or source.num_shards != mirror.num_shards or mirror.is_changing:
         return None
     indexes = offered_indexes(source.indexes)
@@ -159,9 +184,9 @@ def new_indexes(mirror: LocalMirror, there: SourceTables) -> Sequence[IndexDefin
 
 
 def replacement_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
-    """A new copy, of the table that has got the mirror's name at the source since its own source was dropped. A mirror
+    """A new copy, of the table that has got the mirror's name at the source since its own source is gone. A mirror
     cannot take over the rows of a table that spreads its keys in another way."""
     source = there.by_name.get(mirror.name)
     if source is None or has_tags(source.table_id) != has_tags(mirror.table.table_id):
         return None
-    return Renewal(source.table_id, source.num_shards)
+    return Renewal(source.table_id, source.num_shards, source.uid)

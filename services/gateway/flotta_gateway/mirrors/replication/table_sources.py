@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
+from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import MIRROR_TOKEN_REJECTED, rejection_notices
@@ -21,6 +22,18 @@ from flotta_gateway.settings import GatewaySettings
 
 ARMADA_CLUSTER_ID: Final = "armada"
 LOOK_S: Final = 1.0
+
+
+class SourceId(NamedTuple):
+    """A table of another cluster. Two clusters may have the same `table_id`, and so may two tables after a rollback."""
+
+    cluster_id: str
+    table_id: str
+    uid: int = 0  # random; 0: unknown
+
+    @classmethod
+    def of(cls, mirror: MirrorOf) -> SourceId:
+        return cls(mirror.cluster_id, mirror.table_id, mirror.source_uid)
 
 
 class SourceToken:
@@ -69,14 +82,12 @@ class TableSource(Protocol):
         ...
 
     async def describe(
-        self, table_ids: Iterable[str], deadline_ms: float, known: bytes = b"", own_id: str = ""
+        self, sources: Iterable[SourceId], deadline_ms: float, known: bytes = b"", own_id: str = ""
     ) -> DescribeResponse: ...
 
-    async def ask(
-        self, cluster_id: str, table_id: str, shard_index: int, request: Operation, deadline_ms: float
-    ) -> Reply: ...
+    async def ask(self, source: SourceId, shard_index: int, request: Operation, deadline_ms: float) -> Reply: ...
 
-    def shard(self, cluster_id: str, table_id: str, name: str, residue: Residue) -> FollowedShard: ...
+    def shard(self, source: SourceId, name: str, residue: Residue) -> FollowedShard: ...
 
     async def file_bytes(self, cluster_id: str, table_id: str) -> int: ...
 

@@ -109,9 +109,13 @@ class SourceRequests:
             raise missing
         # First, and by id: the errors below and those of the dispatcher name the table.
         self._gateway.permissions.check_reader(PRESENTED.get(), found.table_id, found.table_id)
+        record = current.tables.get(wanted.table_id)
+        if wanted.table_uid and record is not None and record.uid not in (0, wanted.table_uid):
+            raise PreconditionFailed(
+                f"another table has the id {found.table_id} now, as after a start from older disks"
+            )
         if kind not in WITH_KEY and wanted.shard_index >= max(len(found.routes), 1):
             raise InvalidArgument(f"shard_index {wanted.shard_index} is too large: the table has {found.num_shards}")
-        record = current.tables.get(wanted.table_id)
         name = record.name if record is not None else wanted.table_id
         if KINDS[kind].is_write and found.is_mirror:
             raise PreconditionFailed(f"table {name} is a mirror here: send writes to the cluster that it follows")

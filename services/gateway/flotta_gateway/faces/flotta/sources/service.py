@@ -33,8 +33,9 @@ class SourcesService(SourcesServicer):
         self._requests = SourceRequests(gateway)
 
     async def Describe(self, request: pb.DescribeRequest, context: Any) -> pb.DescribeResponse:
-        if len(request.table_ids) > ASKED_MAX:
-            raise InvalidArgument(f"table_ids has {len(request.table_ids)} ids; the limit is {ASKED_MAX}")
+        for field, asked in (("table_ids", request.table_ids), ("table_uids", request.table_uids)):
+            if len(asked) > ASKED_MAX:
+                raise InvalidArgument(f"{field} has {len(asked)} ids; the limit is {ASKED_MAX}")
         seen = self._known_map()
         clock = self._gateway.clock
         permissions = self._gateway.permissions
@@ -73,6 +74,7 @@ class SourcesService(SourcesServicer):
         dropped = dropped_tables(current, request.table_ids)
         mirrored = mirrored_tables(current, request.cluster_id)
         answer = pb.DescribeResponse(cluster_id=current.cluster_id, tables=shown, dropped=dropped, mirrored=mirrored)
+        answer.dropped_uids.extend(dropped_uids(current, request.table_uids))
         answer.closed.extend(
             table_id
             for table_id in request.table_ids
@@ -89,12 +91,14 @@ class SourcesService(SourcesServicer):
 
 
 def source_tables(current: ShardMap, caller_id: str = "") -> Iterator[pb.SourceTable]:
-    """The tables that another cluster may mirror: no mirrors, and none that a restore still fills."""
+    """The tables that another cluster may mirror: no mirrors, no kept tables, and none that a restore still fills."""
     if current.initialised and _is_source(current):
         yield _described(current.table_id, current, caller_id)
     for name, table in sorted(current.others.items()):
         if not is_restore_table(name) and _is_source(table):
-            yield _described(name, table, caller_id)
+            source = _described(name, table, caller_id)
+            source.uid = current.tables[table.table_id].uid
+            yield source
 
 
 def _described(name: str, table: TableRoutes, caller_id: str) -> pb.SourceTable:
@@ -108,7 +112,7 @@ def _described(name: str, table: TableRoutes, caller_id: str) -> pb.SourceTable:
 
 
 def _is_source(table: TableRoutes) -> bool:
-    return table.options is None or not (table.options.restoring or table.options.HasField("mirror"))
+    return table.options is None or not (table.options.restoring or table.is_mirror or table.is_kept)
 
 
 def _exists(current: ShardMap, table_id: str) -> bool:
@@ -124,10 +128,15 @@ def mirrored_tables(current: ShardMap, cluster_id: str) -> list[str]:
     return sorted(mirror.table_id for mirror in found if mirror.cluster_id == cluster_id)
 
 
-def dropped_tables(current: ShardMap, table_ids: Iterable[str]) -> list[str]:
+def dropped_uids(current: ShardMap, uids: Iterable[int]) -> list[int]:
     """Those of these tables that are certainly dropped, or are being dropped. A map without a table is no proof,
-    because another cluster, or one with older disks, lacks it too. The Raft groups of dropped tables are proof: they
-    are never used again."""
+    because another cluster, or one with older disks, lacks it too."""
+    dropped = {*current.dropped_uids, *(record.uid for record in current.tables.values() if record.dropping)}
+    return [uid for uid in uids if uid and uid in dropped]
+
+
+def dropped_tables(current: ShardMap, table_ids: Iterable[str]) -> list[str]:
+    """The same for mirrors that know no uid. After a rollback, the dropped table may be another one with this id."""
     return [table_id for table_id in table_ids if _is_dropped(current, table_id)]
 
 

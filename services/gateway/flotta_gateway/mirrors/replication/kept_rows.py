@@ -1,0 +1,91 @@
+"""Saves the rows that a new copy of a mirror is about to overwrite or delete, in a kept table.
+
+Each copy has its own kept table, which is created when the first row has to be saved. A copy of another table than
+before saves every row, so that the old table stays whole.
+
+Invariant: a step replaces rows only after they are committed in the kept table. If that fails, the copy stalls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from flotta_cluster.errors import ServiceError
+from flotta_cluster.hashing import hashed_parts
+from flotta_native import key_hashes
+from flotta_proto.flotta.mirror_pb2 import KeepRowsRequest, Step
+from flotta_proto.flotta.watch_pb2 import Row
+from flotta_runtime.clock import Clock
+
+from flotta_gateway.core.mirror_failures import MirrorFailure, MovedOn
+from flotta_gateway.dispatch.call import Maps
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.dispatch.shard_calls import PinnedTable
+from flotta_gateway.mirrors.replication.coordinator_calls import CoordinatorCalls
+from flotta_gateway.mirrors.replication.local_shard import LocalShard
+from flotta_gateway.mirrors.replication.steps import replaced_range, rows_lost_to
+
+RENEW_MS: Final = 60_000  # the retention counts from the last rows that were saved, give or take this
+CANNOT_KEEP: Final = "its copy waits, because the rows that it replaces cannot be kept (see `mirror_keep`)"
+
+
+@dataclass(frozen=True, slots=True)
+class Keeping:
+    """What the keepers of a gateway share."""
+
+    keep_ms: int
+    calls: CoordinatorCalls
+    maps: Maps
+    dispatcher: Dispatcher
+    clock: Clock
+
+
+class RowKeeper:
+    """The keeper for one copy of a mirror's shard. `keeps_all`: also rows that the copy leaves as they are."""
+
+    def __init__(self, keeping: Keeping, local: LocalShard, *, keeps_all: bool) -> None:
+        self._keeping = keeping
+        self._local = local
+        self._keeps_all = keeps_all
+        self._kept_id = ""
+        self._renewed_ms = 0
+
+    async def save_before(self, step: Step) -> None:
+        """Raises a MirrorFailure or RequestFailed."""
+        bounds = replaced_range(step)
+        if bounds is None:
+            return
+        async for rows in self._local.pages(*bounds):
+            lost = rows if self._keeps_all else rows_lost_to(step, rows)
+            if not lost:
+                continue
+            progress = (await self._local.progress()).progress
+            if progress.copy >= step.after.copy and progress != step.before:
+                raise MovedOn("another gateway has replaced these rows")  # so they may be new ones
+            try:
+                await self._save(step.after.copy, lost)
+            except (RequestFailed, ServiceError) as failure:
+                self._kept_id = ""
+                raise MirrorFailure(f"{CANNOT_KEEP}: {failure}") from failure
+
+    async def _save(self, copy: int, rows: Sequence[Row]) -> None:
+        keeping = self._keeping
+        now_ms = keeping.clock.monotonic_ms()
+        if not self._kept_id or now_ms - self._renewed_ms >= min(RENEW_MS, keeping.keep_ms // 2):
+            request = KeepRowsRequest(table_id=self._local.table_id, copy=copy, keep_ms=keeping.keep_ms)
+            self._kept_id = (await keeping.calls.run("KeepRows", request)).table_id
+            self._renewed_ms = now_ms
+        record = keeping.maps.current.tables.get(self._kept_id)
+        if record is None or record.dropping or not record.options.HasField("kept"):
+            self._kept_id = ""
+            raise MirrorFailure(f"{CANNOT_KEEP}: its kept table is not on this gateway's map")
+        by_shard: dict[int, list[Row]] = {}
+        hashes = key_hashes(hashed_parts(record.table_id, [row.key for row in rows]))
+        for row, hashed in zip(rows, hashes, strict=True):
+            by_shard.setdefault(hashed % record.num_shards, []).append(row)
+        table = PinnedTable(record.name, record.table_id)
+        for index, shard_rows in by_shard.items():
+            await LocalShard(keeping.dispatcher, table, index, keeping.clock).keep(shard_rows)
