@@ -381,6 +381,36 @@ def finish_mirror(cluster: Cluster) -> Fields:
     return {"table_id": id_of(mirror(cluster))}
 
 
+def identify_tables(cluster: Cluster) -> Fields:
+    return {"seed": cluster.random.getrandbits(63)}
+
+
+def note_source(cluster: Cluster) -> Fields:
+    found = mirror(cluster)
+    learnt = {"source_uid": cluster.random.choice((0, 77)), "rolled_back": cluster.random.random() < 0.3}
+    return {"table_id": id_of(found), "copy": found["mirror"]["copy"], **learnt}
+
+
+def set_aside_mirror(cluster: Cluster) -> Fields:
+    return {**drop_mirror(cluster), "keep_ms": 600_000, "revision": 70}
+
+
+def keep_rows(cluster: Cluster) -> Fields:
+    if len(cluster.records("table/")) > 4:
+        raise ValueError("there are enough")
+    found = mirror(cluster)
+    wanted = {"table_id": id_of(found), "copy": found["mirror"]["copy"], "keep_ms": 600_000, "avoid": []}
+    return wanted | identify_tables(cluster)
+
+
+def drop_kept(cluster: Cluster) -> Fields:
+    return {"table_id": id_of(cluster.random.choice([table for table in cluster.records("table/") if "kept" in table]))}
+
+
+def restore_kept(cluster: Cluster) -> Fields:
+    return drop_kept(cluster) | {"name": cluster.random.choice(("orders", "restored", "ns/restored"))}
+
+
 def set_node_status(cluster: Cluster) -> Fields:
     return {"node_id": cluster.random.choice(cluster.nodes()), "status": cluster.random.choice((ALIVE, ALIVE, 2, DEAD))}
 
@@ -759,6 +789,7 @@ OFTEN = {
     remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
     recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
     cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16, rejoin_mirror: 3,
+    set_aside_mirror: 3, keep_rows: 3, drop_kept: 4,
 }  # fmt: skip
 SELDOM = {recover_coordinators: 0.4, drain_node: 0.7}
 ASKED: list[Callable[[Cluster], Fields]] = [
@@ -772,7 +803,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
     mirror_indexes, expect_archive, mark_archive_stopped, end_archives, begin_roster_change, end_roster_change,
-    set_all_replication_factors,
+    set_all_replication_factors, identify_tables, note_source, set_aside_mirror, keep_rows, drop_kept, restore_kept,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -14,7 +14,7 @@ from typing import Any
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta.calls_pb2 import CallRound
-from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds
+from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Witness
 from flotta_proto.flotta.mirror_pb2 import Step as MirrorStep
 from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.take_entry_pb2 import MarkerMove, TakeEntry
@@ -296,6 +296,53 @@ def merged_terms(random: Random, folder: Path) -> Recorded:
         source.finish()
     busy(target, clients, 40, 900)
     yield "merged-terms", target.finish()
+
+
+def named_terms(random: Random, folder: Path) -> Recorded:
+    """A shard is both a mirror with witnesses and a source with named terms. It takes over those of another shard,
+    merges with it, and names more terms than it keeps while its own split is open."""
+    clock = Clock()
+    target = Shard(random, clock, start_of(0, 2, VOTERS, 0), folder / "target")
+    source = Shard(random, clock, start_of(1, 2, VOTERS, 9_000), folder / "source")
+    target.do(wire.mirror(0, 1, b""))
+    at = Progress(copy=2, whole=True, revision=7)
+    _take_with_witness(target, Progress(copy=2), at, Witness(term_id=5, revision=7, shard_count=2))
+    _take_with_witness(target, at, at, None)
+    for shard in (source, target):
+        _name_terms(shard, 6)
+    source.do(wire.command("kv.follow", source.stamp()), wire.command("kv.seal", source.stamp()), source.elect())
+    copied = wire.Source("shard-1", 31, 1)
+    target.do(wire.start_merge(target.stamp(), 3, 1, [copied]))
+    terms = source.replica.get(wire.NAMED_TERMS)
+    witnesses = [Witness(term_id=9, revision=4, shard_index=1, shard_count=2).SerializeToString()]
+    while copied.phase != 3:
+        after, rows = next_page(source, copied, 30, sealed=True)
+        lineage = (terms, witnesses) if after.phase == 3 else None
+        target.do(*[wire.copy(target.stamp(), 3, copied, after, rows, lineage)] * 2)
+        copied = after
+    source.finish()
+    merge = wire.command("kv.merge", target.stamp(), encode_value([3, b"", []]), version=2)
+    target.do(wire.raise_revisions(copied.revision), merge)
+    _name_terms(target, 3)
+    _take_with_witness(target, Progress(copy=2), at, None)
+    _take_with_witness(target, at, at, Witness(term_id=11, revision=7, shard_count=1))
+    record = target.record
+    target.do(wire.split(target.stamp(), 2, record.conf_index, VOTERS, [wire.Child("shard-1", 40, 1, 9)]))
+    _name_terms(target, 180)
+    yield "named-terms", target.finish()
+
+
+def _name_terms(shard: Shard, count: int) -> None:
+    """Some terms get no name, and some get two."""
+    for _ in range(count):
+        names = [wire.name_term(shard.random.getrandbits(64) | 1) for _ in range(shard.random.choice((0, 1, 1, 1, 2)))]
+        shard.do(shard.elect(), *names)
+
+
+def _take_with_witness(shard: Shard, before: Progress, after: Progress, witness: Witness | None) -> None:
+    step = MirrorStep(before=before, after=after, witness=witness).SerializeToString(deterministic=True)
+    epoch = shard.record.epoch
+    shard.do(*(wire.mirror(shard.stamp(), number, step, version=3) for number in (epoch + 1, epoch)))
 
 
 def _merge_with_terms(target: Shard, order: int) -> bytes:
@@ -645,5 +692,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     250: transaction_queries,
     264: query_locks,
     280: merged_terms,
+    320: named_terms,
 }
 """By seed."""

@@ -34,6 +34,7 @@ def named(table: str) -> bytes:
 
 
 SHARD, OPEN_SPLIT = named("flotta.shard"), named("flotta.division")
+NAMED_TERMS = named("flotta.named_terms")
 CHANGES, HISTORY = named("flotta.touched"), named("flotta.followed")
 
 
@@ -97,6 +98,10 @@ def import_ids(stamp_ms: int, epoch: int, page: bytes) -> bytes:
 
 def term(first_revision: int, leader_started_ms: int) -> bytes:
     return command("kv.term", 0, _U64.pack(first_revision) + _U64.pack(leader_started_ms))
+
+
+def name_term(term_id: int) -> bytes:
+    return command("kv.term", 0, _U64.pack(term_id), version=2)
 
 
 def reopen(epoch: int, copy: int) -> bytes:
@@ -175,10 +180,19 @@ def start_merge(stamp_ms: int, order: int, shard_count: int, sources: Sequence[S
     return command("kv.absorb", stamp_ms, encode_value([1, order, shard_count, sources]))
 
 
-def copy(stamp_ms: int, order: int, before: Source, after: Source, rows: Sequence[tuple[bytes, bytes | None]]) -> bytes:
-    """A page of a source's rows; None: the row is gone."""
+def copy(
+    stamp_ms: int,
+    order: int,
+    before: Source,
+    after: Source,
+    rows: Sequence[tuple[bytes, bytes | None]],
+    lineage: tuple[bytes, list[bytes]] | None = None,
+) -> bytes:
+    """A page of a source's rows; None: the row is gone. `lineage`: its named terms and its witnesses."""
     asked_at = [before.token or after.token, before.phase, before.cursor]
     args = [order, before.group, asked_at, [after.token, after.phase, after.cursor, after.revision], rows]
+    if lineage is not None:
+        return command("kv.copy", stamp_ms, encode_value([args, *lineage]), version=2)
     return command("kv.copy", stamp_ms, encode_value(args))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from flotta_cluster.errors import KvCode
@@ -11,7 +12,7 @@ from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.steps import CopiedPage, has_part
-from flotta_proto.flotta.mirror_pb2 import Progress, Step, Term, TermLog
+from flotta_proto.flotta.mirror_pb2 import NamedTerm, Progress, Step, Term, TermLog, Witness
 from flotta_proto.flotta.storage_pb2 import CHANGES, SCAN, TERMS, Operation, Reply, ScanPart, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status
@@ -95,6 +96,8 @@ class AskedSource(Source):
         self.residue = (0, 1)
         self.since = 0  # changes up to this revision are forgotten
         self.terms: list[Term] | None = None  # None: its release has no term log
+        self.named: dict[int, int] = {}  # the last revision of each ended term, by its id
+        self.term_id = 0  # of the current term; 0: it has no name
         self.stuck = False  # it reports no changes
         self.failures: list[SourceLost | Reply] = []
         self.waits_until_ms = 0.0  # the deadline of the newest request, if it waits for a change
@@ -107,6 +110,12 @@ class AskedSource(Source):
     def change(self, *rows: Row, cleared: tuple[tuple[bytes, bytes], ...] = ()) -> None:
         super().change(*rows, cleared=cleared)
         self.news.set()
+
+    def elect(self, term_id: int) -> None:
+        if self.term_id:
+            self.named[self.term_id] = self.revision
+        self.term_id = term_id
+        self.refuse()
 
     def end_wait(self) -> None:
         self._is_over = True
@@ -126,9 +135,11 @@ class AskedSource(Source):
             return failure
         if request.kind == TERMS:
             log = TermLog(terms=self.terms, shard_index=self.residue[0], shard_count=self.residue[1])
-            return Reply(
-                code=Status.INVALID_ARGUMENT if self.terms is None else Status.OK, value=log.SerializeToString()
-            )
+            log.current_id = self.term_id
+            named = self.named | ({self.term_id: self.revision} if self.term_id else {})
+            log.named.extend(NamedTerm(term_id=term_id, last_revision=last) for term_id, last in named.items())
+            code = Status.INVALID_ARGUMENT if self.terms is None and not named else Status.OK
+            return Reply(code=code, value=log.SerializeToString())
         value = self._scan(request) if request.kind == SCAN else await self._changes(request)
         if isinstance(value, ShardChanges) and value.changes and deadline_ms < self.slow_until_ms:
             raise SourceLost(True, "Deadline Exceeded")
@@ -175,6 +186,7 @@ class AskedSource(Source):
                 break
         rest = found.changes and found.changes[-1] is not self.changes[-1]
         found.upto = found.changes[-1].revision if rest else self.revision
+        found.term_id = next((term_id for term_id, last in self.named.items() if found.upto <= last), self.term_id)
         return found
 
 
@@ -188,23 +200,26 @@ class TakingShard(Mirror):
         super().__init__()
         self.revision = 0
         self.lose = 0
+        self.witnesses: list[Witness] = []
+        self.stores_witnesses = True  # False: its release is older
         self.moved = asyncio.Event()
 
-    async def newest_row(self, end: bytes = b"") -> Row | None:
+    async def newest_row(self, end: bytes = b"", without: Sequence[Witness] = ()) -> Row | None:
         rows = (row for row in self.rows.values() if within(row.key, b"", end))
         return max(rows, key=lambda row: row.version, default=None)
 
     async def progress(self) -> Landed:
         await asyncio.sleep(0)
-        return Landed(self.at, self.revision)
+        return Landed(self.at, self.revision, self.witnesses)
 
     async def take(self, step: Step) -> Landed:  # type: ignore[override]
         assert step.num_shards
         await asyncio.sleep(0)
         self.revision += 1
-        super().take(step)
+        if super().take(step) and self.stores_witnesses:
+            self.witnesses = [step.witness] if step.HasField("witness") else []
         self.moved.set()
         if self.lose:
             self.lose -= 1
             raise RequestFailed(Failure(Fate.LOST, KvCode.TIMEOUT, "the node did not answer"))
-        return Landed(self.at, self.revision)
+        return Landed(self.at, self.revision, self.witnesses)

@@ -15,7 +15,7 @@ from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.core.mirror_failures import NotReached, SourceLost
 from flotta_gateway.dispatch.shard_calls import PinnedTable
-from flotta_gateway.mirrors import mirror_commands, rejoins
+from flotta_gateway.mirrors import gone_sources, rejoins
 from flotta_gateway.mirrors import mirrors as mirrors_module
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.promotion import MirrorPromotion
@@ -169,7 +169,7 @@ async def test_mirror_handles_splits_and_drops_at_the_source(sites: Sites, monke
 
     await until(is_announced)
     assert len(await rows_of(paris, "left")) == 1
-    monkeypatch.setattr(mirror_commands, "DROP_AFTER_MS", 0)
+    monkeypatch.setattr(gone_sources, "DROP_AFTER_MS", 0)
     await until(same(rome, paris, "replaced"))
 
     async def is_dropped() -> bool:

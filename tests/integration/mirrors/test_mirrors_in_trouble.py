@@ -17,7 +17,7 @@ from flotta import AsyncClient, PreconditionFailedError, UnavailableError
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.mirrors import mirror_commands
+from flotta_gateway.mirrors import gone_sources
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.replication import idle_waits, shard_copier
 from flotta_gateway.settings import GatewaySettings
@@ -89,7 +89,7 @@ async def test_dropped_table_stays_dropped_under_mutual_mirroring(
 ) -> None:
     """Each mirrors all tables of the other one."""
     rome, paris = sites
-    monkeypatch.setattr(mirror_commands, "DROP_AFTER_MS", 0)
+    monkeypatch.setattr(gone_sources, "DROP_AFTER_MS", 0)
 
     async def create(site: WholeCluster, table: str) -> None:
         await site.client.create_table(table, replicas=1)
@@ -185,7 +185,7 @@ async def test_revoked_token_deletes_no_mirrored_rows(
     """The source hides a table that a credential may not read, as if it did not exist."""
     rome, paris = sites
     monkeypatch.setattr(shard_copier, "REPORT_AFTER_MS", 0)
-    monkeypatch.setattr(mirror_commands, "DROP_AFTER_MS", 0)
+    monkeypatch.setattr(gone_sources, "DROP_AFTER_MS", 0)
     monkeypatch.setattr(idle_waits, "WAIT_MS", 700)  # a request that waits for changes is answered until then
     await rome.client.create_table("orders", replicas=1)
     await rome.client.table("orders").put("k", b"v")

@@ -23,7 +23,7 @@ from flotta_sim.rpc import TOKEN
 from tests.simulation.calm_cluster import CalmCluster, small_cluster
 from tests.simulation.calm_site import CalmSite
 from tests.simulation.cluster.coordinator_requests import order
-from tests.simulation.worlds.cluster.mirrored import difference, lasting_rows
+from tests.simulation.worlds.cluster.mirrored import difference, lasting_rows, rows_of
 
 KEYS = [b"key %d" % number for number in range(12)]
 
@@ -82,10 +82,24 @@ class Sites:
                 history = node.table.histories.of(replica.group)
                 history.evict(history.size)
 
-    def order_copy(self) -> None:
+    def order_copy(self, name: str = "default") -> None:
+        self.ask_paris("Copy", CopyMirrorRequest(table_id=self.table(name).table_id, by_operator=True))
+
+    def ask_paris(self, method: str, request: Any, stub: Any = MirrorsStub) -> Any:
         channel = self.rome.channel(self.paris.world.coordinators[0].address, TOKEN)
-        request = CopyMirrorRequest(table_id="default", by_operator=True)
-        self.rome.run(MirrorsStub(channel).Copy(request, timeout=10, metadata=channel.metadata))
+        return self.rome.run(getattr(stub(channel), method)(request, timeout=10, metadata=channel.metadata))
+
+    def table(self, name: str) -> Any:
+        """The record of a table in Paris; None if there is none."""
+        return self.paris.world.map_rules.newest.table_named(name)
+
+    def kept(self, name: str) -> list[Any]:
+        """The kept tables of a mirror, oldest first."""
+        tables = self.paris.world.map_rules.newest.tables.values()
+        return [table for table in tables if table.kept and table.kept.name == name and not table.dropping]
+
+    def values_of(self, table: Any) -> dict[bytes, bytes]:
+        return {key: row[0] for key, row in rows_of(self.paris.world, table).items()}
 
     def disks(self) -> dict[Any, ProcessImage]:
         world = self.rome.world
@@ -97,7 +111,8 @@ class Sites:
         processes = [*world.coordinators, *world.storages, *world.gateways]
         for node in processes:
             node.on_crash = None
-            node.crash(power=True, why="the site restarts")
+            if node.alive:
+                node.crash(power=True, why="the site restarts")
         self.rome.wait(1_000)
         coordination, shards = (InvariantChecker(world.world.scheduler) for _ in range(2))
         for node, image in (disks or {}).items():

@@ -19,8 +19,8 @@ class Site:
         self.cluster = cluster
         self.metadata: tuple[tuple[str, str], ...] = (("authorization", f"Bearer {token}"),) if token else ()
 
-    def describe(self, *table_ids: str) -> pb.DescribeResponse:
-        request = pb.DescribeRequest(table_ids=table_ids)
+    def describe(self, *table_ids: str, uids: tuple[int, ...] = ()) -> pb.DescribeResponse:
+        request = pb.DescribeRequest(table_ids=table_ids, table_uids=uids)
         return self._call("Describe", request)  # type: ignore[no-any-return]
 
     def ask(self, table_id: str, request: Operation, index: int = 0) -> Reply:

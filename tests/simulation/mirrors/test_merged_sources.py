@@ -12,9 +12,10 @@ from flotta_gateway.mirrors.replication import shard_copier
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
-from flotta_storage.core.keys import MERGED_TERMS_KEY
+from flotta_storage.core.keys import NAMED_TERMS_KEY
 from flotta_storage.core.mirror_progress import MirrorProgress
-from flotta_storage.merge import merged_terms
+from flotta_storage.merge import merge_leader
+from flotta_storage.mirrors import mirror_requests, term_requests
 from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.cluster.features import withhold_feature
@@ -44,8 +45,8 @@ def overwrite_and_reshard(sites: Sites, *counts: int) -> None:
     sites.heal()
 
 
-def has_merged_terms(sites: Sites) -> bool:
-    return any(replica.machine.kept_row(MERGED_TERMS_KEY) for replica in sites.rome.world.storages[0].table)
+def has_named_terms(sites: Sites) -> bool:
+    return any(replica.machine.kept_row(NAMED_TERMS_KEY) for replica in sites.rome.world.storages[0].table)
 
 
 @pytest.mark.parametrize("counts", [(1,), (1, 2)])
@@ -98,7 +99,7 @@ def delete_after_copying_disks(sites: Sites) -> dict[Any, Any]:
 
 
 def mirror_shards(sites: Sites) -> list[Replica]:
-    return list(sites.paris.world.storages[0].table)
+    return [replica for replica in sites.paris.world.storages[0].table if replica.shard_id.startswith("shard-")]
 
 
 def reshard_without_a_step(sites: Sites, count: int, patch: pytest.MonkeyPatch) -> None:
@@ -134,11 +135,8 @@ def test_lost_deletion_stops_a_mirror_that_has_just_merged(sites: Sites, monkeyp
 def test_lost_deletion_stops_a_mirror_that_knows_no_change(
     sites: Sites, has_witness: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def observe_nothing(*_: object) -> int:
-        return 0
-
     if not has_witness:
-        monkeypatch.setattr(shard_copier, "observe_revision", observe_nothing)
+        withhold_feature(monkeypatch, mirror_requests, Feature.NAMED_HISTORY)
     begin(sites)
     disks = delete_after_copying_disks(sites)
     sites.reshard(1)
@@ -171,7 +169,8 @@ def test_mirror_that_returns_to_a_shard_count_has_no_old_position(
     sites: Sites, has_older_node: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if has_older_node:
-        withhold_feature(monkeypatch, merged_terms, Feature.MERGED_TERMS)
+        withhold_feature(monkeypatch, merge_leader, Feature.MERGED_TERMS)
+        withhold_feature(monkeypatch, mirror_requests, Feature.NAMED_HISTORY)
     begin(sites)
     with monkeypatch.context() as patch:
         reshard_without_a_step(sites, 1, patch)
@@ -184,17 +183,17 @@ def test_mirror_that_returns_to_a_shard_count_has_no_old_position(
 def test_merge_beside_an_older_node_keeps_no_terms_and_proves_nothing(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    withhold_feature(monkeypatch, merged_terms, Feature.MERGED_TERMS)
+    withhold_feature(monkeypatch, term_requests, Feature.NAMED_HISTORY)
     begin(sites)
     sites.cut()
     sites.restart()
     overwrite_and_reshard(sites, 1)
     sites.until_problem(UNPROVEN)
-    assert not has_merged_terms(sites)
+    assert not has_named_terms(sites)
 
 
 def test_table_without_a_mirror_keeps_no_terms(sites: Sites) -> None:
     sites.put_all(b"monday")
     sites.reshard(1)
     assert len(sites.rome.world.map_rules.newest.shards) == 1
-    assert not has_merged_terms(sites)
+    assert not has_named_terms(sites)

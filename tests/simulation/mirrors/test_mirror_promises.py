@@ -117,7 +117,9 @@ def test_mirror_keeps_following_after_source_shards_merge(sites: Sites) -> None:
     sites.begin()
     order(sites.rome, OperatorStub, "SetShardCount", SetShardCountRequest(table="default", num_shards=1))
     sites.put(b"after")
-    sites.until(lambda: all(len(site.world.map_rules.newest.shards) == 1 for site in (sites.rome, sites.paris)))
+    sites.until(
+        lambda: all(len(site.world.map_rules.newest.shards_of("default")) == 1 for site in (sites.rome, sites.paris))
+    )
     sites.until_equal()
     assert sites.rows().keys() == {*KEYS, b"after"}
 

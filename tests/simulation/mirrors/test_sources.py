@@ -54,12 +54,14 @@ def test_tables_are_described_and_a_drop_is_proven(cluster: CalmCluster, site: S
     table_id = create(cluster, "short")
     found = site.describe(table_id, "t99999")
     short = pb.SourceTable(name="short", table_id=table_id, num_shards=1, anonymous=access_pb2.ADMIN, indexes={})
-    assert short in found.tables
+    short.uid = cluster.world.map_rules.newest.tables[table_id].uid
+    assert short.uid and short in found.tables
     assert (found.tables[0].name, found.tables[0].num_shards, list(found.dropped)) == ("default", 2, [])
     assert found.cluster_id
     cluster.call(TablesStub, "Drop", DropTableRequest(name="short"), timeout=20)
     cluster.wait(2_000)
     assert list(site.describe(table_id, "t99999").dropped) == [table_id]
+    assert list(site.describe(uids=(short.uid, short.uid + 2)).dropped_uids) == [short.uid]
 
 
 def test_new_tables_are_described_as_soon_as_they_exist(cluster: CalmCluster, site: Site) -> None:

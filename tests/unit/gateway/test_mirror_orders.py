@@ -9,12 +9,19 @@ from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.dispatch.shard_calls import PinnedTable
+from flotta_gateway.mirrors.gone_sources import DROP_AFTER_MS, LOST_AFTER_MS
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
-from flotta_gateway.mirrors.replication.table_plan import DROP_AFTER_MS, LocalMirror, SourceTables
-from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest, DescribeResponse, DropMirrorRequest, SourceTable
+from flotta_gateway.mirrors.replication.table_plan import LocalMirror, SourceTables
+from flotta_proto.flotta.mirror_pb2 import (
+    CopyMirrorRequest,
+    DescribeResponse,
+    DropMirrorRequest,
+    NoteSourceRequest,
+    SourceTable,
+)
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
 from tests.harness.manual_clock import ManualClock
@@ -25,7 +32,7 @@ THERE = SourceTable(name="orders", table_id="t7", num_shards=1)
 class Site:
     """A cluster that mirrors the table `t7`. `ordered` has what its coordinators were asked for."""
 
-    def __init__(self) -> None:
+    def __init__(self, uid: int = 0, **of: Any) -> None:
         self.clock = ManualClock(monotonic_ms=1_000)
         self.ordered: list[Any] = []
         never = cast("Any", None)
@@ -40,17 +47,19 @@ class Site:
         )
         maps = SimpleNamespace(current=SimpleNamespace(version=1))
         self.orders = MirrorCommands(parts, cast("Any", maps), cast("Any", self), bool)
-        of = MirrorOf(cluster_id="rome", table_id="t7", copy=1)
-        self.table = TableMirror(parts, LocalMirror(PinnedTable("orders", "t10001"), "orders", 1, False, of))
+        source = MirrorOf(cluster_id="rome", table_id="t7", copy=1, **of)
+        self.table = TableMirror(
+            parts, LocalMirror(PinnedTable("orders", "t10001"), "orders", 1, False, source, (), uid)
+        )
 
     async def call(self, stub: object, method: str, request: object, deadline_ms: float) -> Any:
         self.ordered.append(request)
         return SimpleNamespace(map_version=1)
 
-    async def look(self, *tables: SourceTable, dropped: tuple[str, ...] = ()) -> str:
+    async def look(self, *tables: SourceTable, **lists: Any) -> str:
         """The problem of the mirror when the source reports this."""
         self.table.problem = ""
-        description = DescribeResponse(cluster_id="rome", tables=tables, dropped=dropped)
+        description = DescribeResponse(cluster_id="rome", tables=tables, **lists)
         await self.orders.give(self.table, SourceTables.of(description))
         return self.table.problem
 
@@ -101,10 +110,46 @@ def test_a_source_with_older_disks_leaves_only_an_unsafe_promotion() -> None:
 async def test_no_shard_requests_a_copy_while_another_doubts_the_source() -> None:
     site = Site()
     failures = SourceHistoryGone("late"), SourceDoubtful("older")
-    shards = [SimpleNamespace(following=SimpleNamespace(stopped=one, is_whole=True)) for one in failures]
+    shards = [
+        SimpleNamespace(following=SimpleNamespace(stopped=one, is_whole=True, is_current=False)) for one in failures
+    ]
     site.table.shards = cast("Any", shards)
     await site.look(THERE)
     assert not site.ordered
     shards.pop()
     await site.look(THERE)
     assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, whole=True, known_shards=1)]
+
+
+async def test_drop_of_another_table_with_the_same_id_removes_nothing() -> None:
+    site = Site(uid=1, source_uid=77)
+    assert await site.look(dropped=("t7",), dropped_uids=(78,)) == ""
+    site.clock.advance(10 * DROP_AFTER_MS)
+    assert "shows no drop of it" in await site.look(dropped=("t7",), dropped_uids=(78,))
+    assert site.table.only_unsafe and not site.ordered
+
+
+async def test_another_table_with_the_same_id_and_name_is_copied_only_on_request() -> None:
+    site, other = Site(uid=1, source_uid=77), SourceTable(name="orders", table_id="t7", num_shards=3, uid=78)
+    await site.look(other)
+    site.clock.advance(10 * DROP_AFTER_MS)
+    assert "request a new copy" in await site.look(other) and not site.ordered
+    site.table.update(site.table.mirror._replace(of=MirrorOf(cluster_id="rome", table_id="t7", copy=2, source_uid=77)))
+    await site.look(other)
+    assert [(request.source_id, request.source_uid) for request in site.ordered] == [("t7", 78)]
+
+
+async def test_mirror_without_a_uid_records_that_its_table_is_missing() -> None:
+    """The source may later show a drop of its id, which is then no proof."""
+    site = Site(uid=1)
+    await site.look()
+    site.clock.advance(LOST_AFTER_MS)
+    await site.look()
+    assert site.ordered == [NoteSourceRequest(table_id="t10001", copy=1, rolled_back=True)]
+
+
+async def test_mirror_that_has_stopped_for_a_rollback_is_not_dropped() -> None:
+    site = Site(uid=1, source_uid=77, rolled_back=True)
+    await site.look(dropped_uids=(77,))
+    site.clock.advance(10 * DROP_AFTER_MS)
+    assert "may have lost rows of it before" in await site.look(dropped_uids=(77,)) and not site.ordered

@@ -16,6 +16,7 @@ from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import owner_of
+from flotta_gateway.mirrors.replication.table_sources import SourceId
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -41,7 +42,9 @@ class Site:
         self.state = b""  # of the source's tables
         self.changed = asyncio.Event()
         self.described: list[bytes] = []  # for each request to describe these, the state that it knew
-        settings = SimpleNamespace(source_name="rome:7000", mirrors_table=lambda name: False, source_token=str)
+        settings = SimpleNamespace(
+            source_name="rome:7000", mirrors_table=lambda name: False, source_token=str, mirror_keep=0
+        )
         fixed = (cast("Any", self), cast("Any", None), cast("Any", self), cast("Any", None))
         self.clock = ManualClock()
         self.mirrors = Mirrors(cast("Any", settings), *fixed, self.gateways, self.clock, lambda: 0.5, self.spawn)
@@ -56,7 +59,7 @@ class Site:
     unfit: Mapping[str, str] = {}
 
     def shard(self, *which: object) -> Any:
-        return SimpleNamespace(rest=lambda: None)
+        return SimpleNamespace(rest=lambda: None, num_shards=1)
 
     async def describe(
         self, table_ids: object, deadline_ms: float, known: bytes = b"", own_id: str = ""
@@ -253,6 +256,6 @@ async def test_a_write_goes_to_the_cluster_that_its_mirror_follows() -> None:
     site.current = shard_map(ORDERS, table("web", "t10002", mirror=other))
     await site.mirrors.ask("t10001", 0, put, 5)
     await site.mirrors.ask("t10002", 1, put, 5)
-    assert site.asked == [("rome", "t7", 0, put, 5), ("milan", "t7", 1, put, 5)]
+    assert site.asked == [(SourceId("rome", "t7"), 0, put, 5), (SourceId("milan", "t7"), 1, put, 5)]
     with pytest.raises(SourceLost, match="table t7 is no longer a mirror"):
         await site.mirrors.ask("t7", 0, put, 5)

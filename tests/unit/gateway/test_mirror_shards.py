@@ -19,7 +19,7 @@ from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorShard
-from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, lineage_of
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, has_restarted_before, has_run_since
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
@@ -332,28 +332,24 @@ def term(first_revision: int, started_ms: int, index: int = 0, count: int = 1) -
 
 
 @pytest.mark.parametrize(
-    ("terms", "lineage"),
+    ("terms", "is_lost", "is_proven"),
     [
-        ([], Lineage.UNKNOWN),
-        ([term(2, 100)], Lineage.PROVEN),
-        ([term(2, 100), term(31, 400)], Lineage.PROVEN),  # a restart with the change
-        ([term(2, 100), term(30, 400)], Lineage.BRANCHED),  # a restart without it
-        ([term(2, 100), term(30, 400), term(90, 200)], Lineage.BRANCHED),
-        ([term(90, 400)], Lineage.UNKNOWN),  # the log does not reach back
-        ([term(90, 200)], Lineage.PROVEN),  # but its leader does
-        ([term(2, 100, 1, 4), term(90, 400, 1, 2)], Lineage.PROVEN),  # a restart after a merge
-        ([term(2, 100, 1, 4), term(90, 400, 1, 4)], Lineage.UNKNOWN),  # before it: revision 90 of another shard
-        ([term(2, 100, 0, 2), term(90, 400, 0, 2)], Lineage.UNKNOWN),
+        ([], False, False),
+        ([term(2, 100)], False, True),
+        ([term(90, 200)], False, True),
+        ([term(2, 100), term(31, 400)], False, False),  # the log may lack a restart in between
+        ([term(2, 100), term(30, 400)], True, False),
+        ([term(30, 400, 0, 2)], False, False),  # revision 30 of another shard
     ],
 )
-def test_term_log_determines_the_lineage(terms: list[Term], lineage: Lineage) -> None:
-    assert lineage_of(Witness(revision=30, time_ms=300), TermLog(terms=terms, shard_index=1, shard_count=2)) is lineage
+def test_older_source_proves_only_what_its_term_log_states(terms: list[Term], is_lost: bool, is_proven: bool) -> None:
+    log = TermLog(terms=terms, shard_index=1, shard_count=2)
+    assert (has_restarted_before(log, 30, 300), has_run_since(log, 300)) == (is_lost, is_proven)
 
 
-@pytest.mark.parametrize(("time_ms", "lineage"), [(299, Lineage.BRANCHED), (300, Lineage.PROVEN)])
-def test_source_whose_time_precedes_a_change_never_had_it(time_ms: int, lineage: Lineage) -> None:
-    log = TermLog(terms=[Term(first_revision=1, leader_started_ms=100, shard_count=1)], shard_count=1, time_ms=time_ms)
-    assert lineage_of(Witness(revision=30, time_ms=300), log) is lineage
+@pytest.mark.parametrize(("time_ms", "is_proven"), [(299, False), (300, True)])
+def test_source_whose_time_precedes_a_change_proves_nothing(time_ms: int, is_proven: bool) -> None:
+    assert has_run_since(TermLog(terms=[term(1, 100)], shard_count=1, time_ms=time_ms), 300) is is_proven
 
 
 async def leave_until_all_is_overwritten(site: Site) -> dict[bytes, Row]:
@@ -402,13 +398,59 @@ async def test_older_disks_with_a_history_gap_are_not_followed(
     assert await site.stopped(site.follow()) == UNPROVEN
 
 
-async def test_a_source_starts_its_term_log_after_an_upgrade(site: Site) -> None:
+@pytest.mark.parametrize("older", ["source", "mirror"])
+async def test_idle_shard_gets_a_witness_after_an_upgrade_without_a_new_copy(site: Site, older: str) -> None:
+    site.local.stores_witnesses = older != "mirror"
+    site.source.term_id = 0 if older == "source" else 5
+    site.follow()
+    await site.same()
+    await until(lambda: site.source.waits_until_ms)
+    assert not site.local.witnesses
+    site.local.stores_witnesses, site.source.term_id = True, 5
+    site.clock.advance(shard_copier.TERMS_EVERY_MS)
+    site.source.end_wait()
+    await until(lambda: site.local.witnesses)
+    assert site.local.witnesses == [Witness(term_id=5, revision=30, shard_count=1)]
+    assert site.local.at.copy == 1
+
+
+@pytest.mark.parametrize(
+    ("named", "failure"),
+    [({5: 30}, SourceHistoryGone), ({5: 29}, SourceDoubtful), ({}, SourceDoubtful)],
+    ids=["restart", "rollback", "no record"],
+)
+async def test_new_copy_needs_the_term_of_the_witness(site: Site, named: dict[int, int], failure: type) -> None:
+    site.source.term_id = 5
+    await leave_until_all_is_overwritten(site)
+    site.source.named, site.source.term_id = named, 7
+    mirror = site.follow()
+    await site.stopped(mirror)
+    assert type(mirror.stopped) is failure
+
+
+async def test_changes_of_another_history_are_refused_although_no_request_has_failed(site: Site) -> None:
+    site.source.term_id = 5
     mirror = site.follow()
     await site.same()
-    site.source.terms = [term(1, 1)]
-    site.clock.advance(shard_copier.TERMS_EVERY_MS)
+    await until(lambda: site.source.waits_until_ms)
+    site.source.named, site.source.term_id = {5: 29}, 7
+    site.source.change(put(b"other"))
+    assert await site.stopped(mirror) == UNPROVEN
+    assert b"other" not in site.local.rows
+
+
+async def test_changes_of_an_unnamed_term_wait_for_its_name(site: Site) -> None:
+    site.source.term_id = 5
+    site.follow()
+    await site.same()
+    site.source.elect(0)
     site.source.change(put(b"new"))
-    await until(lambda: mirror._terms_due_ms is None)
+    asked = site.source.asked
+    await until(lambda: site.source.asked > asked + 6)
+    assert b"new" not in site.local.rows
+    site.source.term_id = 7
+    await site.same()
+    assert [witness.term_id for witness in site.local.witnesses] == [7]
 
 
 async def test_copy_resumes_where_another_gateway_stopped(site: Site) -> None:
@@ -557,7 +599,7 @@ async def test_old_copy_proves_nothing_about_a_new_source(site: Site) -> None:
     await site.same()
     await site.leave()
     shard, site.source.revision = shard_of(site), 20
-    shard.begin_copy(2)
+    shard.begin_copy(MirrorOf(copy=2))
     assert await shard.reach(20, None, 20_000) == site.local.revision
 
 
@@ -572,7 +614,7 @@ async def test_a_new_copy_takes_writes_again(site: Site) -> None:
     with pytest.raises(MirrorStalled):
         await shard.reach(1, None, 20_000)
     site.source.revision = 30
-    shard.begin_copy(2)
+    shard.begin_copy(MirrorOf(copy=2))
     assert await shard.reach(30, None, 20_000) == site.local.revision
 
 

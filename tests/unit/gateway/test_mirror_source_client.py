@@ -14,7 +14,7 @@ from flotta_cluster.errors import KvCode, OtherCluster, PermissionDenied, Servic
 from flotta_cluster.grpc_errors import grpc_code, trailers
 from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.mirrors.replication.source_client import SourceClient
-from flotta_gateway.mirrors.replication.table_sources import SourceToken
+from flotta_gateway.mirrors.replication.table_sources import SourceId, SourceToken
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeResponse
 from flotta_proto.flotta.storage_pb2 import PUT, Operation, Reply
@@ -69,7 +69,7 @@ WRITTEN = AskResponse(reply=Reply(code=Status.OK, version=7))
 
 
 async def put(client: SourceClient) -> Reply:
-    return await client.ask("rome", "t10001", 3, Operation(kind=PUT, key=b"k"), 5_000)
+    return await client.ask(SourceId("rome", "t10001"), 3, Operation(kind=PUT, key=b"k"), 5_000)
 
 
 async def test_request_carries_its_cluster_id_and_token() -> None:
@@ -117,7 +117,7 @@ async def test_request_that_no_gateway_accepts_fails_as_unsent() -> None:
 async def test_expired_request_is_not_sent() -> None:
     client, (gateway,) = source(WRITTEN)
     with pytest.raises(SourceLost) as caught:
-        await client.ask("rome", "t10001", 0, Operation(kind=PUT), 0)
+        await client.ask(SourceId("rome", "t10001"), 0, Operation(kind=PUT), 0)
     assert not caught.value.was_sent and not gateway.seen
 
 
@@ -128,12 +128,12 @@ async def test_refused_credential_causes_no_failover(error: ServiceError) -> Non
     assert (reply.code, reply.message) == (KvCode.PERMISSION_DENIED, error.message)
     assert not second.seen
     with pytest.raises(type(error)):
-        await client.describe(["t1"], 5_000)
+        await client.describe([SourceId("rome", "t1")], 5_000)
 
 
 async def test_tables_are_described_without_naming_a_cluster() -> None:
     client, (gateway,) = source(DescribeResponse(cluster_id="rome"))
-    assert (await client.describe(["t1"], 5_000)).cluster_id == "rome"
+    assert (await client.describe([SourceId("rome", "t1")], 5_000)).cluster_id == "rome"
     assert gateway.seen[0][2] == ()
 
 

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_storage.core.named_terms import name_payload
 from flotta_storage.core.noted_changes import HistorySplits, NotedChange
 from flotta_storage.history import directory, records
 from flotta_storage.history.directory import HistoryDirectory
 from flotta_storage.history.files import FileLimits, HistoryFiles
 from flotta_storage.merge import merge_source
-from flotta_storage.mirrors.term_log import term_payload
 from flotta_storage.settings import StorageSettings
 from flotta_storage.upkeep.history_upkeep import record_to_files
 from flotta_storage.watches import file_reads, watch_requests
@@ -262,7 +262,7 @@ def test_files_are_advised_while_an_archive_or_a_mirror_reads() -> None:
     assert "history_disk_bytes" in node.watches.advice()
     node.clock.advance(watch_requests.ADVICE_MS)
     assert not node.watches.advice()
-    node.apply(term_payload(1, 0))  # only a mirror's source has a term log
+    node.apply(name_payload(1))  # only a mirror's source has a term log
     node.ask(1, follows_splits=True)
     assert node.watches.advice()
 

@@ -235,8 +235,8 @@ def test_progress_comes_with_a_snapshot_and_survives_a_restart() -> None:
 def test_a_record_of_a_later_format_is_refused() -> None:
     found = encode_progress(MirrorProgress(1), 1)
     assert decode_progress(found, 1) == MirrorProgress(1)
-    with pytest.raises(ValueError, match="the progress of a mirror has format 5, this build reads up to 4"):
-        decode_progress(found.replace(b"\x01\x01", b"\x01\x05", 1), 1)
+    with pytest.raises(ValueError, match="the progress of a mirror has format 6, this build reads up to 5"):
+        decode_progress(found.replace(b"\x01\x01", b"\x01\x06", 1), 1)
 
 
 class Source:

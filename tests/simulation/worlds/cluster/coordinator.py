@@ -55,6 +55,7 @@ from flotta_replica.machine import Machine
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group import HostGroup, Role
 from flotta_runtime.process.tasks import Supervisor
+from flotta_sim.clock import stream
 from flotta_sim.cluster_node import ClusterNode, supervised
 from flotta_sim.directory import SimDirectory
 from flotta_sim.groups import SimGroups
@@ -84,6 +85,7 @@ class CoordinatorNode(ClusterNode):
         identity = replace(self.stored.identity, cluster_id=cluster.cluster_id, node_num=self.members.node_num)
         self.stored = replace(self.stored, identity=identity)
         self.parts: Parts | None = None
+        self._ids = stream(cluster.world.seed, f"coordinator ids/{number}")
 
     @property
     def leader(self) -> bool:
@@ -156,6 +158,7 @@ class CoordinatorNode(ClusterNode):
             cluster_id=lambda: self.cluster.cluster_id,
             level=lambda: LEVEL,
             auto_grow=settings.auto_grow,
+            random_id=lambda: self._ids.getrandbits(63),
         )
         planner_loop = PlannerLoop(
             store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms

@@ -11,14 +11,15 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_coordinator.core import mirrors as mirror_records
-from flotta_coordinator.core.state import ClusterState, Shard
-from flotta_gateway.mirrors import mirror_commands, mirrors
+from flotta_coordinator.core.state import ClusterState, Shard, Table
+from flotta_gateway.mirrors import gone_sources, mirrors
 from flotta_gateway.mirrors.replication import shard_supervisor, source_shard, steps
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.flotta import mirror_pb2
@@ -29,7 +30,7 @@ from flotta_sim.outsider import Outsider
 from flotta_sim.rpc import sim_dial
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import RowHeader, header_of, value_of
-from flotta_storage.mirrors import mirror_requests
+from flotta_storage.mirrors import mirror_requests, term_requests
 from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.sim.history import History, Operation, Verdict
@@ -58,16 +59,20 @@ def quick_mirrors(seed: int) -> Iterator[None]:
     pieces. A mirror's revisions stay close to those of its source, so that versions would soon repeat."""
     defaults: Any = steps.fold.__kwdefaults__
     stands_ms, shard_supervisor.STANDS_MS = shard_supervisor.STANDS_MS, 300  # type: ignore[misc]
-    before = (mirrors.ROUND_MS, mirror_commands.DROP_AFTER_MS, source_shard.PAGE_ROWS, defaults["step_bytes"])
+    before = (mirrors.ROUND_MS, gone_sources.DROP_AFTER_MS, source_shard.PAGE_ROWS, defaults["step_bytes"])
     rng = stream(seed, "mirrors/steps")
-    mirrors.ROUND_MS, mirror_commands.DROP_AFTER_MS = 1_000, 2_000  # type: ignore[misc]
+    mirrors.ROUND_MS, gone_sources.DROP_AFTER_MS = 1_000, 2_000  # type: ignore[misc]
     source_shard.PAGE_ROWS = rng.choice((1, 3))  # type: ignore[misc]
     defaults["step_bytes"] = rng.choice((300, before[3]))  # one row, or all
     try:
-        with patch.object(mirror_requests, "REVISIONS_AHEAD", 4), patch.object(mirror_records, "WRITES_MEANWHILE", 0):
+        with (
+            patch.object(mirror_requests, "REVISIONS_AHEAD", 4),
+            patch.object(mirror_records, "WRITES_MEANWHILE", 0),
+            patch.object(term_requests, "secrets", SimpleNamespace(randbits=stream(seed, "mirrors/terms").getrandbits)),
+        ):
             yield
     finally:
-        mirrors.ROUND_MS, mirror_commands.DROP_AFTER_MS, source_shard.PAGE_ROWS, _ = before  # type: ignore[misc]
+        mirrors.ROUND_MS, gone_sources.DROP_AFTER_MS, source_shard.PAGE_ROWS, _ = before  # type: ignore[misc]
         defaults["step_bytes"], shard_supervisor.STANDS_MS = before[3], stands_ms  # type: ignore[misc]
 
 
@@ -249,18 +254,19 @@ def _rows(cluster: ClusterWorld | MirrorSite, shard: Shard) -> tuple[int, dict[b
 
 def lasting_rows(site: MirrorSite) -> dict[str, dict[bytes, MirrorRow]]:
     """The rows without a TTL of some tables of the mirroring cluster, by name."""
-    state, found = site.map_rules.newest, {}
-    for name in (DEFAULT_TABLE, NAME, YOUNG):
-        table = state.table_named(name)
-        shards = [shard for shard in state.shards.values() if table is not None and shard.table == table.table_id]
-        rows: dict[bytes, MirrorRow] = {}
-        for shard in shards:
-            replica = _leader(site, shard)
-            for key, row in (_rows(site, shard) or (0, {}))[1].items():
-                if key not in rows or replica.state().owns(key):  # a split leaves outdated rows in the parent
-                    rows[key] = row
-        found[name] = {key: row for key, row in sorted(rows.items()) if not row[1].expire_ms}
-    return found
+    state = site.map_rules.newest
+    return {name: rows_of(site, state.table_named(name)) for name in (DEFAULT_TABLE, NAME, YOUNG)}
+
+
+def rows_of(site: MirrorSite, table: Table | None) -> dict[bytes, MirrorRow]:
+    """The rows without a TTL that the leaders of a table have."""
+    rows: dict[bytes, MirrorRow] = {}
+    for shard in [] if table is None else site.map_rules.newest.shards_of(table.table_id):
+        replica = _leader(site, shard)
+        for key, row in (_rows(site, shard) or (0, {}))[1].items():
+            if key not in rows or replica.state().owns(key):  # a split leaves outdated rows in the parent
+                rows[key] = row
+    return {key: row for key, row in sorted(rows.items()) if not row[1].expire_ms}
 
 
 def row_difference(

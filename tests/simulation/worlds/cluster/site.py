@@ -51,6 +51,7 @@ class MirrorRules(MapRules):
     def __init__(self, site: MirrorSite) -> None:
         super().__init__(site)
         self._source = site.source
+        self.overruled: set[str] = set()  # mirrors for which an operator has accepted a rollback of the source
 
     def applied(self, node: int, group: int, entries: Sequence[LogEntry]) -> None:
         before = self.newest
@@ -62,9 +63,16 @@ class MirrorRules(MapRules):
             now = self.newest.tables.get(table_id)
             if table.mirror is None or table.dropping or (now is not None and now.mirror is None):
                 continue  # no mirror, or promoted
+            if table.name in self.overruled:
+                continue
             source = sources.get(table.mirror.table_id)
-            is_kept = now is not None and not now.dropping and now.mirror.table_id == table.mirror.table_id
-            if not is_kept and source is not None and not source.dropping:
+            stays = (
+                now is not None
+                and not now.dropping
+                and now.kept is None
+                and now.mirror.table_id == table.mirror.table_id
+            )
+            if not stays and source is not None and not source.dropping:
                 raise SafetyViolation(f"the mirror {table.name} is given up, and its source {source.name} is there")
 
 

@@ -14,6 +14,17 @@ SIMULATOR = Simulator(
         "reshards_interrupted": "restarts during a split or a merge",
         "lost_puts": "rollbacks that lost puts",
         "lost_deletions": "rollbacks that lost only deletions",
+        "ids_reused": "tables that got the id of a lost one",
+        "rows_kept": "rows that a new copy replaced, and kept",
+        "tables_kept": "dropped tables that were kept",
     },
-    ("disks_from_reshards", "reshards_before_rollbacks", "snapshots_installed", "crashes"),
+    (
+        "disks_from_reshards",
+        "disks_from_splits",
+        "disks_from_creations",
+        "disks_from_restarts",
+        "reshards_before_rollbacks",
+        "snapshots_installed",
+        "crashes",
+    ),
 )

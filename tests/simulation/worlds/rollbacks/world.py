@@ -1,188 +1,182 @@
-"""The source of a mirror restarts, splits, merges and moves replicas while the link is cut, and overwrites every row.
+"""The source of mirrors restarts, splits, merges, moves replicas and drops tables while the link is cut, and overwrites
+every row. In the end it starts from disks that were copied at some instant, and reuses the ids of its lost tables.
 
-It also forgets its changes, so only its term logs can show what has happened. The clocks are right. What must hold:
+It also forgets its changes, so only the ids of its terms and tables can show what has happened. What must hold:
 
-- Without a rollback, the mirror continues without an operator.
-- After a rollback, it asks for one, and keeps every change that the source has lost.
+- Without a rollback, the mirrors continue without an operator.
+- After a rollback, they ask for one, and every change that the source has lost stays in place.
+- Every row that a mirror had is still readable in its cluster, unless a change of the source has replaced it. That
+  also holds after the operator has accepted the rollback.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-import grpc.aio
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_coordinator.core.state import ClusterState, OperationStatus
-from flotta_proto.flotta.operator_pb2 import DrainNodeRequest, SetShardCountRequest
-from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
-from flotta_proto.kvdb import gateway_pb2 as kv
-from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_sim.checkers import LivenessViolation, SafetyViolation
-from flotta_sim.clock import stream
+from flotta_sim.clock import US_PER_MS, stream
 from flotta_sim.muted_logs import muted_logs
-from flotta_sim.rpc import TOKEN
-from flotta_storage.core.shard_state import Stage
-from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.sim.result import RunResult
 from tests.simulation.calm_cluster import CalmCluster, small
 from tests.simulation.mirrors.mirrored_sites import KEYS, Sites
 from tests.simulation.worlds.cluster.mirrored import difference, quick_mirrors
 from tests.simulation.worlds.cluster.world import ClusterWorld
+from tests.simulation.worlds.rollbacks.source import SHARD_COUNTS, STAGES, Source, settled_shards
 
-SHARD_COUNTS = (1, 2, 3, 4)
-RESHARD_MS_MAX = 120_000
-WATCH_MS = 4_000  # how long a mirror that has stopped must keep its rows
+WATCH_MS = 5_000  # how long a mirror that has stopped must keep its rows; more than it outlives a dropped source
+YOUNG, SCRATCH, DROPPED = "young", "scratch", "dropped"
 
-STAGES: tuple[Callable[[Replica], bool], ...] = (
-    lambda replica: replica.open_split() is not None,
-    lambda replica: replica.has_history(),
-    lambda replica: (state := replica.state()) is not None and state.stage is Stage.SEALED,
-    lambda replica: (merge := replica.open_merge()) is not None and merge.whole,
-)
-"""Of a split or a merge, at which a process may fail or a disk be copied."""
+Values = dict[bytes, bytes]
 
 
 class RollbackWorld:
     def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster = cluster
-        self._calm = CalmCluster(cluster)
-        self._sites = Sites(self._calm)
+        calm = CalmCluster(cluster)
+        self._sites = Sites(calm)
         self._rng = stream(cluster.world.seed, "rollbacks/steps")
+        self._source = Source(calm, self._sites, self._rng)
         self._count = cluster.world.transcript.count
-        self._shards = cluster.profile.shards
-        self._has_restarted = False  # since the link was cut
+        self._stopped_node: Any = None
 
     def run(self) -> None:
         self._cluster.start_without_load()
         self._sites.begin()
-        self._put(KEYS)
+        self._source.put(KEYS)
         self._until_equal()
         for _ in range(self._rng.randint(1, 2)):
             self._outage()
+        if self._rng.random() < 0.3:
+            self._drop_a_table()
         self._rollback()
 
     def _outage(self) -> None:
-        self._change_some_rows(self._rng.choice((self._put, self._delete)))
+        self._change_some_rows(self._rng.choice((self._source.put, self._source.delete)))
         self._until_equal()
+        before = self._values(DEFAULT_TABLE)
         self._sites.cut()
-        self._has_restarted = False
+        self._source.has_restarted = False
         self._change_source(self._rng.randint(2, 4))
         self._until_equal()
+        self._check_readable(DEFAULT_TABLE, before)
         self._count("outages_survived")
 
+    def _drop_a_table(self) -> None:
+        """The source's own drop is mirrored, also if another table takes the name."""
+        before = self._fill(DROPPED)
+        self._sites.cut()
+        self._source.drop(DROPPED)
+        after: Values = {}
+        if self._rng.random() < 0.5:
+            self._source.create(DROPPED)
+            self._source.put_value(KEYS[0], before[KEYS[0]], DROPPED)
+            after = {KEYS[0]: before[KEYS[0]]}
+        self._cluster.world.network.heal()
+        self._until(lambda: self._values(DROPPED) == after, "the drop is not mirrored")
+        if [self._sites.values_of(table) for table in self._sites.kept(DROPPED)] != [before]:
+            raise SafetyViolation(f"the mirror has not kept {DROPPED} whole")
+        self._count("tables_kept")
+
     def _rollback(self) -> None:
+        source = self._source
         disks = self._copy_disks()
+        young = self._fill(YOUNG) if self._rng.random() < 0.6 else {}
+        young_id = source.table_id(YOUNG)
         self._until_equal()
         is_deletion = self._rng.random() < 0.5
-        lost = self._change_some_rows(self._delete if is_deletion else self._put)
+        lost = self._change_some_rows(source.delete if is_deletion else source.put)
         self._until_equal()
         self._count("lost_deletions" if is_deletion else "lost_puts")
-        before = self._sites.rows()
         if stream(self._cluster.world.seed, "rollbacks/last change").random() < 0.4:
-            self._reshard()  # after a merge, the mirror knows no last change
+            source.reshard()  # after a merge, the mirror knows no last change
             self._until_equal()
             self._count("reshards_before_rollbacks")
+        before = self._values(DEFAULT_TABLE)
         revision = max(replica.applied_revision() for node in self._cluster.storages for replica in node.table)
         self._sites.cut()
-        self._restart_site(disks)
-        self._finish_reshard()
+        source.restart_site(disks)
+        source.finish_reshard()
+        if young:
+            self._reuse_id(young_id)
         self._pass_revision(revision)
         self._change_source(self._rng.randint(0, 2))
+        self._check_stopped(before, lost, young)
+        self._accept_rollback()
+        self._check_readable(DEFAULT_TABLE, before)
+        self._check_readable(YOUNG, young)
 
-        def check_rows() -> None:
-            rows = self._sites.rows()
-            has_leaders = not self._is_mirror_resharding()
-            if changed := [key for key in lost if rows.get(key) != before.get(key) and (key in rows or has_leaders)]:
-                raise SafetyViolation(f"the mirror took {changed} from a source that has lost their changes")
+    def _copy_disks(self) -> dict[Any, Any]:
+        """At some instant of what the source is doing. It then finishes that."""
+        source = self._source
+        activities = (self._rest, self._be_resharding, self._be_resharding, self._be_creating, self._be_restarting)
+        self._rng.choice((*activities, self._be_splitting_without_a_node))()
+        scheduler = self._cluster.world.scheduler
+        scheduler.run_until(scheduler.now_us + self._rng.randrange(self._rng.choice((1, 30, 1_500)) * US_PER_MS))
+        disks = self._sites.disks()
+        if self._stopped_node is not None:
+            self._stopped_node.start()
+        source.finish_reshard()
+        if self._rng.random() < 0.25:
+            source.reshard()
+        return disks
 
-        def trouble() -> str:
-            check_rows()
-            return "" if self._problem_for_operator() else "it reports no rollback"
+    def _rest(self) -> None:
+        pass
 
-        self._cluster.pass_until(trouble, "the mirror has not stopped")
-        self._cluster.pass_ms(WATCH_MS)
-        check_rows()
+    def _be_resharding(self) -> None:
+        self._count("disks_from_reshards", self._source.begin_reshard())
+
+    def _be_creating(self) -> None:
+        self._source.begin_creation(YOUNG)
+        self._count("disks_from_creations")
+
+    def _be_restarting(self) -> None:
+        self._source.restart_site()
+        self._count("disks_from_restarts")
+
+    def _be_splitting_without_a_node(self) -> None:
+        """The split stays open for as long as the node is down."""
+        source = self._source
+        if source.shards > 2:
+            return
+        if self._cluster.profile.factor == 3:
+            self._stopped_node = source.stop_a_node()
+        self._count("disks_from_splits", source.reshard_until(2 * source.shards, STAGES[0]))
+
+    def _reuse_id(self, young_id: str) -> None:
+        """Unless the older disks have the young table, the next table is likely to get its id."""
+        source = self._source
+        if source.table_id(YOUNG):
+            return
+        name = self._rng.choice((SCRATCH, SCRATCH, YOUNG))
+        source.create(name)
+        self._count("ids_reused", source.table_id(name) == young_id)
+        source.put(KEYS[:2], name)
+        if self._rng.random() < 0.7:
+            source.drop(name)
 
     def _change_source(self, steps: int) -> None:
         """The link returns when no row and no change is left that the mirror knows."""
+        source = self._source
         for _ in range(steps):
-            choices = (self._restart, self._restart, self._reshard, self._reshard, self._reshard, self._move_replicas)
-            self._rng.choice(choices)()
-            self._put(self._rng.sample(KEYS, self._rng.randrange(len(KEYS))))
-        self._put(KEYS)
+            self._rng.choice((*[source.restart] * 2, *[source.reshard] * 3, source.move_replicas))()
+            source.put(self._rng.sample(KEYS, self._rng.randrange(len(KEYS))))
+        source.put(KEYS)
         self._sites.heal()
+        if self._rng.random() < 0.3:
+            self._restart_mirror_gateways()
 
-    def _copy_disks(self) -> dict[Any, Any]:
-        if self._rng.random() < 0.6:
-            return self._sites.disks()
-        self._count("disks_from_reshards", self._begin_reshard())
-        disks = self._sites.disks()
-        self._finish_reshard()
-        if self._rng.random() < 0.5:
-            self._reshard()
-        return disks
-
-    # -- steps of the source --------------------------------------------------------------------------------------
-
-    def _restart(self) -> None:
-        if self._rng.random() < 0.6:
-            self._restart_site()
-            return
-        node = self._rng.choice(self._cluster.storages)
-        node.on_crash = None  # the nemesis would restart it
-        node.crash(power=self._rng.random() < 0.5, why="restart")
+    def _restart_mirror_gateways(self) -> None:
+        """Probably in the middle of a copy."""
         self._cluster.pass_ms(self._rng.randrange(3_000))
-        node.start()
-        self._has_restarted = True
-
-    def _restart_site(self, disks: dict[Any, Any] | None = None) -> None:
-        self._sites.restart(disks, settle_ms=0)
-        self._has_restarted = True
-
-    def _reshard(self) -> None:
-        shards = self._shards
-        if self._begin_reshard() and self._rng.random() < 0.4:
-            self._count("reshards_interrupted")
-            self._restart()
-        self._finish_reshard()
-        self._count("merges_after_restarts", self._has_restarted and self._shards % shards != 0)
-
-    def _begin_reshard(self) -> bool:
-        """Returns True once a replica is at a random stage, and False if the change has ended without that."""
-        count = self._rng.choice([count for count in SHARD_COUNTS if count != self._shards])
-        self._request("SetShardCount", SetShardCountRequest(table=DEFAULT_TABLE, num_shards=count))
-        is_at_stage = self._rng.choice(STAGES)
-        for _ in range(RESHARD_MS_MAX):
-            if any(is_at_stage(replica) for node in self._cluster.storages for replica in node.table):
-                return True
-            if self._settled_shards() == count:
-                return False
-            self._cluster.pass_ms(1)
-        raise LivenessViolation(f"the source does not get {count} shards")
-
-    def _finish_reshard(self) -> None:
-        self._cluster.pass_until(lambda: "" if self._settled_shards() else "it continues", "the reshard has not ended")
-        self._shards = self._settled_shards()
-
-    def _move_replicas(self) -> None:
-        """The new replicas begin with snapshots."""
-        if len(self._cluster.storages) == self._cluster.profile.factor:
-            return
-        name = self._rng.choice(self._cluster.storages).name
-        self._request("DrainNode", DrainNodeRequest(node_id=name))
-
-        def trouble() -> str:
-            node = next(node for node in self._cluster.storages if node.name == name)
-            return "it has replicas" if any(True for _ in node.table) else ""
-
-        self._cluster.pass_until(trouble, f"{name} is not drained")
-        self._request("DrainNode", DrainNodeRequest(node_id=name, cancel=True))
-
-    # -- requests -------------------------------------------------------------------------------------------------
+        for gateway in self._sites.paris.world.gateways:
+            gateway.on_crash = None
+            gateway.crash(power=True, why="restart")
+            gateway.start()
 
     def _change_some_rows(self, change: Callable[[list[bytes]], object]) -> list[bytes]:
         """Few enough that other shards have no change."""
@@ -193,76 +187,72 @@ class RollbackWorld:
     def _pass_revision(self, revision: int) -> None:
         """Write until no shard gives the rollback away by its revision."""
         for key in KEYS:
-            while self._write("Put", kv.PutRequest(key=key, value=b"again")) <= revision:
+            while self._source.put_value(key, b"again") <= revision:
                 pass
 
-    def _put(self, keys: list[bytes]) -> None:
-        for key in keys:
-            self._write("Put", kv.PutRequest(key=key, value=b"%d" % self._rng.getrandbits(32)))
+    def _fill(self, name: str) -> Values:
+        """Create a table with some rows, and return them once they are mirrored."""
+        self._source.create(name)
+        self._source.put(KEYS[:4], name)
+        self._until(lambda: len(self._values(name)) == 4, f"{name} is not mirrored")
+        return self._values(name)
 
-    def _delete(self, keys: list[bytes]) -> None:
-        for key in keys:
-            self._write("Delete", kv.DeleteRequest(key=key))
+    # -- what the mirrors show ------------------------------------------------------------------------------------
 
-    def _write(self, method: str, request: Any) -> int:
-        """Retries until the source has applied it. Returns the version."""
-        answers = []
+    def _check_stopped(self, before: Values, lost: list[bytes], young: Values) -> None:
+        def check_rows() -> None:
+            rows = self._values(DEFAULT_TABLE)
+            has_leaders = bool(settled_shards(self._sites.paris.world.map_rules.newest))
+            if changed := [key for key in lost if rows.get(key) != before.get(key) and (key in rows or has_leaders)]:
+                raise SafetyViolation(f"the mirror took {changed} from a source that has lost their changes")
+            if young and self._values(YOUNG) != young:
+                raise SafetyViolation(f"the mirror has given up {YOUNG}, whose rows the source has lost")
 
-        def trouble() -> str:
-            with suppress(grpc.aio.AioRpcError):
-                answers.append(self._calm.call(KvGatewayStub, method, request))
-                if answers[-1].status.code in (kv.Status.OK, kv.Status.NOT_FOUND):
-                    return ""
-            return f"its last answer is {answers[-1:]}"
+        def has_stopped() -> bool:
+            check_rows()
+            return self._problems().keys() >= {DEFAULT_TABLE, *([YOUNG] if young else [])}
 
-        self._cluster.pass_until(trouble, "the source takes no writes")
-        return int(getattr(answers[-1], "version", 0))
+        self._until(has_stopped, "the mirrors have not stopped")
+        self._cluster.pass_ms(WATCH_MS)
+        check_rows()
 
-    def _request(self, method: str, request: Any) -> None:
-        """Retries until the coordinators accept it."""
-        channel = self._calm.channel(self._cluster.coordinators[0].address, TOKEN)
-        call = getattr(OperatorStub(channel), method)
+    def _accept_rollback(self) -> None:
+        """The operator requests new copies of the tables that the source has."""
+        self._sites.order_copy()
+        if YOUNG in self._problems() and self._source.table_id(YOUNG):
+            self._sites.paris.world.map_rules.overruled.add(YOUNG)
+            self._sites.order_copy(YOUNG)
+            self._until(lambda: len(self._values(YOUNG)) < 4, f"{YOUNG} is not copied again")
+        self._until(lambda: self._values(DEFAULT_TABLE) == self._source.last_values, "the mirror is not copied again")
 
-        def trouble() -> str:
-            try:
-                answer = self._calm.run(call(request, timeout=10, metadata=channel.metadata))
-            except grpc.aio.AioRpcError as error:
-                return str(error.details())
-            return "" if answer.success else answer.message
+    def _check_readable(self, name: str, before: Values) -> None:
+        """Each of these rows is in the mirror, or in one of its kept tables."""
+        tables = [self._values(name), *map(self._sites.values_of, self._sites.kept(name))]
+        if gone := [key for key, value in before.items() if all(table.get(key) != value for table in tables)]:
+            raise SafetyViolation(f"the mirror {name} has removed {gone} without keeping them")
+        self._count("rows_kept", sum(tables[0].get(key) != value for key, value in before.items()))
 
-        self._cluster.pass_until(trouble, f"{method} is refused")
+    def _values(self, name: str) -> Values:
+        return self._sites.values_of(self._sites.table(name))
 
-    # -- what both sites show -------------------------------------------------------------------------------------
+    def _problems(self) -> dict[str, str]:
+        """Those that need an operator, by the mirror's name."""
+        return {status.name: status.problem for status in self._sites.statuses() if status.only_unsafe}
 
-    def _settled_shards(self) -> int:
-        """The source's shard count; 0 while it changes, or no coordinator leads."""
-        leader = self._cluster.leader()
-        return 0 if leader is None else _settled_shards(leader.state())
-
-    def _is_mirror_resharding(self) -> bool:
-        return not _settled_shards(self._sites.paris.world.map_rules.newest)
-
-    def _problem_for_operator(self) -> str:
-        return next((status.problem for status in self._sites.statuses() if status.only_unsafe), "")
+    def _until(self, holds: Callable[[], bool], failure: str) -> None:
+        self._cluster.pass_until(lambda: "" if holds() else f"the mirrors report {self._sites.statuses()}", failure)
 
     def _until_equal(self) -> None:
         """Also until the mirror has completed its copy, because equal rows may be left from the one before."""
 
         def trouble() -> str:
-            if problem := self._problem_for_operator():
-                raise LivenessViolation(f"the mirror has stopped without a rollback: {problem}")
-            if not any(status.whole for status in self._sites.statuses()):
+            if problems := self._problems():
+                raise LivenessViolation(f"a mirror has stopped without a rollback: {problems}")
+            if not any(status.whole for status in self._sites.statuses() if status.name == DEFAULT_TABLE):
                 return "it is copying"
             return difference(self._cluster, self._sites.paris.world)
 
         self._cluster.pass_until(trouble, "the mirror is not equal")
-
-
-def _settled_shards(state: ClusterState) -> int:
-    table = state.tables[DEFAULT_TABLE]
-    is_running = any(operation.status is OperationStatus.RUNNING for operation in state.operations.values())
-    is_settled = not is_running and not state.splitting() and len(state.shards) == table.num_shards
-    return table.num_shards if is_settled else 0
 
 
 def run_rollbacks(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:

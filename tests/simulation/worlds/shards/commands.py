@@ -12,9 +12,9 @@ from typing import Any, Final
 from flotta_replica.codec import decode_value, encode_value
 from flotta_replica.registry import Registry
 from flotta_storage.command_registry import new_registry
+from flotta_storage.core.named_terms import TERM
 from flotta_storage.core.writes import WRITE, WRITE_VERSION, Write, decode_write
 from flotta_storage.deletion.expire_command import EXPIRE
-from flotta_storage.mirrors.term_log import TERM, TERM_VERSION
 from flotta_storage.split.split_commands import PRUNE, SPLIT, SPLIT_VERSION
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write, fingerprint
@@ -28,7 +28,7 @@ EXPIRE_WIRES: Final = tuple(f"{EXPIRE}@{version}".encode() for version in (1, 2,
 APPEND_WIRE: Final = f"{APPEND}@1".encode()
 SPLIT_WIRE: Final = f"{SPLIT}@{SPLIT_VERSION}".encode()
 PRUNE_WIRES: Final = (f"{PRUNE}@1".encode(), f"{PRUNE}@2".encode())
-TERM_WIRE: Final = f"{TERM}@{TERM_VERSION}".encode()
+TERM_WIRE: Final = f"{TERM}@2".encode()
 
 Chain = tuple[int, bytes]
 EMPTY_CHAIN: Chain = (0, b"")

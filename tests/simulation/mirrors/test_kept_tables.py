@@ -1,0 +1,222 @@
+"""A mirror keeps the tables and rows that it removes."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+
+import grpc.aio
+import pytest
+from flotta_cluster.features import Feature
+from flotta_coordinator import planner_loop
+from flotta_coordinator.api import mirrors_service
+from flotta_coordinator.core import checks, leader_checks
+from flotta_gateway.mirrors import gone_sources, mirrors
+from flotta_gateway.mirrors.replication.kept_rows import CANNOT_KEEP
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
+from flotta_proto.flotta import kv_tables_pb2, tables_pb2
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.mirror_pb2 import DescribeRequest, RestoreKeptRequest
+from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_storage.mirrors import mirror_requests, term_requests
+from flotta_storage.requests.hints import Hints
+
+from tests.harness.cluster.features import withhold_feature
+from tests.simulation.calm_cluster import small_cluster
+from tests.simulation.mirrors.mirrored_sites import KEYS, Sites
+from tests.simulation.worlds.cluster import site
+from tests.simulation.worlds.rollbacks.source import Source
+
+pytestmark = pytest.mark.slow
+
+MONDAY = dict.fromkeys(KEYS, b"monday")
+
+
+class Pair(Sites):
+    def __init__(self, rome) -> None:
+        super().__init__(rome)
+        self.source = Source(rome, self, random.Random(1))
+
+    def begin_with_orders(self) -> None:
+        self.begin()
+        self.source.create("orders")
+        for key in KEYS:
+            self.source.put_value(key, b"monday", "orders")
+        self.until(lambda: self.values_of(self.table("orders")) == MONDAY)
+
+    def set_orders_aside(self):
+        self.source.drop("orders")
+        self.until(lambda: self.kept("orders") and self.kept("orders")[0].mirror is None)
+        return self.kept("orders")[0]
+
+    def outage(self) -> None:
+        """The source deletes one row and changes another, and then forgets that."""
+        self.cut()
+        self.source.delete(KEYS[:1])
+        self.put(KEYS[1], b"tuesday")
+        self.heal()
+
+    def in_paris(self, stub, method: str, request):
+        return self.rome.call(stub, method, request, address=self.address)
+
+    def get(self, table: str, key: bytes):
+        return self.in_paris(KvStub, "Get", kv_tables_pb2.GetRequest(table=table, get=kv.GetRequest(key=key)))
+
+    def write(self, table: str):
+        return self.in_paris(KvStub, "Put", kv_tables_pb2.PutRequest(table=table, put=kv.PutRequest(key=KEYS[0])))
+
+    def restart_gateways(self) -> None:
+        for gateway in self.paris.world.gateways:
+            gateway.on_crash = None
+            gateway.crash(power=True, why="restart")
+            gateway.start()
+
+
+@pytest.fixture
+def sites(monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
+    monkeypatch.setattr(gone_sources, "DROP_AFTER_MS", 2_000)
+    monkeypatch.setattr(mirrors, "ROUND_MS", 1_000)
+    with small_cluster(shards=2) as cluster:
+        yield Pair(cluster)
+
+
+def keep_for(monkeypatch: pytest.MonkeyPatch, duration: str) -> None:
+    settings = site.gateway_settings
+    monkeypatch.setattr(site, "gateway_settings", lambda *args, **more: settings(*args, mirror_keep=duration, **more))
+
+
+def test_dropped_table_is_readable_unlisted_and_can_be_restored(sites: Pair) -> None:
+    sites.begin_with_orders()
+    kept = sites.set_orders_aside()
+    assert kept.kept.until_ms - kept.kept.since_ms == 7 * 86_400_000
+    assert sites.table("orders") is None and sites.get(kept.name, KEYS[0]).kv.value == b"monday"
+    assert sites.write(kept.name).status.code == kv.Status.PRECONDITION_FAILED
+    assert [table.name for table in sites.in_paris(TablesStub, "List", tables_pb2.ListTablesRequest()).tables] == [
+        "default"
+    ]
+    assert not sites.in_paris(SourcesStub, "Describe", DescribeRequest()).tables
+
+    sites.ask_paris("Restore", RestoreKeptRequest(table_id=kept.table_id, name="orders"))
+    sites.rome.wait(500)
+    assert sites.values_of(sites.table("orders")) == MONDAY
+    assert sites.write("orders").status.code == kv.Status.OK
+
+
+def test_new_copy_keeps_only_what_it_changes_with_its_versions(sites: Pair) -> None:
+    sites.put_all(b"monday")
+    sites.begin()
+    before = sites.get("default", KEYS[1]).kv
+    assert not sites.kept("default")
+    sites.outage()
+    sites.until_equal()
+    (kept,) = sites.kept("default")
+    assert sites.values_of(kept) == dict.fromkeys(KEYS[:2], b"monday")
+    assert sites.get(kept.name, KEYS[1]).kv == before
+
+
+def test_copy_that_changes_nothing_keeps_nothing(sites: Pair) -> None:
+    sites.put_all(b"monday")
+    sites.begin()
+    sites.order_copy()
+    sites.rome.wait(5_000)
+    assert [status.whole for status in sites.statuses()] == [True] and not sites.kept("default")
+
+
+def test_kept_tables_go_after_their_retention(sites: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    keep_for(monkeypatch, "20s")
+    sites.begin_with_orders()
+    kept = sites.set_orders_aside()
+    sites.rome.wait(12_000)
+    assert sites.kept("orders")
+    sites.until(lambda: kept.table_id not in sites.paris.world.map_rules.newest.tables)
+
+
+def test_nothing_is_kept_without_a_retention(sites: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    keep_for(monkeypatch, "0")
+    sites.put_all(b"monday")
+    sites.begin_with_orders()
+    sites.source.drop("orders")
+    sites.outage()
+    sites.until_equal()
+    sites.until(lambda: list(sites.paris.world.map_rules.newest.tables) == ["default"])
+
+
+@pytest.mark.parametrize("obstacle", ["disk", "table limit", "older coordinator"])
+def test_copy_stalls_until_its_rows_can_be_kept(sites: Pair, obstacle: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    sites.put_all(b"monday")
+    sites.begin()
+    with monkeypatch.context() as patch:
+        if obstacle == "disk":
+            patch.setattr(Hints, "lack_of_space", lambda _, job, __: "the disk is full" * (job == "the kept rows"))
+        elif obstacle == "table limit":
+            patch.setattr(checks, "TABLES_MAX", 1)
+        else:
+            withhold_feature(patch, mirrors_service, Feature.KEPT_TABLES)
+        sites.outage()
+        sites.until(lambda: any(CANNOT_KEEP in status.problem for status in sites.statuses()))
+        assert sites.values_of(sites.table("default")) == MONDAY
+    sites.until_equal()
+    assert sites.values_of(sites.kept("default")[0]) == dict.fromkeys(KEYS[:2], b"monday")
+
+
+def test_kept_table_cannot_be_made_writable(sites: Pair) -> None:
+    sites.begin_with_orders()
+    request = tables_pb2.SetTableOptionsRequest(name=sites.set_orders_aside().name, read_only=False)
+    with pytest.raises(grpc.aio.AioRpcError, match="flotta mirror restore"):
+        sites.in_paris(TablesStub, "SetOptions", request)
+
+
+def test_mirror_that_has_stopped_for_a_rollback_outlives_a_drop_and_its_gateways(sites: Pair) -> None:
+    sites.begin_with_orders()
+    disks = sites.disks()
+    sites.source.put_value(b"lost", b"tuesday", "orders")
+    sites.until(lambda: b"lost" in sites.values_of(sites.table("orders")))
+    sites.restart(disks)
+    sites.until(lambda: sites.table("orders").mirror.rolled_back)
+    sites.source.drop("orders")
+    sites.restart_gateways()
+    sites.rome.wait(15_000)
+    assert sites.values_of(sites.table("orders")) == MONDAY | {b"lost": b"tuesday"}
+
+
+def test_mirror_resumes_once_the_source_has_its_right_disks_again(sites: Pair) -> None:
+    sites.begin_with_orders()
+    older = sites.disks()
+    sites.source.put_value(b"lost", b"tuesday", "orders")
+    sites.until(lambda: b"lost" in sites.values_of(sites.table("orders")))
+    sites.rome.wait(1_000)
+    newer = sites.disks()
+    sites.restart(older)
+    sites.until(lambda: sites.table("orders").mirror.rolled_back)
+    sites.restart(newer)
+    sites.restart_gateways()
+    sites.until(lambda: not sites.table("orders").mirror.rolled_back)
+    assert sites.table("orders").mirror.copy == 1
+
+
+def test_write_through_a_mirror_never_reaches_another_table_with_its_id(sites: Pair) -> None:
+    disks = sites.disks()
+    sites.begin_with_orders()
+    lost_id = sites.source.table_id("orders")
+    sites.restart(disks)
+    sites.source.create("invoices")
+    assert sites.source.table_id("invoices") == lost_id
+    assert sites.write("orders").status.code == kv.Status.PRECONDITION_FAILED
+    sites.source.put_value(b"own", b"row", "invoices")
+    sites.until(lambda: sites.values_of(sites.table("invoices")) == {b"own": b"row"})
+    assert sites.values_of(sites.table("orders")) == MONDAY
+
+
+def test_existing_mirror_gets_its_ids_without_a_new_copy(sites: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        for module in (leader_checks, planner_loop, mirrors_service, term_requests, mirror_requests):
+            withhold_feature(patch, module, Feature.NAMED_HISTORY)
+        sites.begin_with_orders()
+        assert not sites.table("orders").mirror.source_uid
+    replicas = list(sites.paris.world.storages[0].table)
+    sites.rome.until(lambda: all(replica.witnesses() for replica in replicas), 300_000, step_ms=1_000)
+    mirror = sites.table("orders").mirror
+    assert (mirror.copy, mirror.source_uid) == (1, sites.rome.world.map_rules.newest.table_named("orders").uid)
+    assert mirror.source_uid and not any(status.problem == UNPROVEN for status in sites.statuses())
