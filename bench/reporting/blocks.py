@@ -24,7 +24,16 @@ OF_SOAK = {
 CONDUIT_SECURITY = (
     "Both databases require TLS, also between their servers. Flotta requires a token, and PostgreSQL a password."
 )
-README_OPERATIONS = {"get": "get", "put": "put", "a job's life": "put, take and acknowledge a job"}
+README_ROWS = {
+    "PostgreSQL": {
+        "get": "get",
+        "put": "put",
+        "a job's life": "put, take and acknowledge a job",
+        "one article": "a blog's article, over HTTP",
+    },
+    "etcd": {"get": "get", "put": "put"},
+}
+"""For each peer, the labels of rows on the Performance page, and their titles in the README."""
 
 
 def of_page(results: Mapping[str, Result]) -> dict[str, str]:
@@ -33,9 +42,10 @@ def of_page(results: Mapping[str, Result]) -> dict[str, str]:
     operations = {row.label: compare(results["postgres"], row.cell, "postgres") for row in postgres.ROWS}
     endpoints = {label: compare(results["conduit"], cell, "postgres") for label, cell in conduit.CELLS.items()}
     etcd = {f"{row.label}, {row.cell.concurrency}": compare(results["everyday"], row.cell, "etcd") for row in ROWS}
+    measured = _measured([results[part] for part in ("postgres", "conduit", "everyday", "failover")])
     return {
         "run": describe_run([*results.values()]),
-        "readme": _readme_table(endpoints, operations, _measured([results["conduit"], results["postgres"]])),
+        "readme": _readme_table({"PostgreSQL": operations | endpoints, "etcd": etcd}, failover, measured),
         "postgres": comparison_tables(operations, "PostgreSQL"),
         "conduit": f"{CONDUIT_SECURITY}\n\n{comparison_tables(endpoints, 'PostgreSQL')}",
         "etcd": comparison_tables(etcd, "etcd"),
@@ -102,14 +112,18 @@ def _code_of(run: Run) -> str:
     return f"commit `{run.commit}`"
 
 
-def _readme_table(endpoints: Mapping[str, Comparison], operations: Mapping[str, Comparison], note: str) -> str:
-    comparisons = {**endpoints, **operations}
-    titles = {name: f"Conduit: {name}" for name in conduit.ENDPOINTS.values()} | README_OPERATIONS
+def _readme_table(by_peer: Mapping[str, Mapping[str, Comparison]], failover: Table, measured: str) -> str:
     rows = [
-        [title, *(comparisons[f"{name}, {callers}"].equation() for callers in (1, 32))]
-        for name, title in titles.items()
+        [title, peer, *(by_peer[peer][f"{label}, {callers}"].equation() for callers in (1, 32))]
+        for peer, titles in README_ROWS.items()
+        for label, title in titles.items()
     ]
-    return Table("", ["per second, Flotta ÷ PostgreSQL", "1 caller", "32 callers"], rows, note).markdown()
+    kills, median_s, max_s = _failover_figures(failover)
+    note = (
+        f"**Failover:** after `kill -9` of a storage node, writes resume in {median_s} s "
+        f"(median of {kills} kills; max {max_s} s).\n{measured}"
+    )
+    return Table("", ["per second", "Flotta ÷", "1 caller", "32 callers"], rows, note).markdown()
 
 
 def _of_queue(result: Result) -> dict[str, str]:
@@ -133,9 +147,12 @@ def of_soak(result: Result) -> dict[str, str]:
 
 
 def _failover(table: Table) -> str:
+    return Table("", ["kills", "median, s", "max, s"], [_failover_figures(table)]).markdown()
+
+
+def _failover_figures(table: Table) -> list[str]:
     slowest = dict(zip(table.header, table.rows[0], strict=True))
-    row = [slowest[column] for column in ("count", "p50 s", "max s")]
-    return Table("", ["kills", "median, s", "max, s"], [row]).markdown()
+    return [slowest[column] for column in ("count", "p50 s", "max s")]
 
 
 def _columns(table: Table, *names: str) -> str:

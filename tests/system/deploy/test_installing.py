@@ -201,3 +201,17 @@ def test_a_clone_with_packages_serves_without_a_compiler(tmp_path: Path) -> None
             check_oldest_dependencies(Place(tmp_path / "oldest", repository), wheel, tmp_path / "data")
         finally:
             server.terminate()
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.nightly
+def test_the_readme_installs_from_a_clone(tmp_path: Path) -> None:
+    commands = re.findall("^pip install .*", (ROOT / "README.md").read_text(), re.MULTILINE)
+    sdk, server = (shlex.split(command, comments=True)[1:] for command in commands)
+    repository = tmp_path / "repository"
+    subprocess.run(["git", "clone", "--quiet", ROOT, repository], check=True)
+    place = Place(repository, repository)
+    place.pip(*sdk)
+    assert "the server packages are not installed" in place.run("flotta-gateway", "--help", code=2)
+    place.pip(*(compiled() if word == "./native" and not WHOLE else word for word in server))
+    assert place.run("python", str(ROOT / "examples" / "one_node.py")) == "b'hello'\n"

@@ -197,7 +197,9 @@ def test_each_table_has_the_rates_of_its_own_part(results):
     blocks = of_page(results)
     assert "| put, 32 | 2,468 | 1,234 | 2.00 (2.00–2.00) |" in blocks["etcd"]
     assert "| put, 32 | 2,000 | 1,500 | 1.33 (1.33–1.33) |" in blocks["postgres"]
-    assert "| put | 450 ÷ 1,500 = **0.30** | 2,000 ÷ 1,500 = **1.33** |" in blocks["readme"]
+    assert "| put | PostgreSQL | 450 ÷ 1,500 = **0.30** | 2,000 ÷ 1,500 = **1.33** |" in blocks["readme"]
+    assert "| put | etcd | 2,468 ÷ 1,234 = **2.00** | 2,468 ÷ 1,234 = **2.00** |" in blocks["readme"]
+    assert "writes resume in 0.81 s (median of 10 kills; max 0.95 s)" in blocks["readme"]
     assert "put" not in blocks["queue-summary"]
 
 
@@ -228,7 +230,7 @@ def test_conduit_is_published_with_its_write_and_its_security(results, root):
     page, readme, _ = ((root / name).read_text() for name in PAGES)
     assert "| add a favorite, 32 | 320 | 2,000 | 0.16 (0.16–0.16) |" in page
     assert "Both databases require TLS" in page
-    assert "| Conduit: add a favorite | 280 ÷ 2,000 = **0.14** | 320 ÷ 2,000 = **0.16** |" in readme
+    assert "| a blog's article, over HTTP | PostgreSQL | 200 ÷ 2,000 = **0.10** | 240 ÷ 2,000 = **0.12** |" in readme
 
 
 @pytest.mark.parametrize("systems", [{"postgres"}, {"flotta", "postgres"}])
