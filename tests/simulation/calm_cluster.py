@@ -125,9 +125,9 @@ def small(
     return replace(profile, coordinators=1, slowdown=3, raft=raft, network=network, ticks_schedules=ticks)
 
 
-def small_cluster(**sizes: int) -> AbstractContextManager[CalmCluster]:
+def small_cluster(*, skips_groups: bool = False, **sizes: int) -> AbstractContextManager[CalmCluster]:
     """A whole cluster with the profile `small`."""
-    return _running(small(**sizes))
+    return _running(replace(small(**sizes), skips_groups=skips_groups))
 
 
 @contextmanager

@@ -77,6 +77,7 @@ class Feature(enum.Enum):
     KEPT_TABLES = 31, "kept tables"  # set_aside_mirror, keep_rows, restore_kept, drop_kept; `replaces` of copy_mirror
     # identify_tables, note_source; `seed` of all commands, and `source_uid` of those about mirrors
     NAMED_HISTORY = 32, "random ids of tables and terms"
+    SKIPPED_GROUPS = 33, "ids that a rollback does not reuse"  # the field `group_min` of all commands
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

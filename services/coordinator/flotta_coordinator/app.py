@@ -60,6 +60,7 @@ from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
 from flotta_coordinator.findings_metrics import Facts, FindingsMetrics
 from flotta_coordinator.group import GROUP
+from flotta_coordinator.group_skip import GroupSkip, draw_skip
 from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.leader_findings import leader_findings
 from flotta_coordinator.leadership import Leadership
@@ -134,6 +135,7 @@ class CoordinatorApp:
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.node.directory.identity.cluster_id,
             level=self._level,
+            group_skip=GroupSkip(draw_skip()),
             auto_grow=settings.auto_grow,
         )
         self._planner_loop = PlannerLoop(

@@ -44,6 +44,7 @@ from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import ClusterState, Node, NodeStart, NodeStatus
+from flotta_coordinator.group_skip import GroupSkip
 from flotta_coordinator.pipeline import Pipeline, expect_applied
 from flotta_coordinator.store import MetadataStore, is_set_within
 
@@ -175,6 +176,7 @@ class Leadership:
         check_ms: int,
         cluster_id: Callable[[], str],
         level: Callable[[], int],
+        group_skip: GroupSkip,
         auto_grow: bool = False,
         random_id: Callable[[], int] = lambda: secrets.randbits(63),
     ) -> None:
@@ -189,6 +191,7 @@ class Leadership:
         self._cluster_id = cluster_id
         self.level = level  # the release level that all coordinators know
         self._random_id = random_id
+        self._group_skip = group_skip
         self._turned = asyncio.Event()  # set and replaced at each change of role
         self._session: LeaderSession | None = None
         self._newer_map = ("", 0)  # a node whose map is newer than the log, and the version of that map
@@ -275,9 +278,11 @@ class Leadership:
 
     def _prepare(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         prepared = self._prepare_with_reports(state, command)
-        if self.auto_grow and isinstance(prepared, ClusterCommand):
-            return avoid_standby(state, prepared)
-        return prepared
+        if not isinstance(prepared, ClusterCommand):
+            return prepared
+        if self.auto_grow:
+            prepared = avoid_standby(state, prepared)
+        return self._group_skip.add_to(prepared, state, self._level())
 
     def _prepare_with_reports(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session = self._session

@@ -293,6 +293,10 @@ class Draft:
         self.counters = replace(self.counters, group_id=number + 1)
         return number
 
+    def skip_groups_below(self, group_min: int) -> None:
+        if group_min > self.counters.group_id:
+            self.counters = replace(self.counters, group_id=group_min)
+
     def new_replica(self, node: Node) -> PlacedReplica:
         """A replica id that was never used, on a node that has its number."""
         if node.node_num == 0:

@@ -66,6 +66,7 @@ def apply(state: ClusterState, command: ClusterCommand, now_ms: int) -> Result:
     """The next state with its changes, or a rejection that changes nothing. Deterministic."""
     try:
         draft = Draft(state, now_ms, command.author, is_coded=command.coded, seed=command.seed)
+        draft.skip_groups_below(command.group_min)
         return _TRANSITIONS[type(command)](draft, command)
     except CommandRefused as refused:
         return refused.rejection

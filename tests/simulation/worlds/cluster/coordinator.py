@@ -29,6 +29,7 @@ from flotta_coordinator.api import (
 from flotta_coordinator.app import SPACE
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.group import GROUP, Coordinators
+from flotta_coordinator.group_skip import GroupSkip, draw_skip
 from flotta_coordinator.known_roster import KnownRoster
 from flotta_coordinator.leadership import Leadership
 from flotta_coordinator.map_streams import Watchers
@@ -157,6 +158,7 @@ class CoordinatorNode(ClusterNode):
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.cluster.cluster_id,
             level=lambda: LEVEL,
+            group_skip=GroupSkip(draw_skip(self.rng.randrange) if self.cluster.profile.skips_groups else 0),
             auto_grow=settings.auto_grow,
             random_id=lambda: self._ids.getrandbits(63),
         )

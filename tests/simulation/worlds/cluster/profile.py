@@ -67,6 +67,7 @@ class ClusterProfile:
     site: int = 0  # coordinators of a second cluster, which mirrors this one; 0: there is none
     lasting_fault: str = ""  # of the liveness phase; empty: there is no such phase
     ticks_schedules: bool = False  # off elsewhere, because its timer would change the runs of recorded seeds
+    skips_groups: bool = False  # off elsewhere, so that rollbacks reuse ids, as they do below that release level
 
     def describe(self) -> str:
         clients = ", tables" * self.tables + ", bank" * self.bank + ", locks" * self.locks + ", watches" * self.watches

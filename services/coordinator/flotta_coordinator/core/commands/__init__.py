@@ -21,6 +21,7 @@ class ClusterCommand:
     author: str = later("")  # who requested it, as in "credential ann"; "": unknown or automatic
     coded: bool = later(False)  # its decisions are stored as a kind with arguments, instead of a sentence
     seed: int = later(0)  # random; the uids of the tables that it creates follow from it. 0: they get none
+    group_min: int = later(0)  # groups are numbered from here on, at least (`group_skip.py`)
 
 
 C = TypeVar("C", bound=ClusterCommand)
