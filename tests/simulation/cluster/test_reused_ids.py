@@ -1,4 +1,4 @@
-"""Coordinators start from older disks, while storage nodes keep theirs. No node deletes rows that only it has."""
+"""Coordinators start from older disks, while a storage node keeps its own. No node deletes rows that only it has."""
 
 import random
 from contextlib import contextmanager
@@ -62,8 +62,8 @@ class Site:
         request = CreateTableRequest(name=name, num_shards=shards, replication_factor=1)
         order(self.cluster, TablesStub, "Create", request)
 
-    def fill(self, name):
-        for key in sorted(KEYS):
+    def fill(self, name, keys=KEYS):
+        for key in sorted(keys):
             request = kv_tables_pb2.PutRequest(table=name, put={"key": key, "value": b"only copy"})
             assert self.cluster.call(KvStub, "Put", request).status.code == Status.OK
 
@@ -183,3 +183,20 @@ def test_a_new_table_does_not_count_as_the_child_that_a_parent_waits_for():
         for node in running:
             parent = node.table.of_shard("shard-0").machine.view()
             assert {key for key in KEYS if parent.get(data_key(key))} == KEYS
+
+
+def test_both_histories_of_a_moved_shard_stay_if_its_former_node_starts_from_an_older_disk():
+    with running_site(nodes=2) as site:
+        site.create("moved")
+        first = site.node_of("moved")
+        (second,) = (node for node in site.world.storages if node is not first)
+        (shard_id,) = (replica.shard_id for replica in first.table if replica.shard_id != "shard-0")
+        disks = site.copy_disks(first)
+        site.move(shard_id, second)
+        site.fill("moved", sorted(KEYS)[:6])
+        site.roll_back(disks, away=[second])
+        for _ in range(3):  # until its incarnation number no longer gives the rollback away
+            site.restart({}, away=[second])
+        site.fill("moved", sorted(KEYS)[6:])
+        second.start()
+        assert site.stored_keys() == KEYS

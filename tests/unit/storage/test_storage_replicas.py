@@ -4,7 +4,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from flotta_consensus.api import replica_id
+from flotta_consensus.api import Members, replica_id
 from flotta_storage.core.replica_decisions import (
     AskMembership,
     Create,
@@ -16,6 +16,7 @@ from flotta_storage.core.replica_decisions import (
     MembershipAnswer,
     Origin,
     RecoverySurvivor,
+    contradicts_removal,
     decide,
     may_remove,
 )
@@ -172,6 +173,24 @@ def test_only_a_leader_answer_about_this_exact_replica_removes_it() -> None:
     assert not may_remove(MembershipAnswer(10, rid(3, 3), known=True, member=True), local)
     assert not may_remove(MembershipAnswer(10, rid(3, 4), known=True, member=False), local)
     assert not may_remove(MembershipAnswer(11, rid(3, 3), known=True, member=False), local)
+
+
+@pytest.mark.parametrize(
+    ("members", "on_map", "is_kept"),
+    [
+        (Members(voters=(1, 2, 3)), {"epoch": 6}, False),  # it has missed its removal
+        (Members(voters=(1, 2, 3)), {"epoch": 5}, True),
+        (Members(voters=(1, 2, 3)), {"epoch": 4}, True),
+        (Members(voters=(1, 2, 3)), None, True),
+        (Members(voters=(1, 2, 3)), {"epoch": 4, "replica_floor": 9}, False),  # an unsafe recovery
+        (Members(voters=(1,)), {"epoch": 6}, True),
+        (Members(voters=(2,), outgoing=(1,)), {"epoch": 5}, False),
+        (Members(voters=(2,), learners=(1,)), {"epoch": 5}, False),
+    ],
+)
+def test_a_voter_stays_unless_the_map_shows_a_later_change_of_members(members, on_map, is_kept) -> None:
+    mapped = on_map and MappedShard("shard-0", 10, creating=False, shard_index=0, shard_count=1, **on_map)
+    assert contradicts_removal(1, members, 5, mapped) is is_kept
 
 
 def random_shard(rng: Random) -> MappedShard:

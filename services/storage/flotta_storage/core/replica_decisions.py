@@ -12,6 +12,8 @@
 - Nothing is deleted because the map lacks it. The node asks the shard's leader, and only the leader's committed answer
   removes a replica. But if the map says that a group is permanently gone, because its shard was merged or its table
   dropped, each replica of it goes: there may be no leader to ask.
+- A leader that started from an older disk does not know the replicas that came later. So a replica that is a voter by
+  its own log stays, unless the map shows a later change of the members (`contradicts_removal`).
 - A shard that has permanently lost its quorum may continue from one survivor, which gets a new replica id. All other
   replicas with a sequence number below `replica_floor` stop serving once their nodes have the map that says so. The
   sequence number is the lower half of a replica id.
@@ -24,7 +26,7 @@ import enum
 from collections.abc import Container, Iterable, Mapping, Set
 from dataclasses import dataclass, field
 
-from flotta_consensus.api import node_of, sequence_of
+from flotta_consensus.api import Members, node_of, sequence_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,3 +310,15 @@ def may_remove(answer: MembershipAnswer, local: LocalState) -> bool:
     that was asked about."""
     kept = local.replicas.get(answer.group)
     return answer.known and not answer.member and kept is not None and kept.replica == answer.replica
+
+
+def contradicts_removal(replica: int, members: Members, epoch: int, shard: MappedShard | None) -> bool:
+    """Whether a leader's answer that the replica is no member must come from another history of its shard. `members`
+    and `epoch`: as the replica has applied them.
+
+    Removing a voter raises the epoch, and a sole voter has to commit its own removal. Only an unsafe recovery leaves a
+    replica behind without that."""
+    if replica not in members.voters or (shard is not None and shard.given_up(replica)):
+        return False
+    is_sole_voter = {*members.voters, *members.outgoing} == {replica}
+    return is_sole_voter or shard is None or shard.epoch <= epoch

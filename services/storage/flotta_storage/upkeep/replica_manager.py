@@ -39,6 +39,7 @@ from flotta_storage.core.replica_decisions import (
     Origin,
     RecoverAlone,
     Retire,
+    contradicts_removal,
     decide,
     decides,
     may_remove,
@@ -189,10 +190,29 @@ class ReplicaManager:
         questions = [action for action in actions if isinstance(action, AskMembership)]
         self.questions += len(questions)
         for answer in await asyncio.gather(*(self._ask(question, view) for question in questions)):
-            if may_remove(answer, self._records.state):
-                await self._make_children()  # from rows that are about to go
-                if answer.group not in self._records.begun:  # the host does not hold it yet: a later review removes it
-                    await self._remove(answer.group, view.version)
+            if not may_remove(answer, self._records.state):
+                continue
+            if conflict := self._conflict_of_histories(answer.group):
+                self._complain(conflict)
+                continue
+            await self._make_children()  # from rows that are about to go
+            if answer.group not in self._records.begun:  # the host does not hold it yet: a later review removes it
+                await self._remove(answer.group, view.version)
+
+    def _conflict_of_histories(self, group: int) -> LogProblem | None:
+        """Why a replica stays although a leader has answered that it is no member."""
+        replica = self._replicas.kept(group)
+        state = replica.state() if replica is not None else None
+        if replica is None or state is None:
+            return None
+        shard = self._model.view.shards.get(group)
+        if not contradicts_removal(replica.replica, replica.machine.members(), state.epoch, shard):
+            return None
+        return LogProblem(
+            group,
+            f"the leader of {replica.shard_id} does not list the replica here, which is a voter by its own log; "
+            "it is kept, because a node may have started from an older copy of its data directory",
+        )
 
     def _parents(self) -> list[child_replicas.ParentReplica]:
         while self._rewritten:
