@@ -278,10 +278,10 @@ class Leadership:
 
     def _prepare(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         prepared = self._prepare_with_reports(state, command)
-        if not isinstance(prepared, ClusterCommand):
-            return prepared
-        if self.auto_grow:
+        if self.auto_grow and isinstance(prepared, ClusterCommand):
             prepared = avoid_standby(state, prepared)
+        if isinstance(prepared, CommandRejection):
+            return prepared
         return self._group_skip.add_to(prepared, state, self._level())
 
     def _prepare_with_reports(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
