@@ -12,6 +12,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
+from itertools import count
 from pathlib import Path
 
 from flotta.command_line.endpoints import ADMIN_KEY_FILE, OPERATOR_TOKEN_FILE
@@ -130,12 +131,15 @@ class DataDirectory:
         write(self.join_file, join_file.encode())
 
     def set_coordinator_aside(self) -> None:
-        """Keeps the last directory that the cluster has given up."""
+        """Keeps every directory that the cluster has given up. If the others continued from older disks, an earlier
+        one may have the only record of tables and credentials."""
+        if not self.coordinator.exists():
+            return
         kept = self.root / "coordinator.old"
-        if self.coordinator.exists():
-            if kept.exists():
-                shutil.rmtree(kept)
-            self.coordinator.rename(kept)
+        if kept.exists():
+            numbered = (kept.with_name(f"{kept.name}.{number}") for number in count(1))
+            kept.rename(next(path for path in numbered if not path.exists()))
+        self.coordinator.rename(kept)
 
 
 def write(path: Path, content: bytes) -> None:

@@ -192,6 +192,17 @@ async def test_older_copy_starts_no_service(options):
     await assert_refused(options, "is an older copy")
 
 
+def test_every_coordinator_directory_that_was_given_up_is_kept(tmp_path):
+    directory = DataDirectory(tmp_path)
+    for content in ("first", "second", "third"):
+        directory.coordinator.mkdir()
+        (directory.coordinator / "log").write_text(content)
+        directory.set_coordinator_aside()
+    directory.set_coordinator_aside()
+    kept = {path.parent.name: path.read_text() for path in tmp_path.glob("*/log")}
+    assert kept == {"coordinator.old.1": "first", "coordinator.old.2": "second", "coordinator.old": "third"}
+
+
 def test_flags_with_existing_data(options, tmp_path):
     machine = new_machine(options, None, {}).model_copy(update={"cluster_id": "ours"})
     joining = replace(options, init=False, join=tmp_path / "join-file")
