@@ -8,10 +8,10 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_coordinator.core.state import NodeStatus, OperationStatus
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
-from flotta_proto.flotta.operator_pb2 import DrainNodeRequest, SetShardCountRequest
+from flotta_proto.flotta.operator_pb2 import AbandonRestoreRequest, DrainNodeRequest, SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
-from flotta_proto.flotta.tables_pb2 import CreateTableRequest, DropTableRequest
-from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.flotta.tables_pb2 import CreateTableRequest, DropTableRequest, StagedTableRequest, StageTableRequest
+from flotta_proto.flotta.tables_pb2_grpc import StagedTablesStub, TablesStub
 from flotta_proto.kvdb.coordinator_pb2 import RegisterNodeRequest, SetShardReplicasRequest
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -199,4 +199,18 @@ def test_both_histories_of_a_moved_shard_stay_if_its_former_node_starts_from_an_
             site.restart({}, away=[second])
         site.fill("moved", sorted(KEYS)[6:])
         second.start()
+        assert site.stored_keys() == KEYS
+
+
+def test_giving_up_a_forgotten_restore_keeps_the_table_that_has_its_id_now():
+    with small_cluster() as cluster:
+        site = Site(cluster)
+        disks = site.copy_disks(*site.world.storages)
+        staged_id = order(cluster, StagedTablesStub, "Stage", StageTableRequest(name="restored")).table.table_id
+        site.roll_back(disks)
+        site.create("new")
+        site.fill("new")
+        assert site.state.table_named("new").table_id == staged_id
+        order(cluster, StagedTablesStub, "Unstage", StagedTableRequest(table_id=staged_id))
+        order(cluster, OperatorStub, "AbandonRestore", AbandonRestoreRequest(table_ids=[staged_id]))
         assert site.stored_keys() == KEYS

@@ -55,6 +55,18 @@ def test_partial_backup_does_not_replace_one_with_other_tables() -> None:
     assert [one.name for one in chosen] == ["orders"]
 
 
+def test_backups_from_before_a_rollback_or_restore_go_by_age_and_cluster_alone(tmp_path: Path) -> None:
+    """All have the same table id, revision and map version."""
+    for name, cluster_id, days in (("expired", "c", 8), ("rolled back", "c", 6), ("restored from", "former", 9)):
+        archive = MadeArchive(tmp_path / "made", [MadeTable(f"table-{days}", "t10009")], cluster_id=cluster_id)
+        ended_ms = NOW_MS - days * DAY_MS
+        archive.save(ended_ms - 1_000, ended_ms).rename(tmp_path / name)
+    found = old_backups.beside(tmp_path / "new")
+    assert len(found) == 3
+    chosen = outdated(found, "c", ["orders"], [], NOW_MS - 7 * DAY_MS, has_all=True)
+    assert [backup.name for backup in chosen] == ["expired"]
+
+
 class Remembering(Coordinators):
     """They know of interrupted restores from these backups."""
 

@@ -125,6 +125,16 @@ def test_files_of_another_cluster_replica_or_format_are_not_used(tmp_path: Path)
     assert changes_of(node.read(2)).compacted and node.maintain() == []
 
 
+def test_files_beyond_a_rolled_back_replica_are_not_taken_for_its_reused_revisions(tmp_path: Path) -> None:
+    newer = FileNode(tmp_path)
+    newer.write(b"forgotten")
+    newer.directory.flush()
+    older = FileNode(tmp_path)
+    older.write(b"new")
+    assert keys_of(older.read(1)) == [b"new"]
+    assert len(older.maintain()) == 1
+
+
 def test_a_split_is_followed_after_a_restart(tmp_path: Path) -> None:
     node = FileNode(tmp_path)
     before = write_own(node)
