@@ -282,7 +282,7 @@ class Leadership:
             prepared = avoid_standby(state, prepared)
         if isinstance(prepared, CommandRejection):
             return prepared
-        return self._group_skip.add_to(prepared, state, self._level())
+        return self._group_skip.add_to(prepared, state, self.level())
 
     def _prepare_with_reports(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session = self._session
