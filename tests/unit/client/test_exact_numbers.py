@@ -1,10 +1,12 @@
-"""An update or a rewrite keeps the exact value of each stored number that its function does not touch."""
+"""An update or a rewrite stores the numbers that its function sets, and keeps the digits of those that it passes on."""
 
+import copy
+import enum
 import json
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from types import SimpleNamespace
+from typing import Annotated
 
 import pydantic
 import pytest
@@ -74,14 +76,12 @@ def test_untouched_numbers_keep_their_value(write, kind, function, row):
 
 @settings(max_examples=60)
 @given(st.lists(NUMBERS, min_size=2, max_size=4), st.integers(1, 3))
-def test_reordered_items_keep_their_numbers_or_warn(prices, turn):
+def test_reordered_items_keep_their_numbers(prices, turn):
     def rotate(row):
         return row | {"lines": row["lines"][turn:] + row["lines"][:turn]}
 
     row = bill(0, 0, 0, prices)
-    has_twins = len(set(map(float, prices))) < len(set(map(Decimal, prices)))
-    with suppress(*[FlottaWarning] * has_twins):
-        assert exactly(updated(dict, row, rotate)) == rotate(exactly(row))
+    assert exactly(updated(dict, row, rotate)) == rotate(exactly(row))
 
 
 @pytest.mark.parametrize("write", [updated, rewritten])
@@ -102,9 +102,70 @@ def test_new_numbers_are_written_as_they_are():
     assert updated(dict, row, lambda row: row | {"b": 0.2, "c": 0.1}) == b'{"a":0.10000000000000001,"b":0.2,"c":0.1}'
 
 
-def test_update_warns_if_it_cannot_tell_two_numbers_apart():
+def test_numbers_that_share_a_float_are_told_apart():
+    assert updated(list, f"[{TWIN},{LONG}]", lambda row: row[1:]) == f"[{LONG}]".encode()
+
+
+@pytest.mark.parametrize("write", [updated, rewritten])
+@pytest.mark.parametrize(("annotation", "text"), [(float, "19.99"), (Decimal, '"19.99"')])
+def test_number_that_equals_the_rounded_one_is_stored(write, annotation, text):
+    def set_price(row):
+        row.price = annotation("19.99")
+        return row
+
+    kind = pydantic.create_model("Product", price=annotation, cost=annotation)
+    row = '{"price":19.989999999999998,"cost":19.989999999999998}'
+    assert write(kind, row, set_price) == f'{{"price":{text},"cost":19.989999999999998}}'.encode()
+
+
+class Account(pydantic.BaseModel):
+    rate: float = pydantic.Field(gt=0)
+    balance: Decimal = pydantic.Field(gt=0)
+    history: list[float]
+    levels: frozenset[float]
+
+
+@pytest.mark.parametrize(
+    "rebuild",
+    [
+        copy.deepcopy,
+        lambda row: row.model_copy(deep=True),
+        lambda row: Account(**dict(row)),
+        lambda row: Account.model_validate(row.model_dump()),
+    ],
+)
+def test_copy_of_a_model_keeps_its_digits(rebuild):
+    row = f'{{"rate":{LONG},"balance":{LONG},"history":[{TWIN},{LONG}],"levels":[{LONG}]}}'
+    assert updated(Account, row, rebuild) == row.encode()
+
+
+class Money:
+    def __init__(self, amount):
+        self.amount = amount
+
+    def __eq__(self, other):
+        return self.amount == other.amount
+
+
+@pytest.mark.parametrize("shape", ["%s", '{"sum":%s}'])
+def test_number_behind_a_serializer_follows_the_same_rule(shape):
+    def read(stored):
+        return Money(stored["sum"] if isinstance(stored, dict) else stored)
+
+    def set_last(row):
+        row[-1].amount = float(TWIN)
+        return row
+
+    write = pydantic.PlainSerializer(lambda money: json.loads(shape % money.amount))
+    kind = list[Annotated[Money, pydantic.PlainValidator(read), write]]
+    assert updated(kind, f"[{shape},{shape}]" % (LONG, LONG), set_last).decode() == f"[{shape},{shape}]" % (LONG, TWIN)
+
+
+def test_shared_object_is_stored_as_it_is_and_warns_of_lost_digits():
     with pytest.warns(FlottaWarning, match="rounds a stored number"):
-        assert updated(list, f"[{TWIN},{LONG}]", lambda row: row[1:]) == f"[{TWIN}]".encode()
+        assert updated(list[int], "[1.00000000000000000001,1]", lambda row: [1, 1]) == b"[1,1]"
+    rate = enum.Enum("Rate", {"LOW": 0.1})
+    assert updated(list[rate], "[0.10000000000000001]", lambda row: [rate.LOW]) == b"[0.1]"
 
 
 @pytest.mark.parametrize("number", ["12345678901234567.89", "9007199254740993e0", "1e-400"])

@@ -11,7 +11,7 @@ from pydantic_core import CoreConfig, PydanticSerializationError
 from typing_extensions import TypeAliasType
 
 from flotta._core.caller_warnings import warn
-from flotta._core.exact_numbers import ExactNumbers, may_round
+from flotta._core.exact_numbers import Digits, ExactNumbers, may_round
 from flotta._core.field_names import FieldNames, schemas_in
 from flotta._core.generated_defaults import FactoryWatch
 from flotta._core.misfits import (
@@ -132,16 +132,23 @@ class JsonCodec:
 
         if not may_round(stored):
             return with_unknown_fields
-        numbers = ExactNumbers(stored, unknown.add_to(known, value, lambda _: True))
-        return lambda new: _with_stored_digits(with_unknown_fields(new), numbers, partial(matches, new))
+        unchanged = unknown.add_to(known, value, lambda _: True)
+        numbers = ExactNumbers(stored, known, unchanged, value=value, reread=self.decode(stored), names=self.names)
+
+        def with_stored_digits(new: Any) -> bytes:
+            encoded = self.encode(new)
+            data = unknown.add_to(encoded, new, partial(matches, new))
+            return _add_digits(data, numbers.find_digits(encoded, new), partial(matches, new))
+
+        return with_stored_digits
 
 
-def _with_stored_digits(data: bytes, numbers: ExactNumbers, decodes_to_value: Callable[[bytes], bool]) -> bytes:
-    restored = numbers.restore(data)
-    is_usable = restored.data == data or decodes_to_value(restored.data)
-    if not is_usable or not restored.is_complete:
+def _add_digits(data: bytes, digits: Digits, decodes_to_value: Callable[[bytes], bool]) -> bytes:
+    restored = digits.add_to(data)
+    is_usable = restored == data or decodes_to_value(restored)
+    if not is_usable or not digits.is_complete:
         warn(FlottaWarning(_ROUNDED))
-    return restored.data if is_usable else data
+    return restored if is_usable else data
 
 
 def _plain_container(unsupported: list[Any], part: Any) -> Any:

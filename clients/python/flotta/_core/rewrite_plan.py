@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
-from decimal import Context, Decimal
 from typing import Any, NamedTuple
 
 from flotta_cluster.hashing import has_tags, table_key_hash, table_of
@@ -18,7 +17,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
 
 from flotta._core import arguments
-from flotta._core.exact_numbers import may_round
+from flotta._core.exact_numbers import fits_float, has_same_digits, may_round
 from flotta._core.values import Values
 from flotta.errors import InvalidArgumentError
 from flotta.models import Entry, Page
@@ -74,14 +73,14 @@ def _is_same_json(old: bytes, new: bytes) -> bool:
         return False
     old_tree = json.loads(old.decode())
     new_tree = json.loads(new.decode())
-    if old_tree != new_tree:
+    if old_tree != new_tree or (may_round(old) and not has_same_digits(old, new)):
         return False
     return json.dumps(old_tree, sort_keys=True) == json.dumps(new_tree, sort_keys=True)  # in Python, 1 == 1.0 == True
 
 
 def _refuse_rounding(old: bytes, new: bytes) -> None:
     """A long number that is gone has been changed or removed, by a function that saw only its rounded value."""
-    if may_round(old) and not all(map(_fits_float, _non_integers(old) - _non_integers(new))):
+    if may_round(old) and not all(map(fits_float, _non_integers(old) - _non_integers(new))):
         raise InvalidArgumentError("the row has a number that a float would round; rewrite it as bytes (--raw)")
 
 
@@ -89,14 +88,6 @@ def _non_integers(data: bytes) -> Counter[str]:
     numbers: list[str] = []
     json.loads(data.decode(), parse_float=numbers.append)
     return Counter(numbers)
-
-
-def _fits_float(number: str) -> bool:
-    """Also true of 0.10000000000000001, which is how C prints the float 0.1."""
-    exact = Decimal(number)
-    nearest = float(number)
-    printed = Context(prec=len(exact.as_tuple().digits)).create_decimal_from_float(nearest)
-    return exact in (Decimal(repr(nearest)), printed)
 
 
 class Placement(NamedTuple):

@@ -234,6 +234,11 @@ def _children(tree: Any, value: Any, field_names: FieldNames) -> dict[Any, Any]:
     members = tree.items() if type(tree) is dict else enumerate(tree)
     if not (names := [name for name, member in members if type(member) in _CONTAINERS]):
         return {}
+    return parts_of(tree, value, field_names, names)
+
+
+def parts_of(tree: Any, value: Any, field_names: FieldNames, names: list[Any]) -> dict[Any, Any]:
+    """The Python object for each of these members of `tree`, which is the JSON of `value`; None if it is hidden."""
     value = _without_root(value)
     parts: Mapping[Any, Any] = {}
     if type(tree) is list:
