@@ -117,8 +117,10 @@ def keys(page):
     return [entry.key for entry in page.entries]
 
 
-def walk(scan, expected, random, where, steps):
+def walk(scan, rows, hidden, random, steps):
     """Follows links and the cursors of rows at random. The page must always be `expected[low:high]`."""
+    expected = [key for key in rows if key not in hidden]
+    where = (lambda entry: entry.key not in hidden) if hidden else None
     low = 0
     high = random.randint(1, len(expected))
     page = scan.page(high, where=where)
@@ -135,11 +137,13 @@ def walk(scan, expected, random, where, steps):
         if side == "after":
             low = place
             high = min(place + size, len(expected))
-            assert page.previous and (page.next is None) == (high == len(expected))
+            is_last = high - low < size or (high == len(expected) and rows[-1] not in hidden)
+            assert page.previous and (page.next is None) == is_last
         else:
             low = max(place - size, 0)
             high = place
-            assert page.next and (page.previous is None) == (low == 0)
+            is_first = high - low < size or (low == 0 and rows[0] not in hidden)
+            assert page.next and (page.previous is None) == is_first
         assert keys(page) == expected[low:high]
 
 
@@ -149,9 +153,8 @@ def check_against_sqlite(source, model, random, steps):
             expected = query.expected(model)[:: -1 if reverse else 1]
             assert len(expected) > 4
             hidden = set(random.sample(expected, random.choice((0, len(set(expected)) // 2))))
-            where = (lambda entry, hidden=hidden: entry.key not in hidden) if hidden else None
             scan = query.scan(source, reverse=reverse, keys_only=random.random() < 0.5, page_size=random.choice((0, 4)))
-            walk(scan, [key for key in expected if key not in hidden], random, where, steps)
+            walk(scan, expected, hidden, random, steps)
 
 
 def test_pages_agree_with_sqlite(table):
@@ -282,13 +285,29 @@ def test_filter_needs_few_requests_and_stops_at_the_limit(client):
     with patch.object(Pager, "ask", autospec=True, side_effect=Pager.ask) as ask:
         client.scan("n").page(20)
         assert ask.call_count == 1
-        page = client.scan("n").page(2, where=lambda entry: entry.value)
+        page = client.scan("n").page(3, where=lambda entry: entry.value)
         assert (keys(page), page.next, ask.call_count) == ([b"n150", b"n300"], None, 7)
     scan = client.scan("n", limit=100)
     pages = [scan.page(2, where=lambda entry: entry.value)]
     while pages[-1].next:
         pages.append(scan.page(2, after=pages[-1].next, where=lambda entry: entry.value))
     assert list(map(keys, pages)) == [[], [b"n150"], [b"n300"], []]
+
+
+@pytest.mark.parametrize("size", [1, 2, 7])
+def test_filter_sees_each_row_once_so_it_can_skip_repeated_keys(table, size):
+    scan = table.index("tags").scan()
+    asked = []
+
+    def is_new(entry):
+        asked.append(entry.key)
+        return asked.count(entry.key) == 1
+
+    pages = [scan.page(size, where=is_new)]
+    while pages[-1].next:
+        pages.append(scan.page(size, after=pages[-1].next, where=is_new))
+    assert asked == [entry.key for entry in scan]
+    assert [key for page in pages for key in keys(page)] == list(dict.fromkeys(asked)) != asked
 
 
 def test_undecodable_row_fails_only_its_page_or_is_skipped(client):

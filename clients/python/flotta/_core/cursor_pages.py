@@ -1,9 +1,10 @@
 """Fills a `CursorPage` from the replies to one or more requests (keyset pagination). Pure.
 
-A page before a cursor is read in the opposite direction, and then reversed. A full page reads on to the next matching
-row, so that the last page has no link to an empty one.
+A page before a cursor is read in the opposite direction, and then reversed. A full page links onward only if another
+row follows.
 
-Invariant: a page has all matching rows between its `previous` and its `next`.
+Invariants: a page has all matching rows between its `previous` and its `next`. `where` sees only the rows between
+them, so consecutive pages never ask it about the same row.
 """
 
 from __future__ import annotations
@@ -42,17 +43,6 @@ class PageRules:
             return None
         (entry,) = entries_in(rows, guarantee)
         return entry if self._matches(entry) else None
-
-    def rejects(self, row: Row, guarantee: Guarantee) -> bool:
-        """Whether `where` rejects a row beyond the page. One that cannot be decoded is left for its page to report."""
-        if self.where is None:
-            return False
-        try:
-            rows = [row] if self.values is None else decode_rows([row], self.values, None)
-        except DecodeError:
-            return False
-        (entry,) = entries_in(rows, guarantee)
-        return not self._matches(entry)
 
     def _matches(self, entry: Entry[Any]) -> bool:
         if self.where is None:
@@ -128,11 +118,9 @@ class PageBuilder:
     def _consume(self, cursor: Cursor, row: Row, guarantee: Guarantee) -> bool:
         """False if the row is left to the following page."""
         rules = self._rules
-        if rules.rows_max and self._examined == rules.rows_max:
+        if len(self._entries) == rules.size or (rules.rows_max and self._examined == rules.rows_max):
             return False
         self._examined += 1
-        if len(self._entries) == rules.size:
-            return rules.rejects(row, guarantee)
         self._end = cursor
         if (entry := rules.select(row, guarantee)) is not None:
             self._entries.append(entry)

@@ -207,8 +207,9 @@ class Scan(LazyResult, Generic[V]):
         An empty cursor counts as None. One that is corrupt or from another scan raises InvalidArgumentError.
 
         With `where`, the page has only the entries for which that function returns true, and reads on until it is
-        full. It also looks for the first entry of the following page. The scan's `limit` caps the rows that one call
-        examines; a page that reaches it may be short or empty although others follow.
+        full. The function is called once for each row, and for none beyond the page, so the last page may be empty.
+        The scan's `limit` caps the rows that one call examines; a page that reaches it may be short or empty although
+        others follow.
 
         The scan must have no `offset` or `token`. Its `page_size` and `timeout_ms` apply to each request.
         """
