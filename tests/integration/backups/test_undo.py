@@ -137,6 +137,25 @@ async def test_unique_conflicts_are_retried_and_listed(cluster, monkeypatch):
     assert await values(table) == {b"ann": {"email": "a"}, b"eve": {"email": "b"}}
 
 
+async def test_each_index_whose_order_changes_is_named(cluster):
+    table = cluster.client.table("default", dict)
+    for name, field in {"by_creation": "$created", "by_change": "$updated", "by_n": IndexField("n", int)}.items():
+        await table.create_index(name, [field])
+    await table.put_many({key: {"n": 1} for key in ("changed", "deleted-1", "deleted-2")})
+    await copy(cluster, "default", "before")
+    await table.put_many({"changed": {"n": 2}, "inserted": {"n": 2}})
+    await table.delete_range("deleted")
+    await copy(cluster, "default", "after")
+
+    async def named_indexes(*flags):
+        return sorted(re.findall(r"index (\w+) lists", (await undo(cluster, "default", *flags)).stderr))
+
+    assert await named_indexes("--dry-run", "--prefix", "inserted") == []
+    assert await named_indexes("--dry-run", "--prefix", "changed") == ["by_change"]
+    assert await named_indexes() == ["by_change", "by_creation"]
+    assert await named_indexes() == []
+
+
 async def test_writes_to_the_earlier_copy_do_not_reach_the_live_table(cluster):
     good = dict.fromkeys([b"changed", b"deleted-in-copy", b"edited-in-copy"], b"good")
     await cluster.client.put_many(good)

@@ -38,6 +38,7 @@ class Verdict(enum.StrEnum):
 
 
 WRITES: Final = (Verdict.UPDATE, Verdict.INSERT, Verdict.DELETE)
+_RESET_TIMES: Final = {Verdict.INSERT: ("$created", "$updated"), Verdict.UPDATE: ("$updated",)}
 
 
 class KeyRows(NamedTuple):
@@ -132,6 +133,11 @@ def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:
         return Delete(key, if_version) if if_version else None
     ttl_ms = min(target.expire_time_ms - now_ms, TTL_MS_MAX) if target.expire_time_ms else 0
     return Put(key, target.value, ttl_ms, if_version)
+
+
+def reset_times(verdict: Verdict, indexed_paths: Iterable[str]) -> list[str]:
+    """The fields of an index in which a row with this verdict gets the time of the undo, and so another place."""
+    return [path for path in indexed_paths if path in _RESET_TIMES.get(verdict, ())]
 
 
 def _is_same_write(left: Entry | None, right: Entry | None) -> bool:

@@ -22,7 +22,7 @@ from flotta._sync.client import Client
 from flotta._sync.tables import calls_of_table
 from flotta._sync.transactions.kept_ttls import shard_time_ms
 from flotta.bulk.progress import ProgressLine
-from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, join
+from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, join, reset_times
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
@@ -64,6 +64,8 @@ def undo(
     That includes good writes between the two times. Your application can keep writing: a row that has changed since
     the second copy is skipped. Queues and locks are left alone.
 
+    Reverted rows get new times. The command warns of each index on `$created` or `$updated` in which that moves them.
+
     Both copies must have been restored from TABLE, and --before from an earlier time than --after.
 
     Skipped rows and conflicts in unique indexes are listed; the exit code is then 3. If the command is interrupted,
@@ -80,11 +82,11 @@ def undo(
     if prefix == "":
         print_warning("--prefix is empty, which selects the whole table; omit it if you mean that")
     where = find(gateway=gateway)
-    display = _Display(dry_run, json_)
     with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
         calls = calls_of_table(client)
         live, earlier, later = (table_admin.described(calls, name, None) for name in (table, before, after))
         _check_tables(live, earlier, later, trust_copies=trust_copies)
+        display = _Display(live, dry_run, json_)
         before_ms = None if trust_copies else earlier.options.origin.saved_ms
         scans = [client.table(name).scan(os.fsencode(prefix or "")) for name in (before, after, table)]
         run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
@@ -171,7 +173,8 @@ class _LiveTable:
 
 
 class _Display:
-    def __init__(self, dry_run: bool, json_: bool) -> None:
+    def __init__(self, live: tables_pb2.Table, dry_run: bool, json_: bool) -> None:
+        self._indexes_in_order = {index.name: [field.path for field in index.fields] for index in live.options.indexes}
         self._dry_run = dry_run
         self._json = json_
         self._counts = Counter[Verdict]()
@@ -193,6 +196,8 @@ class _Display:
     def show_row(self, result: RowResult) -> None:
         key, verdict, detail = result
         self._counts[verdict] += 1
+        if self._counts[verdict] == 1:  # not at the end, which an interrupted run does not reach
+            self._warn_of_new_times(verdict)
         if verdict in _LEFT_ROWS:
             label, reason = _LEFT_ROWS[verdict]
             text = f"{label} {single_line(key)}: {printable(detail or reason)}"
@@ -202,6 +207,16 @@ class _Display:
             return
         self._line.end()
         print(json.dumps(as_json("key", key) | {"verdict": verdict, "detail": detail or None}) if self._json else text)
+
+    def _warn_of_new_times(self, verdict: Verdict) -> None:
+        for name, paths in list(self._indexes_in_order.items()):
+            if times := reset_times(verdict, paths):
+                del self._indexes_in_order[name]
+                self._line.end()
+                print_warning(
+                    f"reverted rows get the time of the undo as {' and '.join(times)}, so index {name} lists them as "
+                    "the newest, and not in their earlier order; to keep an order, index a time that is in the value"
+                )
 
     def show_interruption(self) -> None:
         self._line.end()
