@@ -4,6 +4,7 @@ import json
 import re
 import sqlite3
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from decimal import Decimal
@@ -18,6 +19,7 @@ from flotta._sync.scans import Pager
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from tests.harness.cluster.whole_cluster import running_in_thread
+from tests.harness.docs.manual_examples import DOCS, code_of
 from tests.harness.waiting import until
 
 AUTHORS = ("an", "ann", "ann#", None)
@@ -286,7 +288,7 @@ def test_filter_needs_few_requests_and_stops_at_the_limit(client):
         client.scan("n").page(20)
         assert ask.call_count == 1
         page = client.scan("n").page(3, where=lambda entry: entry.value)
-        assert (keys(page), page.next, ask.call_count) == ([b"n150", b"n300"], None, 7)
+        assert (keys(page), page.next, ask.call_count) == ([b"n150", b"n300"], None, 6)
     scan = client.scan("n", limit=100)
     pages = [scan.page(2, where=lambda entry: entry.value)]
     while pages[-1].next:
@@ -336,6 +338,28 @@ def test_filter_leaves_an_undecodable_row_to_its_own_page(client):
     assert (keys(first), errors) == ([b"odd1"], [])
     assert keys(scan.page(1, where=is_odd, after=first.next)) == [b"odd5"]
     assert [error.key for error in errors] == [b"odd3"]
+
+
+def test_poll_of_the_guide_gets_every_row_of_concurrent_writers(client):
+    orders = client.table(client.create_table("polled", shards=8).name, dict)
+    guide = {"orders": orders}
+    code = code_of((DOCS / "how-to/data/paginate.md").read_text("utf-8"), "python")
+    exec(re.search(r"(?ms)^def poll_orders.*?\n\n\n", code)[0], guide)
+    orders.put("earlier", {"customer": "ann"})
+    with orders.watch() as changes:
+        token = changes.token
+    names = [b"%d" % number for number in range(40)]
+    polled = []
+    with ThreadPoolExecutor(8) as pool:
+        writes = pool.map(lambda name: orders.put(name, {"customer": "ann"}), names)
+        for _ in names:  # each poll gets at least one row
+            if len(polled) < len(names):
+                new, token = guide["poll_orders"]("ann", token)
+                polled += [entry.key for entry in new]
+        list(writes)
+    assert sorted(polled) == sorted(names)
+    orders.put("earlier", {"customer": "ann", "gift": True})
+    assert guide["poll_orders"]("ann", token)[0] == []
 
 
 def test_bad_arguments_are_refused(table):
