@@ -7,6 +7,7 @@ were applied. A missing key is not an error: `get` and `delete` return None.
 
 from __future__ import annotations
 
+from flotta._warning_codes import WarningCode, with_code
 from flotta.changes import Change
 from flotta.rewrite_progress import RewriteProgress
 
@@ -93,7 +94,16 @@ class UpgradeRequiredError(PreconditionFailedError):
 
 class FlottaWarning(UserWarning):
     """A call is valid, but probably does not do what the program means. The message names the call to use instead. The
-    base class of the client's warnings: make it an error in tests."""
+    base class of the client's warnings: make it an error in tests. `code` is its `WarningCode`, which also ends the
+    message, in brackets."""
+
+    code: WarningCode | None = None
+
+    def __init__(self, *args: object, code: WarningCode | None = None) -> None:
+        if code is not None:
+            self.code = code
+            args = (with_code(args[0], code), *args[1:])
+        super().__init__(*args)
 
 
 class IndexWarning(FlottaWarning):
@@ -101,8 +111,10 @@ class IndexWarning(FlottaWarning):
     which they run. `key` is one such row, if any is known. `invalid_rows` is the number of invalid rows that were
     counted, and 0 for other causes."""
 
-    def __init__(self, message: str, *, index: str = "", key: bytes = b"", invalid_rows: int = 0) -> None:
-        super().__init__(message)
+    def __init__(
+        self, message: str, *, index: str = "", key: bytes = b"", invalid_rows: int = 0, code: WarningCode | None = None
+    ) -> None:
+        super().__init__(message, code=code)
         self.index = index
         self.key = key
         self.invalid_rows = invalid_rows

@@ -18,6 +18,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta._core import arguments
 from flotta._core.caller_warnings import warn
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import Data
 
@@ -46,7 +47,7 @@ def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date | None =
     None means no tag. `key(tag=None)` without parts gives a FlottaWarning, because that prefix selects all rows.
     """
     if tag is None and not parts:
-        warn(FlottaWarning(_EMPTY_KEY))
+        warn(FlottaWarning(_EMPTY_KEY, code=WarningCode.TAG_IS_NONE))
     data = b"" if tag is None or tag is _OMITTED else b"{%b}" % _encode("tag", tag)
     for index, part in enumerate(parts):
         data += _encode(f"parts[{index}]", part)

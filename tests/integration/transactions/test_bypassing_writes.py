@@ -3,10 +3,13 @@
 import asyncio
 import itertools
 import warnings
+from functools import partial
 
 import flotta
 import pytest
 from flotta import Delete, FlottaWarning, Get, Put, UnavailableError, outside_transaction
+from flotta._sync.observed_methods import observed
+from flotta.contrib._tables import SharedTable
 from flotta.contrib.cachelib import FlottaCache
 
 from tests.harness.cluster.whole_cluster import running_in_thread
@@ -157,6 +160,23 @@ def test_reads_locks_adapters_and_later_writes_are_silent(address, client, table
 
     table.transact(work)
     assert [entry.value for entry in table.get_many(["k", "other"])] == [2, 2]
+
+
+async def test_asynchronous_adapter_is_silent(address):
+    shared = SharedTable(f"flotta://{address}/{next(NAMES)}", 30_000)
+
+    async def work(t):
+        return await shared.arun(lambda table: table.increment("n"))
+
+    async with flotta.AsyncClient(address, timeout_ms=30_000) as client, shared.async_client:
+        assert await client.transact(work) == 1
+
+
+def test_write_warns_whatever_frames_lie_between_it_and_the_program(table):
+    with pytest.raises(FlottaWarning, match=r"\[bypassed-transaction\]"):
+        table.transact(lambda t: observed("wrapper")(flotta.Table.put)(table, "k", 2))
+    with pytest.raises(FlottaWarning, match=r"\[bypassed-transaction\]"):
+        table.transact(lambda t: t.update("other", partial(table.put, "k")))
 
 
 def test_inner_transaction_warns_although_it_is_meant(table):

@@ -8,8 +8,8 @@ import pytest
 from flotta import FlottaWarning
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.values import Values
-from pydantic import BaseModel, Field, PlainValidator, create_model
-from typing_extensions import TypeAliasType
+from pydantic import AfterValidator, BaseModel, Field, PlainValidator, create_model
+from typing_extensions import TypeAliasType, TypedDict
 
 OLD = b'{"name":"pear"}'
 
@@ -26,6 +26,16 @@ class Item:
     photo: bytes = b""
 
 
+class Bundle(Product):
+    def __init__(self, **fields):
+        super().__init__(**fields)
+
+
+class Label(TypedDict):
+    name: str
+    public_id: Annotated[UUID, Field(default_factory=uuid4)]
+
+
 class Shelf(BaseModel):
     products: list[Product]
 
@@ -35,6 +45,8 @@ class Shelf(BaseModel):
     [
         (Product, OLD, "public_id of Product"),
         (Item, OLD, "public_id of Item"),
+        (Bundle, OLD, "public_id of Bundle"),
+        (Label, OLD, "public_id.* of dict"),
         (Shelf, b'{"products":[{"name":"fig","public_id":"%s"},%s]}' % (b"0" * 32, OLD), r"products\[1\].public_id"),
     ],
 )
@@ -45,6 +57,21 @@ def test_every_read_of_an_old_row_warns(kind, row, words):
             values.decode(b"k", row)
         values.decode_all([b"k"], [row])
     assert [warning.filename for warning in caught] == [__file__] * 21
+
+
+def test_one_old_row_is_found_among_many_new_ones():
+    values = Values(create_model("Offer", __base__=Product))
+    values.decode_all([b"k"] * 100, [b'{"name":"fig","public_id":"%s"}' % (b"0" * 32)] * 100)
+    with pytest.raises(FlottaWarning, match=r"\[generated-default\]"):
+        values.decode(b"k", OLD)
+
+
+def test_field_that_differs_for_another_reason_is_silent():
+    nonce = Annotated[str, AfterValidator(lambda _: uuid4().hex)]
+    cache = (UUID, Field(default_factory=uuid4, exclude=True))
+    plan = (str, Field(default_factory=lambda: "free"))
+    assert Values(create_model("Visit", name=nonce, plan=plan)).decode(b"k", OLD).plan == "free"
+    assert Values(create_model("Cached", cache=cache, plan=plan)).decode(b"k", OLD).plan == "free"
 
 
 def test_warning_that_is_an_error_is_no_decode_error():
@@ -59,7 +86,7 @@ def test_update_stores_the_default_without_a_warning(kind):
     assert values.decode(b"k", data) == value
 
 
-def test_watched_reads_decode_bytes_as_other_reads_do():
+def test_checked_reads_decode_bytes_as_other_reads_do():
     item = Item("pear", photo=b"\xff")
     assert Values(Item).decode(b"k", Values(Item).encode("k", item)) == item
 

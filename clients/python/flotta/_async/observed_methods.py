@@ -1,6 +1,7 @@
 """The decorator that makes a public method one call for observers, however many requests it sends.
 
-The SDK's own work uses the layers below these methods, so it is not reported.
+The SDK's own work uses the layers below these methods. So it is not reported, and these methods can take any call for
+the program's own when they check for slips, unless it comes through an adapter's client.
 """
 
 from __future__ import annotations

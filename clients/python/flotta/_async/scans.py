@@ -30,6 +30,7 @@ from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta._core.tracing import add_trace
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
+from flotta._warning_codes import WarningCode
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service
@@ -130,7 +131,12 @@ class LazyResult:
     """A result that is read only when the caller iterates over it, so its truth value cannot depend on its items."""
 
     def __bool__(self) -> bool:
-        warn(FlottaWarning("a scan is always true, even if nothing matches. Test `await scan.first()` instead"))
+        warn(
+            FlottaWarning(
+                "a scan is always true, even if nothing matches. Test `await scan.first()` instead",
+                code=WarningCode.ALWAYS_TRUE,
+            )
+        )
         return True
 
 

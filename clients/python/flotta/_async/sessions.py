@@ -81,7 +81,7 @@ class AsyncKeyCalls(Generic[V]):
         entry's value is empty.
         """
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        note_read(self._calls.table, (key,))
+        note_read(self._calls, (key,))
         if is_observed():
             return await self._observed_get(key, request, timeout_ms)
         return await self._calls.get(request, timeout_ms)
@@ -140,7 +140,7 @@ class AsyncKeyCalls(Generic[V]):
         minutes, it gets the same result and the write is applied only once.
         """
         calls = self._calls
-        check_write("put", calls.table, (key,))
+        check_write("put", calls, (key,))
         data = value if calls.values is None else calls.values.encode(key, value)
         if calls.values is not None and is_check_due(calls):
             timeout_ms = await check_class(calls, timeout_ms)
@@ -158,7 +158,7 @@ class AsyncKeyCalls(Generic[V]):
     ) -> int | None:
         """Delete `key`. Returns the version of the deletion, or None if the key did not exist. `if_version` is as in
         `put`; None sets no condition."""
-        check_write("delete", self._calls.table, (key,))
+        check_write("delete", self._calls, (key,))
         return await self._calls.delete(Delete(key, if_version, request_id), timeout_ms)
 
     @observed("get_many", rows=many_rows)
@@ -175,7 +175,7 @@ class AsyncKeyCalls(Generic[V]):
         `get`, but the default is STRONG in a session too."""
         names = arguments.keys(keys)
         note_keys(names)
-        note_read(self._calls.table, names)
+        note_read(self._calls, names)
         return await self._calls.get_many(names, lambda: timeout_ms, consistency, max_staleness_ms=max_staleness_ms)
 
     @observed("delete_many", rows=int)
@@ -184,14 +184,14 @@ class AsyncKeyCalls(Generic[V]):
         error, some keys may have been deleted."""
         names = arguments.keys(keys)
         note_keys(names)
-        check_write("delete_many", self._calls.table, names)
+        check_write("delete_many", self._calls, names)
         return await self._calls.delete_many(names, timeout_ms)
 
     @observed("pop", rows=one_row)
     async def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets
         the entry. A value that cannot be decoded is not deleted."""
-        check_write("pop", self._calls.table, (key,))
+        check_write("pop", self._calls, (key,))
         attempts = self._calls.attempts(timeout_ms)
         while not attempts.is_over():
             with nothing_written():
@@ -224,7 +224,7 @@ class AsyncKeyCalls(Generic[V]):
         operations = arguments.several(operations)
         note_keys(getattr(operation, "key", None) for operation in operations)
         if written := [operation.key for operation in operations if isinstance(operation, Put | Delete)]:
-            check_write("batch", self._calls.table, written)
+            check_write("batch", self._calls, written)
             if is_check_due(self._calls) and any(isinstance(operation, Put) for operation in operations):
                 timeout_ms = await check_class(self._calls, timeout_ms)
         return await self._calls.batch(operations, timeout_ms)
@@ -289,7 +289,7 @@ class AsyncSession(AsyncKeyCalls[V]):
         """Read a key, as `AsyncClient.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        note_read(self._calls.table, (key,))
+        note_read(self._calls, (key,))
         if is_observed():
             return await self._observed_get(key, request, timeout_ms)
         return await self._calls.get(request, timeout_ms)

@@ -21,6 +21,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
 from flotta._core.caller_warnings import warn
 from flotta._core.function_inspection import is_body_of
 from flotta._core.token_file import TokenFile
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import AnyRequest, Call, Consistency, Data, Duration, Request
 
@@ -101,7 +102,12 @@ def name(argument: str, given: object) -> str:
 def table(given: str) -> str:
     """The table of a handle or a snapshot. Some requests take an empty name for `default`, and the others refuse it."""
     if not table_name(given):
-        warn(FlottaWarning('the name of a table is empty, which may select the table "default". Name the table'))
+        warn(
+            FlottaWarning(
+                'the name of a table is empty, which may select the table "default". Name the table',
+                code=WarningCode.EMPTY_TABLE_NAME,
+            )
+        )
     return given
 
 
@@ -192,7 +198,8 @@ def check_deleted_range(prefix: Data, start: Data, end: Data, everything: bool) 
         warn(
             FlottaWarning(
                 "delete_range got no prefix, start or end, or only empty ones, so it deletes all rows of the table. "
-                "If you mean that, write delete_range(everything=True)"
+                "If you mean that, write delete_range(everything=True)",
+                code=WarningCode.UNBOUNDED_DELETE,
             )
         )
 

@@ -12,16 +12,7 @@ from types import FrameType
 from typing import Any, Final
 
 _ENTRIES_MAX: Final = 1_024
-_DECORATOR_MODULES: Final = ("flotta._async.observed_methods", "flotta._sync.observed_methods")
 _REGISTRIES: Final[dict[str, dict[Any, Any]]] = {}  # by file name
-
-
-def is_called_by_program(depth: int) -> bool:
-    """Whether the SDK's method, so many calls up, was called from outside of the SDK and its adapters."""
-    caller = sys._getframe(depth).f_back
-    if caller is not None and caller.f_globals.get("__name__") in _DECORATOR_MODULES:
-        caller = caller.f_back
-    return caller is None or not _is_in_sdk(caller)
 
 
 def _is_in_sdk(frame: FrameType) -> bool:

@@ -1,75 +1,77 @@
-"""Notices reads in which a `default_factory` supplies a field that the stored value lacks. Pure.
+"""Selects the reads to check for a `default_factory` that gives a missing field another value each time. Pure.
 
-The factories are wrapped in a copy of the type's schema, so a value that has all its fields runs none of this code.
+A check decodes the row again, so only a sample of the reads gets one. The rows whose text lacks the name of such a
+field are a sample of their own, so that a rare old row is found among many new ones.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from typing import Any, Final
 
-from pydantic_core import CoreConfig, SchemaValidator
+from flotta._core.field_names import Schema, fields_of, schemas_in, stored_name
+from flotta._core.round_trips import EntryStep, Path
 
 _CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
-_FIRST_CALLS: Final = 16
-_CALLS_PER_SAMPLE: Final = 256
+_FIRST_READS: Final = 16
+_READS_PER_SAMPLE: Final = 256
 
 
-class FactoryWatch:
-    """Most factories give a constant. So only their first calls count as suspect, and then a sample."""
+class GeneratedDefaults:
+    """The fields of a type that have a factory. Threads share it without a lock: a race only shifts the sample."""
 
-    def __init__(self, schema: Any) -> None:
-        self.suspect_calls = 0
-        self._calls: list[int] = []  # of each factory
-        self._schema = self._watched(schema)
+    def __init__(self, schema: Any, by_alias: bool) -> None:
+        self.attributes: set[str] = set()
+        self._unstored: set[str] = set()  # no rewrite would store these fields
+        quoted_names = set()
+        for attribute, field in _all_fields(schema):
+            if field.get("serialization_exclude"):
+                self._unstored.add(attribute)
+            elif _has_factory(field):
+                self.attributes.add(attribute)
+                quoted_names.add(f'"{stored_name(attribute, field, by_alias)}"'.encode())
+        self._quoted_names = tuple(quoted_names)
+        self._reads = 0  # of rows that have all names, although one of their objects may still lack a field
+        self._reads_without = dict.fromkeys(quoted_names, 0)
 
-    @property
-    def has_factories(self) -> bool:
-        return bool(self._calls)
+    def is_check_due(self, data: bytes) -> bool:
+        """Counts a read of this stored value."""
+        is_complete = True
+        is_due = False
+        for name in self._quoted_names:
+            if name not in data:
+                is_complete = False
+                is_due |= _is_sampled(self._reads_without[name])
+                self._reads_without[name] += 1
+        if is_complete:
+            is_due = _is_sampled(self._reads)
+            self._reads += 1
+        return is_due
 
-    def build_validator(self, config: CoreConfig) -> SchemaValidator:
-        build: Callable[..., SchemaValidator] = SchemaValidator
-        if not self._can_rebuild_models():
-            return build(self._schema, config)
-        try:
-            return build(self._schema, config, _use_prebuilt=False)  # a model's own validator has the plain factories
-        except TypeError:  # before pydantic 2.13, only the factories of dataclasses and TypedDicts can be watched
-            return build(self._schema, config)
+    def explains(self, path: Path) -> bool:
+        """Whether a factory may be why two decodings differ at `path`."""
+        names = {step.key if isinstance(step, EntryStep) else step for step in path}
+        return not names.isdisjoint(self.attributes) and names.isdisjoint(self._unstored - self.attributes)
 
-    def _can_rebuild_models(self) -> bool:
-        """pydantic moves a type that is used twice out of its model, into the schema's definitions. Rebuilt from there,
-        it would lose the model's settings, such as the encoding of bytes. Only a model brings its own."""
-        return all(shared["type"] == "model" for shared in self._schema.get("definitions", ()))
+    def restart_samples(self) -> None:
+        """A factory has given different results, so the next reads are all checked."""
+        self._reads = 0
+        self._reads_without = dict.fromkeys(self._quoted_names, 0)
 
-    def suspect_all(self) -> None:
-        """A factory has given different results, so the next calls all count."""
-        self._calls[:] = [0] * len(self._calls)
 
-    def _watched(self, part: Any) -> Any:
-        """A copy of a schema, or of a part of it."""
-        if type(part) in (list, tuple):
-            return type(part)(map(self._watched, part))
-        if type(part) is not dict:
-            return part
-        if not isinstance(part.get("type"), str):
-            return {name: self._watched(member) for name, member in part.items()}
-        if part.get("serialization_exclude"):  # no rewrite would store this field
-            return part
-        copy = part | {name: self._watched(part[name]) for name in part.keys() - {"default", "metadata"}}
-        factory = part.get("default_factory")
-        if factory is not None and factory not in _CONSTANT_FACTORIES:
-            copy["default_factory"] = self._counted(factory)
-        return copy
+def _is_sampled(earlier_reads: int) -> bool:
+    return earlier_reads < _FIRST_READS or not earlier_reads % _READS_PER_SAMPLE
 
-    def _counted(self, factory: Callable[..., Any]) -> Callable[..., Any]:
-        place = len(self._calls)
-        self._calls.append(0)
 
-        def call(*validated_data: Any) -> Any:
-            calls = self._calls[place]
-            self._calls[place] = calls + 1
-            if calls < _FIRST_CALLS or not calls % _CALLS_PER_SAMPLE:
-                self.suspect_calls += 1
-            return factory(*validated_data)
+def _all_fields(schema: Any) -> Iterator[tuple[str, Schema]]:
+    for part in schemas_in(schema):
+        yield from fields_of(part).items()
 
-        return call
+
+def _has_factory(field: Schema) -> bool:
+    """Validators may wrap the schema that has the default."""
+    part = field["schema"]
+    while part["type"].startswith("function-") and "schema" in part:
+        part = part["schema"]
+    factory = part.get("default_factory")
+    return factory is not None and factory not in _CONSTANT_FACTORIES

@@ -7,13 +7,13 @@ from functools import partial
 from typing import Annotated, Any, get_origin
 
 import pydantic
-from pydantic_core import CoreConfig, PydanticSerializationError
+from pydantic_core import PydanticSerializationError
 from typing_extensions import TypeAliasType
 
 from flotta._core.caller_warnings import warn
 from flotta._core.exact_numbers import Digits, ExactNumbers, may_round
 from flotta._core.field_names import FieldNames, schemas_in
-from flotta._core.generated_defaults import FactoryWatch
+from flotta._core.generated_defaults import GeneratedDefaults
 from flotta._core.misfits import (
     describe_change,
     describe_invalid,
@@ -24,13 +24,13 @@ from flotta._core.misfits import (
 from flotta._core.round_trips import Change, first_change
 from flotta._core.unknown_fields import UnknownFields, typed_dicts_in
 from flotta._interruptions import is_from_outside
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
-_VALIDATOR_CONFIG = CoreConfig(val_json_bytes=_CONFIG["val_json_bytes"])
 _ROUNDED = (
-    "an update rounds a stored number that has more digits than a float holds, because it is unclear where in the new"
-    " value it belongs. Update this row as bytes, through client.table(name)"
+    "an update rounds a stored number that has more digits than a float holds, because it is unclear whether the"
+    " function has set it. Update this row as bytes, through client.table(name)"
 )
 Matches = Callable[[Any, bytes], bool]
 
@@ -51,24 +51,29 @@ class JsonCodec:
         self._validate = adapter.validator.validate_json
         self._dump = partial(adapter.serializer.to_json, by_alias=by_alias, round_trip=True)
         self._typed_dicts = set(typed_dicts_in(adapter.core_schema))
-        self._factories = FactoryWatch(self.schema)
+        self._generated = GeneratedDefaults(self.schema, by_alias)
         self.read: Callable[[bytes], Any] = self.decode
         """Like `decode`, but warns if the next read of the same bytes would give another value."""
-        if self._factories.has_factories:
-            self._validate_watched = self._factories.build_validator(_VALIDATOR_CONFIG).validate_json
-            self.read = self._read_watched
+        if self._generated.attributes:
+            self.read = self._read_checked
 
     def decode(self, data: bytes) -> Any:
         return self._validate(data, by_name=True)
 
-    def _read_watched(self, data: bytes) -> Any:
-        suspect_calls = self._factories.suspect_calls
-        value = self._validate_watched(data, by_name=True)
-        if self._factories.suspect_calls != suspect_calls and (change := self._change_on_reread(value, data)):
-            self._factories.suspect_all()
+    def _read_checked(self, data: bytes) -> Any:
+        value = self._validate(data, by_name=True)
+        if not self._generated.is_check_due(data):
+            return value
+        if (change := self._change_on_reread(value, data)) and self._generated.explains(change.path):
+            self._generated.restart_samples()
             field = describe_path(change.path, self.names.stored)
             problem = f"{field} of {type(value).__name__} differs on each read, because the stored row lacks it"
-            warn(FlottaWarning(f"{problem}. Store the generated defaults with the table's rewrite(lambda row: row)"))
+            warn(
+                FlottaWarning(
+                    f"{problem}. Store the generated defaults with the table's rewrite(lambda row: row)",
+                    code=WarningCode.GENERATED_DEFAULT,
+                )
+            )
         return value
 
     def _change_on_reread(self, value: Any, data: bytes) -> Change | None:
@@ -147,7 +152,7 @@ def _add_digits(data: bytes, digits: Digits, decodes_to_value: Callable[[bytes],
     restored = digits.add_to(data)
     is_usable = restored == data or decodes_to_value(restored)
     if not is_usable or not digits.is_complete:
-        warn(FlottaWarning(_ROUNDED))
+        warn(FlottaWarning(_ROUNDED, code=WarningCode.ROUNDED_NUMBER))
     return restored if is_usable else data
 
 

@@ -13,6 +13,7 @@ from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta._core import arguments
 from flotta._core.caller_warnings import warn
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.primatomic_errors import InvalidArgument, primatomic_error
 
@@ -46,7 +47,12 @@ def _checked(name: str, given: Any) -> Any:
     if isinstance(given, dict):  # a nested message
         return checked(**given)
     if name == "prefix" and given is None:
-        warn(FlottaWarning('prefix is None, which selects all keys of the namespace. If you mean that, write ""'))
+        warn(
+            FlottaWarning(
+                'prefix is None, which selects all keys of the namespace. If you mean that, write ""',
+                code=WarningCode.PREFIX_IS_NONE,
+            )
+        )
     rule = _RULES.get(name)
     if rule is None or (given is None and name in _MAY_BE_NONE):
         return given

@@ -15,6 +15,7 @@ from flotta._hooks.async_blocks import RunOnLoop, call_inside
 from flotta._hooks.registry import HOOKS, Hook, iterate_hooks
 from flotta._interruptions import is_signal_exit
 from flotta._observers.running_calls import observe_job
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import JobInfo
 
@@ -117,7 +118,8 @@ def _call(hook: Hook, run: RunOnLoop, *arguments: object) -> None:
     elif _is_unfinished_generator(result):
         warn(
             FlottaWarning(
-                f"hook {_name_of(hook.function)} returned a generator, whose code has not run; remove its `yield`"
+                f"hook {_name_of(hook.function)} returned a generator, whose code has not run; remove its `yield`",
+                code=WarningCode.RETURNED_GENERATOR,
             )
         )
 
@@ -143,7 +145,7 @@ def _refuse_coroutine(result: object, handler: object, job: object) -> None:
         raise InvalidArgumentError("the handler returned a coroutine, whose code has not run; `await` it")
     if asyncio.isfuture(result) and not result.done():
         problem = f"handler {_name_of(handler)} returned a running task, and its job is acknowledged without it"
-        warn(FlottaWarning(f"{problem}; `await` it"))
+        warn(FlottaWarning(f"{problem}; `await` it", code=WarningCode.RETURNED_TASK))
 
 
 def _refuse_generator(result: object, handler: object, job: object) -> None:
@@ -153,7 +155,7 @@ def _refuse_generator(result: object, handler: object, job: object) -> None:
     problem = "the handler returned a generator, whose code has not run; remove its `yield`, or iterate over it"
     if is_body_of(result, job):
         raise InvalidArgumentError(problem)
-    warn(FlottaWarning(f"{_name_of(handler)}: {problem}"))
+    warn(FlottaWarning(f"{_name_of(handler)}: {problem}", code=WarningCode.RETURNED_GENERATOR))
 
 
 def _is_unfinished_generator(result: object) -> bool:

@@ -37,6 +37,7 @@ class Connections:
     `connection_factory` may redirect the client."""
 
     _access: tuple[Sequence[str], Tls | None, Token] | None = None  # a plain tuple, which any release can unpickle
+    is_of_adapter = False  # then its calls are not the program's, which has no way to make them through a transaction
 
     def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:
         self._is_implicit = is_implicit

@@ -31,6 +31,7 @@ from flotta._sync.observed_methods import (
     observed,
     on_table,
 )
+from flotta._warning_codes import WarningCode
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service
@@ -131,7 +132,12 @@ class LazyResult:
     """A result that is read only when the caller iterates over it, so its truth value cannot depend on its items."""
 
     def __bool__(self) -> bool:
-        warn(FlottaWarning("a scan is always true, even if nothing matches. Test `scan.first()` instead"))
+        warn(
+            FlottaWarning(
+                "a scan is always true, even if nothing matches. Test `scan.first()` instead",
+                code=WarningCode.ALWAYS_TRUE,
+            )
+        )
         return True
 
 

@@ -302,7 +302,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.transactions import transact  # most programs have none
 
-        check_write("transact")
+        check_write("transact", self._calls)
         if request_id:
             request_id = self._calls.connections.scope_request_id(request_id)
         return transact.transact(self._calls, function, timeout_ms, request_id)
@@ -349,7 +349,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.transactions import transact
 
-        check_write("update")
+        check_write("update", self._calls)
         updated: V | None = transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
 
@@ -413,7 +413,7 @@ class Table(KeyCalls[V]):
         rewrite = Rewrite(self._calls, function, on_error, timeout_ms)
         request = scan_request(prefix, start, end)
         if not dry_run:
-            check_write("rewrite", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
+            check_write("rewrite", self._calls, bounds=bounds_of(request.prefix, request.start, request.end))
         return rewrite.run(request, flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> Conditional[V]:
@@ -491,7 +491,7 @@ class Table(KeyCalls[V]):
         from flotta._sync.commits import bulk_puts
 
         if isinstance(entries, Mapping):
-            check_write("put_many", self._calls.table, entries)
+            check_write("put_many", self._calls, entries)
             note_keys(entries)
         bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
         note_rows(len(entries))
@@ -507,7 +507,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.commits import transactions
 
-        check_write("increment", self._calls.table, (key,))
+        check_write("increment", self._calls, (key,))
         return transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
     @observed("touch", rows=int)
@@ -515,7 +515,7 @@ class Table(KeyCalls[V]):
         """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
         from flotta._sync.commits import transactions
 
-        check_write("touch", self._calls.table, (key,))
+        check_write("touch", self._calls, (key,))
         return transactions.touch(self._calls, key, ttl_ms, timeout_ms)
 
     @overload
@@ -580,7 +580,7 @@ class Table(KeyCalls[V]):
 
         check_deleted_range(prefix, start, end, everything)
         request = scan_request(prefix, start, end)
-        check_write("delete_range", self._calls.table, bounds=bounds_of(request.prefix, request.start, request.end))
+        check_write("delete_range", self._calls, bounds=bounds_of(request.prefix, request.start, request.end))
         if not count:
             transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
             return None

@@ -21,6 +21,7 @@ from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta import errors
 from flotta._core.plain_text import printable
+from flotta._warning_codes import without_code
 from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 
@@ -149,7 +150,7 @@ def printed_warnings() -> Iterator[None]:
             show_other(message, category, *more, **options)
         elif str(message) not in printed:
             printed.add(str(message))
-            print_warning(str(message))
+            print_warning(without_code(message))
 
     with warnings.catch_warnings():
         warnings.simplefilter("always", errors.FlottaWarning)

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Mapping
 from typing import Any
 
-from flotta import FlottaWarning, InvalidArgumentError
+from flotta import FlottaWarning, InvalidArgumentError, WarningCode
 from flotta.contrib._tables import warn_of_unknown_options
 
 SETTING = "broker_transport_options"
@@ -47,5 +47,6 @@ def check_options(options: Mapping[str, Any]) -> None:
     if options.get("deadletter_queue"):
         effects["deadletter_queue"] = "sending a task that no queue is bound for raises an error"
     for name, effect in effects.items():
-        warnings.warn(f"Flotta ignores {name} in {SETTING}: {effect}", FlottaWarning, stacklevel=2)
+        message = f"Flotta ignores {name} in {SETTING}: {effect}"
+        warnings.warn(FlottaWarning(message, code=WarningCode.IGNORED_OPTION), stacklevel=2)
     warn_of_unknown_options(SETTING, options.keys() - effects.keys(), *DEFAULTS, *PREFIXES, *OF_KOMBU)

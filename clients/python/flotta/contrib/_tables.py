@@ -16,7 +16,7 @@ from typing import TypeVar
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 import flotta
-from flotta import AlreadyExistsError, FlottaWarning, InvalidArgumentError, NoTableError, split_url
+from flotta import AlreadyExistsError, FlottaWarning, InvalidArgumentError, NoTableError, WarningCode, split_url
 from flotta.urls import parse_url
 
 R = TypeVar("R")
@@ -36,11 +36,14 @@ class SharedTable:
             raise InvalidArgumentError("the URL has no path; it must name a table, as in flotta://localhost:7000/name")
         self.timeout_ms = parse_url(url).timeout_ms or timeout_ms
         self.client = flotta.Client(self._url, timeout_ms=self.timeout_ms)
+        self.client._calls.connections.is_of_adapter = True
         self.table = self.client.table(self.name)
 
     @cached_property
     def async_client(self) -> flotta.AsyncClient:
-        return flotta.AsyncClient(self._url, timeout_ms=self.timeout_ms)
+        client = flotta.AsyncClient(self._url, timeout_ms=self.timeout_ms)
+        client._calls.connections.is_of_adapter = True
+        return client
 
     def sibling(self, name: str) -> SharedTable:
         """Another table that uses the same client."""
@@ -93,7 +96,7 @@ def warn_of_unknown_options(setting: str, names: Iterable[str], *known: str) -> 
         message = f"Flotta ignores {', '.join(unknown)} in {setting}; it supports {', '.join(known)}"
         if _TENANT_OPTIONS.intersection(unknown):
             message += ". To keep applications apart, give each its own table in the URL"
-        warnings.warn(message, FlottaWarning, stacklevel=3)
+        warnings.warn(FlottaWarning(message, code=WarningCode.IGNORED_OPTION), stacklevel=3)
 
 
 def refuse_tenant_options(setting: str, options: Mapping[str, object], *names: str) -> None:

@@ -22,6 +22,7 @@ from flotta._core.indexes.index_warnings import DefaultSearch, indexes_of
 from flotta._core.indexes.missing_fields import rows_under_default, takes_default
 from flotta._core.messages import raise_unless_read
 from flotta._core.values import Values
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -72,4 +73,10 @@ async def check_default(
             return
         search = DefaultSearch(page.next_page_token, search.pages + 1)
         known.keep_search(subject, search)
-    warn(IndexWarning(f"{conflict.message}. Not all rows have been checked yet ({problem})", index=query.index))
+    warn(
+        IndexWarning(
+            f"{conflict.message}. Not all rows have been checked yet ({problem})",
+            index=query.index,
+            code=WarningCode.INDEX_OTHER_DEFAULT,
+        )
+    )

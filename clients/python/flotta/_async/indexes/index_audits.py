@@ -36,6 +36,7 @@ from flotta._core.indexes.tag_forms import other_form_message, query_of_other_fo
 from flotta._core.messages import raise_unless_read
 from flotta._core.pages import ScanReply
 from flotta._core.values import Values
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaError, IndexWarning
 
 if TYPE_CHECKING:
@@ -134,7 +135,8 @@ class AsyncIndexAudit:
         if page.entries:
             budget.due_s -= INTERVAL_S  # so that a filter that raises the warning stops every such query
             key = page.entries[0].key
-            self._warn(AuditFinding(message=other_form_message(self._query.index, self._calls.table, key), key=key))
+            message = other_form_message(self._query.index, self._calls.table, key)
+            self._warn(AuditFinding(message=message, key=key, code=WarningCode.INDEX_TAG_FORM))
 
     async def check_index(self, status: pb.IndexStatus) -> None:
         """Like `check_page`, but always with fresh lookups, because the status is a few seconds old."""
@@ -157,8 +159,8 @@ class AsyncIndexAudit:
                 await check_default(self._calls, values, self._query, definition, conflict, attempts)
         for message in review.unstored:
             self._known.warn_once(self._calls.table, self._query.index, message)
-        for message in review.warnings:
-            self._warn(AuditFinding(message=message))
+        for code, message in review.warnings:
+            self._warn(AuditFinding(message=message, code=code))
         if not review.suspects and not review.required:
             return
         finding = AuditFinding()
@@ -223,7 +225,7 @@ class AsyncIndexAudit:
             if not is_expected and not key:
                 return AuditFinding(_after(NO_ROWS_INTERVAL_S))
         message = invalid_rows_message(self._query.index, self._calls.table, count, is_complete, key, reason)
-        return AuditFinding(_after(INTERVAL_S), message, key, count)
+        return AuditFinding(_after(INTERVAL_S), message, key, count, code=WarningCode.INDEX_INVALID_ROWS)
 
     async def _look_up_sample(self, review: ClassReview, values: Values, attempts: Attempts) -> AuditFinding:
         """A query does not return the rows that it misses, so this reads the first of the index. Nulls are there."""
@@ -243,7 +245,7 @@ class AsyncIndexAudit:
         for entry in entries:
             if path := misplaced_field(suspects, values, entry.value):
                 message = misplaced_row_message(self._query.index, values.name, path, entry.key)
-                return AuditFinding(message=message, key=entry.key)
+                return AuditFinding(message=message, key=entry.key, code=WarningCode.INDEX_MISPLACED_ROWS)
         return AuditFinding()
 
     def _find_incomplete_row(
@@ -252,7 +254,7 @@ class AsyncIndexAudit:
         for entry in entries:
             if path := missing_required_field(required, values, entry.value):
                 message = missing_field_message(self._query.index, values.name, path, entry.key)
-                return AuditFinding(message=message, key=entry.key)
+                return AuditFinding(message=message, key=entry.key, code=WarningCode.INDEX_INCOMPLETE_ROWS)
         return AuditFinding()
 
     async def _read(self, attempts: Attempts, conditions: pb.QueryRequest, **options: int) -> ScanResponse:
@@ -271,7 +273,11 @@ class AsyncIndexAudit:
     def _warn(self, finding: AuditFinding) -> None:
         if finding.message:
             index = self._query.index
-            warn(IndexWarning(finding.message, index=index, key=finding.key, invalid_rows=finding.invalid_rows))
+            warn(
+                IndexWarning(
+                    finding.message, index=index, key=finding.key, invalid_rows=finding.invalid_rows, code=finding.code
+                )
+            )
 
 
 def _slot_of(subject: object, calls: AsyncCalls, query: pb.QueryRequest, definition: bytes) -> tuple[object, ...]:

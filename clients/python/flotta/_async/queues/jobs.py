@@ -76,7 +76,7 @@ class AsyncJob(Generic[V]):
 
     async def ack(self) -> None:
         """Delete the job, because it is done."""
-        check_write("job.ack")
+        check_write("job.ack", self._keeper.calls)
         await self._settle(lambda _: FINISHED)
 
     @tracked

@@ -30,6 +30,7 @@ from flotta._core.transactions.extended_puts import with_rewrites
 from flotta._core.transactions.kept_results import NO_RESULT, AlreadyCommitted
 from flotta._core.transactions.txn_accesses import RunAccesses, step_count
 from flotta._core.transactions.txn_fields import name_large_value
+from flotta._warning_codes import WarningCode, with_code
 from flotta.errors import (
     FlottaError,
     InternalError,
@@ -157,7 +158,8 @@ class AsyncFunctionRun(RunAccesses):
             return
         if names := [call.name for call in list(self.open_calls.values()) if call.is_read]:
             problem = f"the transaction's call of {names[0]}() was not awaited or is still running"
-            warn(RuntimeWarning(f"{problem}; the commit does not wait for it, or for any write that would follow it"))
+            message = f"{problem}; the commit does not wait for it, or for any write that would follow it"
+            warn(RuntimeWarning(with_code(message, WarningCode.UNFINISHED_READ)))
 
     def new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""

@@ -14,6 +14,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta._core.indexes.decoded_fields import ABSENT, UNKNOWN, DecodedField, decoded_field, plain_value
 from flotta._core.indexes.field_types import DeclaredField, declared_field
 from flotta._core.indexes.written_fields import unstored_message
+from flotta._warning_codes import WarningCode
 from flotta.errors import InvalidArgumentError
 from flotta.models import IndexField
 
@@ -47,7 +48,7 @@ class SuspectField(NamedTuple):
 
 class ClassReview(NamedTuple):
     conflicts: list[DefaultConflict]
-    warnings: list[str]
+    warnings: list[tuple[WarningCode, str]]
     suspects: list[SuspectField]
     required: list[str]  # the paths without which a row does not decode
     unstored: list[str]  # a message for each field that the class does not store
@@ -106,10 +107,11 @@ def review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassReview
         if decoded.type and not decoded.defaults:
             review.required.append(field.path)
         if type_name(field) == "str" and _missorts_as_text(decoded):
-            review.warnings.append(
+            message = (
                 f"index {index.name} compares {field.path!r} as text, but {owner} reads it as {decoded.type}, which "
                 "has another order. Create an index with a new name, and leave the type to the class"
             )
+            review.warnings.append((WarningCode.INDEX_TEXT_ORDER, message))
         parts = _default_parts(field, decoded)
         is_certain = len(parts) <= 1 and None not in parts and not decoded.has_alias
         if_missing = not is_certain or (decoded.has_validator and not field.default_part)
@@ -161,7 +163,8 @@ def _review_default(
         f"them as {class_default!r:.80}. Rewrite such rows, or create an index with a new name"
     )
     if index_part == NULL and _is_missing_from_schema(field.path, codec, owner):
-        review.warnings.append(message)  # release 0.6 made this index from this class, and its programs must still run
+        # Release 0.6 made this index from this class, and its programs must still run.
+        review.warnings.append((WarningCode.INDEX_OTHER_DEFAULT, message))
     else:
         place = list(index.fields).index(field)
         review.conflicts.append(DefaultConflict(place, field.path, index_part, class_part, message))

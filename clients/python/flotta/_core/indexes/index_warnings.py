@@ -11,6 +11,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from flotta._core.caller_warnings import warn
+from flotta._warning_codes import WarningCode
 from flotta.errors import IndexWarning
 
 _ENTRIES_MAX: Final = 1_024
@@ -25,6 +26,7 @@ class AuditFinding:
     key: bytes = b""
     invalid_rows: int = 0
     definition: bytes = b""
+    code: WarningCode | None = None  # of the message
 
 
 @dataclass
@@ -57,7 +59,7 @@ class ClientIndexes:
     def warn_once(self, table: str, index: str, message: str) -> None:
         if (table, message) in self.mismatches:
             return
-        warn(IndexWarning(f"table {table}: {message}", index=index))
+        warn(IndexWarning(f"table {table}: {message}", index=index, code=WarningCode.INDEX_CLASS_MISMATCH))
         if len(self.mismatches) >= _ENTRIES_MAX:
             self.mismatches = set()
         self.mismatches.add((table, message))  # last, so that a filter that raises the warning stops every such call
@@ -108,5 +110,5 @@ def warn_unprotected(connections: object, table: str, index: str) -> None:
         f"index {index} of {table} was queried inside a transaction, but not through it. The transaction can commit "
         f"although the result has changed. Use t.index({index!r}), where t is the argument of the function"
     )
-    warn(IndexWarning(message, index=index))
+    warn(IndexWarning(message, index=index, code=WarningCode.UNPROTECTED_QUERY))
     warned.add((table, index))  # last, so that a filter that raises the warning stops every such query

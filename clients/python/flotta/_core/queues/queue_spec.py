@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import secrets
-import warnings
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -15,7 +14,9 @@ from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
+from flotta._core.caller_warnings import warn
 from flotta._core.values import values_of
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration
 
@@ -65,12 +66,11 @@ class QueueSpec:
     def attempts_max(self) -> int:
         """For new jobs. The warning waits until here, because a consumer is right to set only the backoff."""
         if self._is_warning_due:
-            warnings.warn(
+            message = (
                 f"jobs of queue {self.name!r} get only {self._attempts_max} attempts instead of "
-                f"{layout.ATTEMPTS_DEFAULT}, because client.queue() has a backoff but no attempts_max; pass that too",
-                FlottaWarning,
-                stacklevel=1,
+                f"{layout.ATTEMPTS_DEFAULT}, because client.queue() has a backoff but no attempts_max; pass that too"
             )
+            warn(FlottaWarning(message, code=WarningCode.BACKOFF_WITHOUT_ATTEMPTS))
             self._is_warning_due = False
         return self._attempts_max
 

@@ -17,6 +17,7 @@ from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 from flotta._core import arguments
 from flotta._core.caller_warnings import warn
 from flotta._core.queues.queue_spec import QueueSpec
+from flotta._warning_codes import WarningCode
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Entry, Schedule, ScheduleInfo
 
@@ -96,7 +97,7 @@ def new_declarations(schedules: Iterable[tuple[QueueSpec, Schedule[Any]]]) -> li
 def warn_of_long_steps(declarations: Iterable[ScheduleDeclaration]) -> None:
     for declared in declarations:
         if warning := long_step_warning(declared.row.cron):
-            warn(FlottaWarning(warning))
+            warn(FlottaWarning(warning, code=WarningCode.LONG_CRON_STEP))
 
 
 def plan_changes(declarations: Sequence[ScheduleDeclaration], replaced: Iterable[Entry]) -> ScheduleChanges:

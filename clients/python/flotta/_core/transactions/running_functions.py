@@ -1,6 +1,8 @@
 """Tracks which function of a transaction the calling thread or task is within, and warns of writes that bypass it.
 
 Such a write commits at once, and again in each run. If it changes what the function has read, it causes those runs.
+
+Only public methods call the checks here, and the SDK's own work uses the layers below those methods.
 """
 
 from __future__ import annotations
@@ -9,11 +11,12 @@ import re
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
-from flotta._core.caller_warnings import is_called_by_program, warn
+from flotta._core.caller_warnings import warn
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaError, FlottaWarning
 from flotta.models import Data
 
@@ -42,6 +45,20 @@ _RIGHT_CALLS: Final = {
     "queue.put_many": "t.enqueue for each job",
     "job.ack": "t.ack",
 }
+
+
+class _Connections(Protocol):
+    is_of_adapter: bool
+
+
+class TableCalls(Protocol):
+    """The table and the client of a handle."""
+
+    @property
+    def table(self) -> str: ...
+
+    @property
+    def connections(self) -> _Connections: ...
 
 
 class RunningFunction:
@@ -98,12 +115,12 @@ def outside_transaction() -> AbstractContextManager[None]:
     return _Exemption()
 
 
-def note_read(table: str, keys: Iterable[Data]) -> None:
-    """For a public method that reads these valid keys. The method must call this directly."""
+def note_read(calls: TableCalls, keys: Iterable[Data]) -> None:
+    """For a public method that reads these valid keys."""
     if _INNERMOST.get() is None or (function := running_function()) is None:
         return
-    if (run := function.run) is not None and is_called_by_program(2):
-        run.outside_reads.update((table or DEFAULT_TABLE, _as_bytes(key)) for key in keys)
+    if (run := function.run) is not None and not calls.connections.is_of_adapter:
+        run.outside_reads.update((calls.table or DEFAULT_TABLE, _as_bytes(key)) for key in keys)
 
 
 def check_outside_reads(run: RunAccesses) -> None:
@@ -111,18 +128,23 @@ def check_outside_reads(run: RunAccesses) -> None:
     for name, key in run.outside_reads.copy():
         if name in run.tables and run.tables[name].is_unconditional_put(key):
             problem = f"the transaction writes a key of table {name} that its function has read without it"
-            warn(FlottaWarning(f"{problem}, so a concurrent update can be lost. Read it with t.get. {_IF_MEANT}"))
+            warn(
+                FlottaWarning(
+                    f"{problem}, so a concurrent update can be lost. Read it with t.get. {_IF_MEANT}",
+                    code=WarningCode.UNPROTECTED_READ,
+                )
+            )
             return
 
 
 def check_write(
-    call: str, table: str = "", keys: Iterable[object] = (), bounds: tuple[bytes, bytes] | None = None
+    call: str, calls: TableCalls, keys: Iterable[object] = (), bounds: tuple[bytes, bytes] | None = None
 ) -> None:
-    """For a public method that writes these keys, or this range. The method must call this directly."""
+    """For a public method that writes these keys, or this range."""
     if _INNERMOST.get() is None or (function := _innermost()) is None:
         return
-    may_be_mistake = _note_write(function) and is_called_by_program(2)
-    if may_be_mistake and (function.is_caller() or _has_read(function, table, keys, bounds)):
+    may_be_mistake = _note_write(function) and not calls.connections.is_of_adapter
+    if may_be_mistake and (function.is_caller() or _has_read(function, calls.table, keys, bounds)):
         _warn_of_bypass(call)
 
 
@@ -169,7 +191,7 @@ def _warn_of_bypass(call: str) -> None:
         f"the function is retried, and also if the transaction fails. Use {_RIGHT_CALLS[call]}, where t is the "
         f"argument that `transact` passes to its function, or t.table(...) of it. {_IF_MEANT}"
     )
-    warn(FlottaWarning(message))
+    warn(FlottaWarning(message, code=WarningCode.BYPASSED_TRANSACTION))
 
 
 def mention_bypass(error: FlottaError) -> None:

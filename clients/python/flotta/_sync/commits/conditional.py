@@ -139,7 +139,7 @@ class Conditional(Generic[V]):
         writes = [step for step in (*self._txn.success, *self._txn.failure) if not step.HasField("get")]
         if writes:
             keys = (step.put.key or step.delete.key or step.add.key or step.touch.key for step in writes)
-            check_write("commit", self._calls.table, keys)
+            check_write("commit", self._calls, keys)
         if values and any(step.HasField("put") for step in writes):
             timeout_ms = check_class(self._calls, timeout_ms)
         attempts = self._calls.attempts(timeout_ms)

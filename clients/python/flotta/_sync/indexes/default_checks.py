@@ -23,6 +23,7 @@ from flotta._core.messages import raise_unless_read
 from flotta._core.values import Values
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.index_calls import send_query
+from flotta._warning_codes import WarningCode
 from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -73,4 +74,10 @@ def check_default(
             return
         search = DefaultSearch(page.next_page_token, search.pages + 1)
         known.keep_search(subject, search)
-    warn(IndexWarning(f"{conflict.message}. Not all rows have been checked yet ({problem})", index=query.index))
+    warn(
+        IndexWarning(
+            f"{conflict.message}. Not all rows have been checked yet ({problem})",
+            index=query.index,
+            code=WarningCode.INDEX_OTHER_DEFAULT,
+        )
+    )

@@ -77,7 +77,7 @@ class Job(Generic[V]):
 
     def ack(self) -> None:
         """Delete the job, because it is done."""
-        check_write("job.ack")
+        check_write("job.ack", self._keeper.calls)
         self._settle(lambda _: FINISHED)
 
     @tracked

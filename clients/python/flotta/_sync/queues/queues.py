@@ -114,7 +114,7 @@ class Queue(Generic[V]):
         Jobs with the same `group` run one at a time, in the order in which they were added. They have no `priority`.
         """
         group = checked_group(group, priority)
-        check_write("queue.put")
+        check_write("queue.put", self._calls)
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
         return job_id if self._add(txn, group, timeout_ms) else None
 
@@ -159,7 +159,7 @@ class Queue(Generic[V]):
             raise InvalidArgumentError(f"values has {len(listed)} items; the limit is {jobs_max}")
         job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", 0)
         if job_ids:
-            check_write("queue.put_many")
+            check_write("queue.put_many", self._calls)
             self._add(txn, group, timeout_ms)
         return job_ids
 

@@ -31,6 +31,7 @@ from flotta._sync.commits.blind_commits import commit_blind
 from flotta._sync.open_calls import OpenCalls
 from flotta._sync.transactions.contention import Contention
 from flotta._sync.transactions.kept_ttls import set_estimated_ttls
+from flotta._warning_codes import WarningCode, with_code
 from flotta.errors import (
     FlottaError,
     InternalError,
@@ -158,7 +159,8 @@ class FunctionRun(RunAccesses):
             return
         if names := [call.name for call in list(self.open_calls.values()) if call.is_read]:
             problem = f"the transaction's call of {names[0]}() was not awaited or is still running"
-            warn(RuntimeWarning(f"{problem}; the commit does not wait for it, or for any write that would follow it"))
+            message = f"{problem}; the commit does not wait for it, or for any write that would follow it"
+            warn(RuntimeWarning(with_code(message, WarningCode.UNFINISHED_READ)))
 
     def new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""

@@ -17,6 +17,7 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import single_line
 from flotta._sync.queues.queues import Queue
+from flotta._warning_codes import without_code
 from flotta.command_line import tables
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
@@ -62,7 +63,7 @@ def schedule(
             name, cron, body, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=not no_overlap
         )
     for warning in caught:
-        print(f"flotta: warning: {warning.message}", file=sys.stderr)
+        print(f"flotta: warning: {without_code(warning.message)}", file=sys.stderr)
     if json_:
         print(json.dumps({"name": name, "changed": is_changed}))
     else:

@@ -15,7 +15,7 @@ from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 from google.protobuf.message import DecodeError
 
-from flotta import Entry, FlottaWarning, Queue, Schedule
+from flotta import Entry, FlottaWarning, Queue, Schedule, WarningCode
 from flotta._core.queues.schedule_spec import checked_set, new_declaration, new_declarations, warn_of_long_steps
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, replace_schedules
@@ -64,12 +64,11 @@ class BackendSchedules:
             if _has_moved(_call_in(row.value), json.loads(declared.row.body)):
                 moved[row.key] = others[row.key]
             else:
-                warnings.warn(
+                message = (
                     f"the queue {others[row.key]!r} has another schedule named {name!r}, and both tick; "
-                    "if it is outdated, unschedule it or use set_schedules",
-                    FlottaWarning,
-                    stacklevel=3,
+                    "if it is outdated, unschedule it or use set_schedules"
                 )
+                warnings.warn(FlottaWarning(message, code=WarningCode.DUPLICATE_SCHEDULE), stacklevel=3)
         if not moved:
             return declare_schedule(self._calls, declared, None)
         queues = [declared.queue, *moved.values()]

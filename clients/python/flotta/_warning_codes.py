@@ -1,0 +1,51 @@
+"""The codes of the client's warnings. Programs filter by them, so a code is never renamed or given another meaning.
+
+docs/reference/warnings.md explains each one.
+"""
+
+from __future__ import annotations
+
+import enum
+
+
+class WarningCode(enum.StrEnum):
+    """The kind of a warning. Unlike the rest of its message, a code stays the same in later releases."""
+
+    BYPASSED_TRANSACTION = "bypassed-transaction"
+    UNPROTECTED_READ = "unprotected-read"
+    UNPROTECTED_QUERY = "unprotected-query"
+    UNFINISHED_READ = "unfinished-read"
+
+    UNBOUNDED_DELETE = "unbounded-delete"
+    TAG_IS_NONE = "tag-is-none"
+    PREFIX_IS_NONE = "prefix-is-none"
+    EMPTY_TABLE_NAME = "empty-table-name"
+    ALWAYS_TRUE = "always-true"
+
+    GENERATED_DEFAULT = "generated-default"
+    ROUNDED_NUMBER = "rounded-number"
+
+    INDEX_INVALID_ROWS = "index-invalid-rows"
+    INDEX_MISPLACED_ROWS = "index-misplaced-rows"
+    INDEX_INCOMPLETE_ROWS = "index-incomplete-rows"
+    INDEX_CLASS_MISMATCH = "index-class-mismatch"
+    INDEX_TEXT_ORDER = "index-text-order"
+    INDEX_OTHER_DEFAULT = "index-other-default"
+    INDEX_TAG_FORM = "index-tag-form"
+
+    BACKOFF_WITHOUT_ATTEMPTS = "backoff-without-attempts"
+    LONG_CRON_STEP = "long-cron-step"
+    DUPLICATE_SCHEDULE = "duplicate-schedule"
+    RETURNED_TASK = "returned-task"
+    RETURNED_GENERATOR = "returned-generator"
+    IGNORED_OPTION = "ignored-option"
+
+
+def with_code(message: object, code: WarningCode) -> str:
+    """The code comes last, because Python's filters match the start of a message, and programs may filter by that."""
+    return f"{message} [{code}]"
+
+
+def without_code(warning: Warning | str) -> str:
+    """The message for a reader who has no filters, as on the command line."""
+    return str(warning).removesuffix(f" [{getattr(warning, 'code', None)}]")
