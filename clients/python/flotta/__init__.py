@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta._core.transactions.running_functions import outside_transaction
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.any_of import AnyOf
 from flotta.changes import Change
 from flotta.errors import (

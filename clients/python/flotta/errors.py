@@ -7,7 +7,8 @@ were applied. A missing key is not an error: `get` and `delete` return None.
 
 from __future__ import annotations
 
-from flotta._warning_codes import WarningCode, with_code
+from flotta._warning_types import FlottaWarning as FlottaWarning
+from flotta._warning_types import WarningCode
 from flotta.changes import Change
 from flotta.rewrite_progress import RewriteProgress
 
@@ -90,20 +91,6 @@ class DuplicateError(PreconditionFailedError):
 
 class UpgradeRequiredError(PreconditionFailedError):
     """A gateway or storage node runs a release that would ignore the request. Nothing was written."""
-
-
-class FlottaWarning(UserWarning):
-    """A call is valid, but probably does not do what the program means. The message names the call to use instead. The
-    base class of the client's warnings: make it an error in tests. `code` is its `WarningCode`, which also ends the
-    message, in brackets."""
-
-    code: WarningCode | None = None
-
-    def __init__(self, *args: object, code: WarningCode | None = None) -> None:
-        if code is not None:
-            self.code = code
-            args = (with_code(args[0], code), *args[1:])
-        super().__init__(*args)
 
 
 class IndexWarning(FlottaWarning):

@@ -5,12 +5,15 @@ from __future__ import annotations
 import base64
 import builtins
 import enum
+import warnings
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta, tzinfo
 from typing import Any, Generic, Literal, Protocol
 
 from typing_extensions import TypeVar
+
+from flotta._warning_types import FlottaWarning, WarningCode
 
 Data = str | bytes | bytearray | memoryview
 """Keys and values; a `str` is encoded as UTF-8."""
@@ -78,9 +81,22 @@ class Entry(Generic[V]):
     """The revision of the shard at the time of the read."""
 
 
+class _AlwaysTrue:
+    """A page is true even if it is empty, since more pages may follow. A test of a list would say otherwise."""
+
+    __slots__ = ()
+    entries: tuple[Entry[Any], ...]
+
+    def __bool__(self) -> bool:
+        if not self.entries:
+            message = "a page is always true, even if it is empty. Test `page.entries`, or `page is None`, instead"
+            warnings.warn(FlottaWarning(message, code=WarningCode.ALWAYS_TRUE), stacklevel=2)
+        return True
+
+
 @dataclass(frozen=True, slots=True)
-class Page(Generic[V]):
-    """One page of a scan's entries, in key order."""
+class Page(_AlwaysTrue, Generic[V]):
+    """One page of a scan's entries, in key order. An empty page is true, so testing it gives a FlottaWarning."""
 
     entries: tuple[Entry[V], ...]
     token: bytes
@@ -95,8 +111,9 @@ class Page(Generic[V]):
 
 
 @dataclass(frozen=True, slots=True)
-class CursorPage(Generic[V]):
-    """A page that links to its neighbours, returned by a scan's `page`. Cursors are URL-safe text."""
+class CursorPage(_AlwaysTrue, Generic[V]):
+    """A page that links to its neighbours, returned by a scan's `page`. Cursors are URL-safe text. An empty page is
+    true, so testing it gives a FlottaWarning."""
 
     entries: tuple[Entry[V], ...]
     """In the order of the scan, also before a cursor."""

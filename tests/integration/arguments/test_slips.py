@@ -132,6 +132,14 @@ def test_scan_is_true_with_a_warning_and_first_is_none(client, products):
     assert products.scan(reverse=True, offset=1).first() == entries[-2]
 
 
+def test_empty_page_is_true_with_a_warning(products):
+    for page in (products.scan("none").page(20), next(products.scan("none").pages())):
+        with pytest.warns(FlottaWarning, match=r"page.entries.*\[always-true\]") as caught:
+            assert page
+        assert [warning.filename for warning in caught] == [__file__]
+    assert products.scan().page(1) and next(products.scan().pages())
+
+
 def test_async_scan_warns_too(address):
     async def check():
         async with flotta.AsyncClient(address, timeout_ms=20_000) as client:
@@ -155,6 +163,22 @@ def test_unbounded_delete_warns_before_it_deletes(client, count):
     assert client.count() == 0
     client.put("a", "1")
     assert client.conditional().delete_range(everything=True).commit().results == [1]
+
+
+@pytest.mark.parametrize("kind", [b"", b"events:"])
+@pytest.mark.parametrize("side", ["start", "end"])
+def test_delete_whose_only_bound_has_a_tag_warns_before_it_deletes(client, kind, side):
+    table = client.table(client.create_table("tenants", shards=1, tags=True, exist_ok=True).name)
+    table.delete_range(everything=True)
+    table.put_many({kind + key(day, tag=tenant): "" for tenant in "abc" for day in range(4)})
+    cutoff = {side: kind + key(2, tag="b")}
+    for delete_range in (table.delete_range, table.conditional().delete_range):
+        with pytest.raises(FlottaWarning, match=r"all tags.*\[unbounded-delete\]"):
+            delete_range(kind, **cutoff)
+    assert table.delete_range(kind + key(tag="b"), **cutoff) == 2
+    assert table.delete_range(start=kind + key(1, tag="b"), end=kind + key(3, tag="b")) == 1
+    assert table.delete_range(kind, **cutoff, everything=True) == 4
+    assert table.delete_range(end=key(0)) + table.delete_range(start=key(0)) == 5
 
 
 def test_all_jobs_of_a_state_are_listed_and_can_be_cancelled(address, client, monkeypatch):

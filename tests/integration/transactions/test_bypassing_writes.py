@@ -91,21 +91,35 @@ async def test_spawned_task_warns_only_for_keys_that_were_read(address, table, n
 
 
 READS = [lambda table: table.get("k"), lambda table: table.get_many([b"k"]), lambda table: table.session().get("k")]
+TRANSACTIONAL_WRITES = [
+    lambda t: t.put("k", 2),
+    lambda t: t.delete("k"),
+    lambda t: t.increment("k"),
+    lambda t: t.update("k", lambda old: old + 1),
+]
 
 
 @pytest.mark.parametrize("read", READS)
-def test_write_of_a_key_that_was_read_outside_warns_before_the_commit(table, read):
-    with pytest.raises(FlottaWarning, match="update can be lost"):
-        table.transact(lambda t: (read(table), t.put("k", 2)))
-    with pytest.raises(FlottaWarning, match="update can be lost"):
-        table.transact(lambda t: (read(table), t.put("k", 2), t.commit()))
+@pytest.mark.parametrize("write", TRANSACTIONAL_WRITES)
+def test_write_of_a_key_that_was_read_outside_warns_before_the_commit(table, read, write):
+    for function in (lambda t: (read(table), write(t)), lambda t: (read(table), write(t), t.commit())):
+        with pytest.raises(FlottaWarning, match=r"update can be lost.*\[unprotected-read\]"):
+            table.transact(function)
     assert table.get("k").value == 1
-    table.transact(lambda t: (read(table), t.delete("k")))
+    for check in (lambda t: t.get("k"), lambda t: t.get_many(["k"]), lambda t: t.scan("k")):
+        table.put("k", 1)
+        table.transact(lambda t, check=check: (read(table), check(t), write(t)))
+
+
+@pytest.mark.parametrize("read", READS)
+def test_read_outside_that_cannot_lose_an_update_is_silent(table, read):
+    assert table.update("k", lambda old: (read(table), old + 1)[-1]) == 2
+    table.transact(lambda t: (t.increment("k"), read(table)))
+    table.delete("k")
     table.transact(lambda t: (read(table), t.put("k", 2, if_absent=True)))
     table.delete("k")
     table.transact(lambda t: (read(table), t.scan("k"), t.put("k", 2)))
     table.transact(lambda t: (read(table), t.put("other", 2)))
-    table.transact(lambda t: (read(table), t.increment("k")))
 
     def overwrite(t):
         with outside_transaction():

@@ -30,7 +30,7 @@ from flotta._core.pages import ScanPosition, ScanReply, entries_of
 from flotta._core.tracing import add_trace
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service

@@ -14,6 +14,7 @@ from numbers import Integral, Real
 from typing import Any, TypeVar, cast
 
 from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.hashing import tag_of
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from flotta_runtime.config.texts import expanded, secret_in, trimmed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
@@ -21,7 +22,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
 from flotta._core.caller_warnings import warn
 from flotta._core.function_inspection import is_body_of
 from flotta._core.token_file import TokenFile
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import AnyRequest, Call, Consistency, Data, Duration, Request
 
@@ -192,16 +193,31 @@ def one_key(given: object) -> bytes:
 
 
 def check_deleted_range(prefix: Data, start: Data, end: Data, everything: bool) -> None:
-    """Warns of a range without bounds, as from an empty variable, unless the caller has asked for `everything`."""
-    is_bounded = any([data("start", start), data("end", end), data("prefix", prefix)])
-    if not flag("everything", everything) and not is_bounded:
-        warn(
-            FlottaWarning(
-                "delete_range got no prefix, start or end, or only empty ones, so it deletes all rows of the table. "
-                "If you mean that, write delete_range(everything=True)",
-                code=WarningCode.UNBOUNDED_DELETE,
-            )
+    """Warns of a range that lacks a bound by mistake, unless the caller has asked for `everything`."""
+    problem = _missing_bound(start=data("start", start), end=data("end", end), prefix=data("prefix", prefix))
+    if not flag("everything", everything) and problem:
+        warn(FlottaWarning(problem, code=WarningCode.UNBOUNDED_DELETE))
+
+
+def _missing_bound(*, prefix: bytes, start: bytes, end: bytes) -> str:
+    """A range that is open on one side needs a prefix with the tag of its other bound, or it reaches other tags."""
+    bound = start or end
+    if not prefix and not bound:
+        return (
+            "delete_range got no prefix, start or end, or only empty ones, so it deletes all rows of the table. "
+            "If you mean that, write delete_range(everything=True)"
         )
+    if not (start and end) and _has_tag(bound) and not _has_tag(prefix):
+        side = "after" if start else "before"
+        return (
+            f"delete_range got only one bound, which has a tag, so it also deletes the rows of all tags that "
+            f"sort {side} it. Pass the tag as the prefix too, as in key(tag=...). If you mean it, add everything=True"
+        )
+    return ""
+
+
+def _has_tag(key: bytes) -> bool:
+    return tag_of(key) != key
 
 
 def invocations(given: Iterable[Call]) -> tuple[Call, ...]:

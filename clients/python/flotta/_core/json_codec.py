@@ -24,7 +24,7 @@ from flotta._core.misfits import (
 from flotta._core.round_trips import Change, first_change
 from flotta._core.unknown_fields import UnknownFields, typed_dicts_in
 from flotta._interruptions import is_from_outside
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")

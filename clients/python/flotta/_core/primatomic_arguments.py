@@ -13,7 +13,7 @@ from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta._core import arguments
 from flotta._core.caller_warnings import warn
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.primatomic_errors import InvalidArgument, primatomic_error
 

@@ -15,7 +15,7 @@ from flotta._hooks.async_blocks import RunOnLoop, call_inside
 from flotta._hooks.registry import HOOKS, Hook, iterate_hooks
 from flotta._interruptions import is_signal_exit
 from flotta._observers.running_calls import observe_job
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import JobInfo
 

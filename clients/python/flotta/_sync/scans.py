@@ -31,7 +31,7 @@ from flotta._sync.observed_methods import (
     observed,
     on_table,
 )
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service

@@ -568,7 +568,8 @@ class Table(KeyCalls[V]):
         """Delete the keys that start with `prefix` and lie in [start, end). Returns the number deleted.
 
         An empty `prefix`, `start` or `end` sets no bound. If all three are empty, all rows are deleted, and the call
-        first gives a FlottaWarning unless you set `everything`. That argument never widens a range.
+        first gives a FlottaWarning unless you set `everything`. So does a range whose only bound has a tag that
+        `prefix` lacks, because it reaches the rows of other tags. `everything` never widens a range.
 
         In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
         this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,

@@ -21,7 +21,7 @@ from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta import errors
 from flotta._core.plain_text import printable
-from flotta._warning_codes import without_code
+from flotta._warning_types import without_code
 from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 

@@ -22,7 +22,7 @@ from flotta._core.indexes.index_warnings import DefaultSearch, indexes_of
 from flotta._core.indexes.missing_fields import rows_under_default, takes_default
 from flotta._core.messages import raise_unless_read
 from flotta._core.values import Values
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
 
 if TYPE_CHECKING:

@@ -36,7 +36,7 @@ from flotta._core.indexes.tag_forms import other_form_message, query_of_other_fo
 from flotta._core.messages import raise_unless_read
 from flotta._core.pages import ScanReply
 from flotta._core.values import Values
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaError, IndexWarning
 
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ from flotta._core.transactions.extended_puts import with_rewrites
 from flotta._core.transactions.kept_results import NO_RESULT, AlreadyCommitted
 from flotta._core.transactions.txn_accesses import RunAccesses, step_count
 from flotta._core.transactions.txn_fields import name_large_value
-from flotta._warning_codes import WarningCode, with_code
+from flotta._warning_types import WarningCode, with_code
 from flotta.errors import (
     FlottaError,
     InternalError,

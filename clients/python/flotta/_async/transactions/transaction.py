@@ -101,6 +101,7 @@ class AsyncTransaction(Generic[V]):
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
             keys = [name]
+        self._accesses.requested.add(name)
         return (await self._get_all(keys))[0]
 
     @tracked_read
@@ -112,6 +113,7 @@ class AsyncTransaction(Generic[V]):
         except InvalidArgumentError as error:
             raise InvalidArgumentError(f"{error} (table {self._table})") from None
         note_keys(names)
+        self._accesses.requested.update(names)
         return await self._get_all(names)
 
     async def _get_all(

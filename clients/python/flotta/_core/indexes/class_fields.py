@@ -14,7 +14,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta._core.indexes.decoded_fields import ABSENT, UNKNOWN, DecodedField, decoded_field, plain_value
 from flotta._core.indexes.field_types import DeclaredField, declared_field
 from flotta._core.indexes.written_fields import unstored_message
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import InvalidArgumentError
 from flotta.models import IndexField
 

@@ -11,7 +11,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from flotta._core.caller_warnings import warn
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import IndexWarning
 
 _ENTRIES_MAX: Final = 1_024

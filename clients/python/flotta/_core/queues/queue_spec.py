@@ -16,7 +16,7 @@ from flotta_proto.flotta.txn_pb2 import Txn
 from flotta._core import arguments
 from flotta._core.caller_warnings import warn
 from flotta._core.values import values_of
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration
 

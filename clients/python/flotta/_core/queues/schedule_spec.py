@@ -17,7 +17,7 @@ from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 from flotta._core import arguments
 from flotta._core.caller_warnings import warn
 from flotta._core.queues.queue_spec import QueueSpec
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Entry, Schedule, ScheduleInfo
 

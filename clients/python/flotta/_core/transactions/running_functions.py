@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from flotta_cluster.hashing import DEFAULT_TABLE
 
 from flotta._core.caller_warnings import warn
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaError, FlottaWarning
 from flotta.models import Data
 
@@ -116,17 +116,20 @@ def outside_transaction() -> AbstractContextManager[None]:
 
 
 def note_read(calls: TableCalls, keys: Iterable[Data]) -> None:
-    """For a public method that reads these valid keys."""
+    """For a public method that reads these valid keys. If the transaction has read one before, its commit proves that
+    the key has not changed since."""
     if _INNERMOST.get() is None or (function := running_function()) is None:
         return
     if (run := function.run) is not None and not calls.connections.is_of_adapter:
-        run.outside_reads.update((calls.table or DEFAULT_TABLE, _as_bytes(key)) for key in keys)
+        protected = run.read_keys(calls.table)
+        table = calls.table or DEFAULT_TABLE
+        run.outside_reads.update((table, key) for key in map(_as_bytes, keys) if key not in protected)
 
 
 def check_outside_reads(run: RunAccesses) -> None:
-    """Before the commit. Such a put would overwrite what others have written since the read."""
+    """Before the commit. Such a write may rest on a value that others have changed since the read."""
     for name, key in run.outside_reads.copy():
-        if name in run.tables and run.tables[name].is_unconditional_put(key):
+        if name in run.tables and run.tables[name].is_unchecked_write(key):
             problem = f"the transaction writes a key of table {name} that its function has read without it"
             warn(
                 FlottaWarning(

@@ -37,6 +37,9 @@ class TableAccesses:
     """The reads and writes of one run of the function in one table."""
 
     read: dict[bytes, Entry | None] = field(default_factory=dict)
+    requested: set[bytes] = field(
+        default_factory=set
+    )  # by `get`, as opposed to the reads within `increment` and `update`
     ranges: list[pb.Compare] = field(default_factory=list)
     range_rows: dict[bytes, Entry] = field(default_factory=dict)  # stored rows that `ranges` or `queries` validate
     written: dict[bytes, pb.Step] = field(default_factory=dict)
@@ -62,10 +65,11 @@ class TableAccesses:
     def has_reads(self) -> bool:
         return bool(self.read or self.ranges or self.queries)
 
-    def is_unconditional_put(self, key: bytes) -> bool:
-        """Whether the key is put, and no compare covers it."""
-        step = self.written.get(key)
-        if step is None or not step.HasField("put") or key in self.read or key in self.range_rows or key in self.absent:
+    def is_unchecked_write(self, key: bytes) -> bool:
+        """Whether the key is written, although the function has neither asked for its row nor set a condition."""
+        if key not in self.written or key in self.range_rows or key in self.absent:
+            return False
+        if key in self.requested and key in self.read:  # otherwise it got only its own write
             return False
         return not any(scan.key <= key and (not scan.range_end or key < scan.range_end) for scan in self.ranges)
 

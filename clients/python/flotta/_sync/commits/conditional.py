@@ -116,7 +116,7 @@ class Conditional(Generic[V]):
         return self._add(self._first if previous else lambda result: bool(result.count), delete=step)
 
     def delete_range(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", everything: bool = False) -> Self:
-        """Result: the number of deleted keys. Without a bound it warns unless `everything` is set, as a table does."""
+        """Result: the number of deleted keys. Like a table's, it warns of a missing bound without `everything`."""
         arguments.check_deleted_range(prefix, start, end, everything)
         return self._add(lambda result: result.count, delete=pb.DeleteStep(**_range(prefix, start, end)))
 

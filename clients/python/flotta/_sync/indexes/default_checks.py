@@ -23,7 +23,7 @@ from flotta._core.messages import raise_unless_read
 from flotta._core.values import Values
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.index_calls import send_query
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
 
 if TYPE_CHECKING:

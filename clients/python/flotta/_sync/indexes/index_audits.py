@@ -37,7 +37,7 @@ from flotta._core.values import Values
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.default_checks import check_default
 from flotta._sync.indexes.index_calls import get_status, send_query
-from flotta._warning_codes import WarningCode
+from flotta._warning_types import WarningCode
 from flotta.errors import FlottaError, IndexWarning
 
 if TYPE_CHECKING:

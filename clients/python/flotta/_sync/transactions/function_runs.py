@@ -31,7 +31,7 @@ from flotta._sync.commits.blind_commits import commit_blind
 from flotta._sync.open_calls import OpenCalls
 from flotta._sync.transactions.contention import Contention
 from flotta._sync.transactions.kept_ttls import set_estimated_ttls
-from flotta._warning_codes import WarningCode, with_code
+from flotta._warning_types import WarningCode, with_code
 from flotta.errors import (
     FlottaError,
     InternalError,

@@ -102,6 +102,7 @@ class Transaction(Generic[V]):
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
             keys = [name]
+        self._accesses.requested.add(name)
         return (self._get_all(keys))[0]
 
     @tracked_read
@@ -113,6 +114,7 @@ class Transaction(Generic[V]):
         except InvalidArgumentError as error:
             raise InvalidArgumentError(f"{error} (table {self._table})") from None
         note_keys(names)
+        self._accesses.requested.update(names)
         return self._get_all(names)
 
     def _get_all(self, keys: list[bytes], *, own_writes: bool = True, decode: bool = True) -> list[Entry[Any] | None]:

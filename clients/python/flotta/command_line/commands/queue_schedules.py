@@ -17,7 +17,7 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import single_line
 from flotta._sync.queues.queues import Queue
-from flotta._warning_codes import without_code
+from flotta._warning_types import without_code
 from flotta.command_line import tables
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Timeout

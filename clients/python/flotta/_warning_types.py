@@ -1,6 +1,6 @@
-"""The codes of the client's warnings. Programs filter by them, so a code is never renamed or given another meaning.
+"""The base class and the codes of the client's warnings, which even the types of results can import.
 
-docs/reference/warnings.md explains each one.
+Programs filter by the codes, so none is ever renamed or given another meaning. docs/reference/warnings.md lists them.
 """
 
 from __future__ import annotations
@@ -39,6 +39,21 @@ class WarningCode(enum.StrEnum):
     RETURNED_TASK = "returned-task"
     RETURNED_GENERATOR = "returned-generator"
     IGNORED_OPTION = "ignored-option"
+
+
+class FlottaWarning(UserWarning):
+    """A call is valid, but probably does not do what the program means. The message names the call to use instead. The
+    base class of the client's warnings: make it an error in tests. `code` is its `WarningCode`, which also ends the
+    message, in brackets."""
+
+    __module__ = "flotta.errors"  # its public name, under which every release can unpickle it
+    code: WarningCode | None = None
+
+    def __init__(self, *args: object, code: WarningCode | None = None) -> None:
+        if code is not None:
+            self.code = code
+            args = (with_code(args[0], code), *args[1:])
+        super().__init__(*args)
 
 
 def with_code(message: object, code: WarningCode) -> str:
