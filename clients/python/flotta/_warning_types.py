@@ -46,7 +46,7 @@ class FlottaWarning(UserWarning):
     base class of the client's warnings: make it an error in tests. `code` is its `WarningCode`, which also ends the
     message, in brackets."""
 
-    __module__ = "flotta.errors"  # its public name, under which every release can unpickle it
+    __module__ = "flotta.errors"  # its public name, for tracebacks and pickles
     code: WarningCode | None = None
 
     def __init__(self, *args: object, code: WarningCode | None = None) -> None:

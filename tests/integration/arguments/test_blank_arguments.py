@@ -1,6 +1,7 @@
 """Passes None, an empty value and zero to each argument of the SDK and the command line. No such blank may silently
 show or delete more than a proper value does, unless the reference says so. The async classes have the same source."""
 
+import enum
 import inspect
 import os
 import shlex
@@ -65,7 +66,7 @@ def sdk_calls():
                 continue
             if inspect.isfunction(value):
                 calls[prefix + name] = value
-            elif inspect.isclass(value) and not issubclass(value, BaseException | int):
+            elif inspect.isclass(value) and not issubclass(value, BaseException | enum.Enum):
                 calls |= class_calls(prefix + name, value)
     return {name: parameters for name, call in calls.items() if (parameters := parameters_of(call))}
 

@@ -66,6 +66,15 @@ def test_one_old_row_is_found_among_many_new_ones():
         values.decode(b"k", OLD)
 
 
+def test_old_rows_are_still_found_after_many_reads():
+    values = Values(create_model("Article", __base__=Product))
+    values.decode_all([b"k"] * 11_000, [b'{"name":"fig","public_id":"%s"}' % (b"0" * 32)] * 11_000)
+    with pytest.raises(FlottaWarning):
+        values.decode_all([b"k"] * 64, [OLD] * 64)
+    with pytest.raises(FlottaWarning):
+        values.decode(b"k", OLD)
+
+
 def test_field_that_differs_for_another_reason_is_silent():
     nonce = Annotated[str, AfterValidator(lambda _: uuid4().hex)]
     cache = (UUID, Field(default_factory=uuid4, exclude=True))

@@ -1,7 +1,8 @@
 """Selects the reads to check for a `default_factory` that gives a missing field another value each time. Pure.
 
 A check decodes the row again, so only a sample of the reads gets one. The rows whose text lacks the name of such a
-field are a sample of their own, so that a rare old row is found among many new ones.
+field are a sample of their own, so that a rare old row is found among many new ones. A type that is read
+often has only some of its rows searched for those names.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from flotta._core.round_trips import EntryStep, Path
 _CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
 _FIRST_READS: Final = 16
 _READS_PER_SAMPLE: Final = 256
+_SEARCHED_READS: Final = 10_000
+_SKIPPED_READS: Final = 63  # after each later search, which costs a third as much as decoding a small row
 
 
 class GeneratedDefaults:
@@ -31,15 +34,20 @@ class GeneratedDefaults:
                 self.attributes.add(attribute)
                 quoted_names.add(f'"{stored_name(attribute, field, by_alias)}"'.encode())
         self._quoted_names = tuple(quoted_names)
+        self.reads_to_skip = 0  # the caller counts these down, instead of calling `is_check_due`
+        self._searches = 0
         self._reads = 0  # of rows that have all names, although one of their objects may still lack a field
         self._reads_without = dict.fromkeys(quoted_names, 0)
 
     def is_check_due(self, data: bytes) -> bool:
         """Counts a read of this stored value."""
+        self._searches += 1
+        if self._searches > _SEARCHED_READS:
+            self.reads_to_skip = _SKIPPED_READS
         is_complete = True
         is_due = False
         for name in self._quoted_names:
-            if name not in data:
+            if data.find(name) < 0:  # quicker than `in`, which first tries the name as an integer
                 is_complete = False
                 is_due |= _is_sampled(self._reads_without[name])
                 self._reads_without[name] += 1
@@ -55,6 +63,8 @@ class GeneratedDefaults:
 
     def restart_samples(self) -> None:
         """A factory has given different results, so the next reads are all checked."""
+        self.reads_to_skip = 0
+        self._searches = 0
         self._reads = 0
         self._reads_without = dict.fromkeys(self._quoted_names, 0)
 

@@ -61,6 +61,9 @@ class JsonCodec:
         return self._validate(data, by_name=True)
 
     def _read_checked(self, data: bytes) -> Any:
+        if self._generated.reads_to_skip > 0:
+            self._generated.reads_to_skip -= 1
+            return self._validate(data, by_name=True)
         value = self._validate(data, by_name=True)
         if not self._generated.is_check_due(data):
             return value

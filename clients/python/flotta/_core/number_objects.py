@@ -99,7 +99,8 @@ def _members_of(part: Any) -> Iterable[Any]:
         return part.values()
     if isinstance(part, list | tuple | deque | Set):
         return part
-    if (fields := field_names(type(part))) is not None:
+    kind: type = type(part)
+    if (fields := field_names(kind)) is not None:
         return [getattr(part, field, None) for field in fields]
     if isinstance(part, type | ModuleType):
         return ()
