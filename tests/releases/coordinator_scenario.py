@@ -382,7 +382,8 @@ def finish_mirror(cluster: Cluster) -> Fields:
 
 
 def identify_tables(cluster: Cluster) -> Fields:
-    return {"seed": cluster.random.getrandbits(63)}
+    """Every command may have these two fields."""
+    return {"seed": cluster.random.getrandbits(63), "group_min": 10 * len(cluster.entries)}
 
 
 def note_source(cluster: Cluster) -> Fields:

@@ -11,6 +11,7 @@ import shutil
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -127,6 +128,23 @@ class Site:
 
         await until(is_offered)
 
+    async def keeps(self, mirror: str) -> str:
+        """The name of the mirror's kept table, once it has one. Those of other mirrors are dropped."""
+
+        async def kept() -> dict[str, str]:
+            return {
+                table["name"]: table["mirror"] for table in (await self.cluster.web.get("/admin/mirrors/kept")).json()
+            }
+
+        async def is_kept() -> bool:
+            return mirror in (await kept()).values()
+
+        await until(is_kept)
+        for name in [name for name, of in (await kept()).items() if of != mirror]:
+            await self.run(f"flotta table drop {name} --yes")
+        (name,) = await kept()
+        return name
+
     def client(self) -> AsyncClient:
         token = (self._home / ".config/flotta/operator-token").read_text().strip()
         return AsyncClient(self.address, token=token, tls=TlsFiles(ca_file=self._home / "ca.pem"))
@@ -162,6 +180,7 @@ async def running_site(folder: Path, name: str) -> AsyncIterator[Site]:
 async def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[dict[str, Site]]:
     monkeypatch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 1_000)
     monkeypatch.setattr("flotta_gateway.other_gateways.PERIOD_MS", 500)
+    monkeypatch.setattr("flotta_gateway.mirrors.gone_sources.DROP_AFTER_MS", 0)
     async with running_site(tmp_path, "rome") as rome, running_site(tmp_path, "paris") as paris:
         await rome.cluster.create(2, 1)
         yield {"rome": rome, "paris": paris}
@@ -201,9 +220,16 @@ async def lock_token(site: Site) -> int:
 async def picture(site: Site) -> list[Any]:
     """What a drill must leave as it was."""
     state = site.cluster.leader.store.state()
-    tables = {table.table_id: (table.name, table.options, table.mirror is None) for table in state.tables.values()}
+    ordinary = {table.table_id: table for table in state.tables.values() if table.kept is None}
+    tables = {table_id: (table.name, table.options, table.mirror is None) for table_id, table in ordinary.items()}
+    credentials = {
+        name: replace(
+            credential, grants=[grant for grant in credential.grants if grant.scope in ("*", "cluster", *ordinary)]
+        )
+        for name, credential in state.credentials.items()
+    }
     async with site.client() as client:
-        return [tables, state.credentials, await client.get("lease"), await client.table("orders").get("order:7")]
+        return [tables, credentials, await client.get("lease"), await client.table("orders").get("order:7")]
 
 
 @pytest.mark.timeout(400)
@@ -219,7 +245,7 @@ async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path:
         "Stopped mirrors",
         "Switch over to the second site",
     )
-    later = ("Fail over when a site is lost", "Fail back to the first site", "A drill")
+    later = ("Fail over when a site is lost", "Fail back to the first site", "A drill", "Kept tables")
     assert reader.commands(*first, *later) == commands_of(reader.page)
 
     for command in reader.commands(*first):
@@ -259,3 +285,15 @@ async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path:
             tokens.append(await lock_token(site))
     assert versions == sorted(set(versions)) and tokens == sorted(set(tokens))
     assert [await picture(site) for site in (rome, paris)] == before
+
+    await rome.run("flotta table create drafts --replicas 1 && flotta put draft:1 hello --table drafts")
+    await paris.follows("drafts")
+    await rome.run("flotta table drop drafts --yes")
+    name = await paris.keeps("drafts")
+    assert "drafts" not in await paris.run("flotta table list")
+    assert "`flotta mirror kept`" in await paris.run("flotta status || true")
+    for command in reader.commands("Kept tables"):
+        text, *expected = (line.replace("drafts.kept-10042", name) for line in (command.text, *command.expected))
+        await reader.type(command._replace(text=text, expected=expected))
+    await until(lambda: paris.cluster.leader.store.state().table_named("old-drafts").mirror is None)
+    await paris.run("flotta put draft:2 again --table old-drafts")

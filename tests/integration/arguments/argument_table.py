@@ -291,6 +291,8 @@ COMMANDS = f"""
     1 | mirror promote names=missing --yes
     1 | mirror copy name=missing --yes
     1 | mirror rejoin names=missing --yes
+    0 | mirror kept
+    1 | mirror restore name=missing new_name=other
     ? | status
     4 | ready address=127.0.0.1:1
     ? | init shards=1 replicas=1

@@ -368,6 +368,12 @@ class MatrixCluster:
             await self.call("Mirrors/Show", table_id=table_id)
         return name, table_id
 
+    async def new_kept_table(self) -> Any:
+        _, table_id = await self.new_mirror()
+        return self.state.tables[
+            (await self.call("Mirrors/KeepRows", table_id=table_id, copy=1, keep_ms=3_600_000)).table_id
+        ]
+
     async def table_that_may_rejoin(self) -> str:
         """A new table, for which a gateway reports a source."""
         name = await self.new_table()

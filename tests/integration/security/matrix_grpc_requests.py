@@ -169,6 +169,8 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
         case "CALL_MANY":
             calls = txn_pb2.CallManyRequest(calls=[{"call": _invocation(cluster), "key": ROW}])
             fields = {"key": ROW, "value": calls.SerializeToString()}
+        case "KEEP_ROWS":
+            table = (await cluster.new_kept_table()).name
         case "CLEAR":
             key = await cluster.new_row(table)
             fields = {"scan": {"start": key, "end": key + b"\0"}}
@@ -404,18 +406,24 @@ async def _mirror(cluster: MatrixCluster, method: str) -> Fields:
         return limited
     if method == "Limit":
         return {"table_id": (await cluster.call("Mirrors/CreateLimited", **limited)).table_id, "anonymous": 0}
+    if method == "Restore":
+        return {"table_id": (await cluster.new_kept_table()).table_id, "name": cluster.unique()}
     name, table_id = await cluster.new_mirror(shown=method != "Show")
     method = method.removesuffix("WithOptions")
     if method in ("Commit", "Cancel", "Finish"):
         await cluster.call("Mirrors/Promote", name=name, unsafe=method == "Finish")
     mirror = cluster.state.tables[table_id].mirror
+    dropped = {"table_id": table_id, "cluster_id": NOT_HERE, "source_id": mirror.table_id}
     return {
         "Promote": {"name": name},
         "SetIndexes": {"table_id": table_id, "indexes": [INDEX]},
         "SetExactIndexes": {"table_id": table_id, "indexes": [INDEX | {"extraction": 2}]},
         "Rejoin": {"table_id": table_id, "cluster_id": "restored", "source": source, "confirmed": True},
         "Commit": {"table_id": table_id, "began": mirror.began, "has_request_ids": True},
-        "Drop": {"table_id": table_id, "cluster_id": NOT_HERE, "source_id": mirror.table_id},
+        "Drop": dropped,
+        "SetAside": {"mirror": dropped, "keep_ms": 3_600_000},
+        "KeepRows": {"table_id": table_id, "copy": 1, "keep_ms": 3_600_000},
+        "NoteSource": {"table_id": table_id, "copy": 1, "rolled_back": True},
     }.get(method, {"table_id": table_id})
 
 

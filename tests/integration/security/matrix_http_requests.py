@@ -97,6 +97,8 @@ async def _change(cluster: MatrixCluster, method: str, path: str) -> tuple[dict[
             return {"node_id": await cluster.new_node(dead=not rest)}, "DEAD" if rest == ["status"] else None
         case ["ops", "mirrors", "rejoin"]:
             return {}, {"name": await cluster.table_that_may_rejoin(), "cluster_id": NOT_HERE}
+        case ["ops", "mirrors", "restore"]:
+            return {}, {"name": (await cluster.new_kept_table()).name, "new_name": cluster.unique()}
         case ["ops", "mirrors", action]:
             return {}, {"name": await _mirror(cluster, promoted=action == "cancel")}
         case ["restores"]:

@@ -86,6 +86,7 @@ READS = (
     "credential list",
     "credential log",
     "may-restart",
+    "mirror kept",
     "mirror list",
     "ops",
     "server list",
