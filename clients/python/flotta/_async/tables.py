@@ -312,10 +312,32 @@ class AsyncTable(AsyncKeyCalls[V]):
         key: Data,
         function: Callable[[bytes], Data],
         *,
+        default: bytes,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> bytes: ...
+
+    @overload
+    async def update(
+        self: AsyncTable[bytes],
+        key: Data,
+        function: Callable[[bytes], Data],
+        *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> bytes | None: ...
+
+    @overload
+    async def update(
+        self,
+        key: Data,
+        function: Callable[[V], V],
+        *,
+        default: V,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> V: ...
 
     @overload
     async def update(

@@ -313,10 +313,32 @@ class Table(KeyCalls[V]):
         key: Data,
         function: Callable[[bytes], Data],
         *,
+        default: bytes,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> bytes: ...
+
+    @overload
+    def update(
+        self: Table[bytes],
+        key: Data,
+        function: Callable[[bytes], Data],
+        *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> bytes | None: ...
+
+    @overload
+    def update(
+        self,
+        key: Data,
+        function: Callable[[V], V],
+        *,
+        default: V,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> V: ...
 
     @overload
     def update(

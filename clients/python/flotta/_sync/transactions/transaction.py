@@ -266,9 +266,22 @@ class Transaction(Generic[V]):
         key: Data,
         function: Callable[[bytes], Data],
         *,
+        default: bytes,
+        ttl_ms: Duration | None = None,
+    ) -> bytes: ...
+
+    @overload
+    def update(
+        self: Transaction[bytes],
+        key: Data,
+        function: Callable[[bytes], Data],
+        *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
     ) -> bytes | None: ...
+
+    @overload
+    def update(self, key: Data, function: Callable[[V], V], *, default: V, ttl_ms: Duration | None = None) -> V: ...
 
     @overload
     def update(
