@@ -23,6 +23,7 @@ from flotta._core.queues.handlers import REGISTERED, JobHandler
 from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks, run_start_hooks, run_stop_hooks
 from flotta._hooks.registry import HOOKS
 from flotta._hooks.repeated_setups import remove_earlier_setups
+from flotta._observers.observed_jobs import observe_job
 from flotta._queue_clock import QueueClock
 from flotta._sync.queues.queues import Queue
 from flotta.errors import InvalidArgumentError
@@ -115,7 +116,6 @@ class InlineWorker:
 
     def _run_job(self, handler: JobHandler, job: Any) -> None:
         try:
-            job.value = handler.queue._spec.decode(job.id, job.value)
             copy_context().run(self._call_handler, handler, job)
             if reason := job._find_unfinished_work():
                 raise InvalidArgumentError(f"{job!r} failed: {reason}")
@@ -129,7 +129,9 @@ class InlineWorker:
 
     def _call_handler(self, handler: JobHandler, job: Any) -> None:
         if not handler.runs_in_tasks:
-            call_with_hooks(handler.function, job, self._run_on_loop)
+            with observe_job(job):
+                _decode(handler, job)
+                call_with_hooks(handler.function, job, self._run_on_loop)
         elif (error := self._run_on_loop(self._await_handler(handler, job))) is not None:
             raise error
 
@@ -139,7 +141,9 @@ class InlineWorker:
             raise asyncio.CancelledError
         self._handler_task = asyncio.current_task()
         try:
-            await await_with_hooks(handler.function, job)
+            with observe_job(job):
+                _decode(handler, job)
+                await await_with_hooks(handler.function, job)
         except SystemExit as error:
             return error
         return None
@@ -159,6 +163,10 @@ class InlineWorker:
             return await send()
 
         return self._run_on_loop(send_on_loop()) if handler.has_async_client else send()
+
+
+def _decode(handler: JobHandler, job: Any) -> None:
+    job.value = handler.queue._spec.decode(job.id, job.value)
 
 
 def _is_expected(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from inspect import isroutine
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, TypeVar
 
 from flotta._core import arguments
 from flotta._observers.call_info import CallInfo
-from flotta._observers.registry import BLOCK_OBSERVERS, PROCESS_OBSERVERS, Observer
+from flotta._observers.registry import BLOCK_OBSERVERS, PROCESS_OBSERVERS, TRACING, Observer, set_tracer
 from flotta.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -17,17 +17,18 @@ if TYPE_CHECKING:
 
 __all__ = ["CallInfo", "add", "record_calls", "remove", "start_tracing", "stop_tracing"]
 
-_TRACING: Final = object()
+_F = TypeVar("_F", bound=Callable[[CallInfo], object])
 
 
-def add(function: Callable[[CallInfo], object], *, keys: bool = False) -> None:
+def add(function: _F, *, keys: bool = False) -> _F:
     """Call `function(call)` after each call, in the caller's thread or task. With `keys`, it gets the keys too. Adding
-    it again only changes `keys`.
+    it again only changes `keys`. Returns `function`, so it also works as a decorator.
 
     An Exception from it is logged, and does not affect the call. Its own calls are not reported.
     """
     arguments.callback("function", function, "that takes a CallInfo")
-    PROCESS_OBSERVERS[_key_of(function)] = Observer(lambda _: function, wants_keys=arguments.flag("keys", keys))
+    PROCESS_OBSERVERS[_key_of(function)] = Observer(lambda *_: function, wants_keys=arguments.flag("keys", keys))
+    return function
 
 
 def remove(function: Callable[[CallInfo], object]) -> None:
@@ -55,7 +56,7 @@ def record_calls(*, keys: bool = False, all_threads: bool = False) -> Iterator[l
         if is_open:  # tasks keep their copies of the block's context
             calls.append(call)
 
-    observer = Observer(lambda _: append, wants_keys=arguments.flag("keys", keys))
+    observer = Observer(lambda *_: append, wants_keys=arguments.flag("keys", keys))
     try:
         if arguments.flag("all_threads", all_threads):
             PROCESS_OBSERVERS[observer] = observer
@@ -70,7 +71,10 @@ def record_calls(*, keys: bool = False, all_threads: bool = False) -> Iterator[l
 
 def start_tracing(tracer_provider: TracerProvider | None = None, *, keys: bool = False) -> None:
     """Create an OpenTelemetry span for each call and each run of a job, by default with the global provider. With
-    `keys`, spans have the keys. A second call replaces the first. It needs the package `opentelemetry-api`."""
+    `keys`, spans have the keys. A job carries the context of the span that sent it, and its runs link to that.
+
+    A second call replaces the first. It needs the package `opentelemetry-api`.
+    """
     try:
         from flotta._observers.spans import span_observer
     except ImportError as error:
@@ -79,9 +83,9 @@ def start_tracing(tracer_provider: TracerProvider | None = None, *, keys: bool =
     if tracer_provider is not None and not hasattr(tracer_provider, "get_tracer"):
         kind = type(tracer_provider).__name__
         raise InvalidArgumentError(f"tracer_provider is of type {kind}; it must be a TracerProvider")
-    PROCESS_OBSERVERS[_TRACING] = span_observer(tracer_provider, wants_keys=arguments.flag("keys", keys))
+    set_tracer(span_observer(tracer_provider, wants_keys=arguments.flag("keys", keys)))
 
 
 def stop_tracing() -> None:
     """Undo `start_tracing`, if it was called."""
-    PROCESS_OBSERVERS.pop(_TRACING, None)
+    PROCESS_OBSERVERS.pop(TRACING, None)

@@ -12,7 +12,16 @@ from typing import NamedTuple, Protocol
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
 
-from flotta_cluster.queue_rows import ERROR_BYTES_MAX, LEASE_ENDED, QueueKeys, decode_marker, job_id_of
+from flotta_cluster.queue_rows import (
+    ERROR_BYTES_MAX,
+    LEASE_ENDED,
+    QueueKeys,
+    RowKind,
+    decode_marker,
+    job_id_of,
+    row_kind,
+    without_queue_prefix,
+)
 
 
 class QueueRow(Protocol):
@@ -138,7 +147,8 @@ def recovered(keys: QueueKeys, job_id: str, held: Marker) -> NextMarker:
 
 def snoozed(keys: QueueKeys, job_id: str, held: Marker, delay_ms: int) -> NextMarker:
     """Ready after `delay_ms`, with the attempt refunded."""
-    marker = Marker(attempts_max=held.attempts_max, dedup=held.dedup, delay_ms=delay_ms)
+    marker = _lasting_fields(held)
+    marker.delay_ms = delay_ms
     marker.attempts = max(0, held.attempts - 1)
     return _queued(keys, job_id, marker)
 
@@ -146,7 +156,9 @@ def snoozed(keys: QueueKeys, job_id: str, held: Marker, delay_ms: int) -> NextMa
 def failed(keys: QueueKeys, job_id: str, held: Marker, error: str, delay_ms: int | None) -> NextMarker:
     """Ready after `delay_ms`. Dead if that is None, or after the last attempt."""
     error = error[:ERROR_BYTES_MAX].encode(errors="replace")[:ERROR_BYTES_MAX].decode(errors="ignore")
-    marker = Marker(attempts=held.attempts, attempts_max=held.attempts_max, dedup=held.dedup, error=error)
+    marker = _lasting_fields(held)
+    marker.attempts = held.attempts
+    marker.error = error
     if delay_ms is None or held.attempts >= held.attempts_max:
         return NextMarker(keys.dead(job_id), marker.SerializeToString())
     marker.delay_ms = delay_ms
@@ -169,9 +181,7 @@ def redrive_txn(keys: QueueKeys, rows: Sequence[QueueRow], groups: GroupRows = N
     """Make the jobs of these dead markers ready, with all their attempts. One with a group returns to its place."""
     moves = []
     for row in rows:
-        dead = marker_in(row)
-        marker = Marker(attempts_max=dead.attempts_max, dedup=dead.dedup)
-        after = _queued(keys, job_id_of(row.key), marker)
+        after = _queued(keys, job_id_of(row.key), _lasting_fields(marker_in(row)))
         if (place := groups.places.get(job_id_of(row.key))) is not None:
             after = NextMarker(keys.prefix + place.value, after.value)
         moves.append((row.key, row.version, after))
@@ -202,6 +212,30 @@ def cancel_txn(
 
 def marker_in(row: QueueRow) -> Marker:
     return decode_marker(row.value) or Marker(attempts_max=1, error="the job's marker is malformed")
+
+
+def without_traceparent(value: bytes) -> bytes:
+    """A marker's value without its trace context."""
+    marker = decode_marker(value)
+    if marker is None or not marker.traceparent:
+        return value
+    marker.traceparent = ""
+    return bytes(marker.SerializeToString())
+
+
+def drop_traceparents(txn: Txn) -> bool:
+    """Remove the trace context from the markers of new jobs, for a table whose value limit may have no room for it.
+    Returns whether one had any."""
+    size_before = txn.ByteSize()
+    for step in txn.success:
+        if row_kind(without_queue_prefix(step.put.key)) in (RowKind.READY, RowKind.WAITING, RowKind.BLOCKED):
+            step.put.value = without_traceparent(step.put.value)
+    return bool(txn.ByteSize() < size_before)
+
+
+def _lasting_fields(marker: Marker) -> Marker:
+    """A marker with only what a job keeps through all its attempts."""
+    return Marker(attempts_max=marker.attempts_max, dedup=marker.dedup, traceparent=marker.traceparent)
 
 
 def _queued(keys: QueueKeys, job_id: str, marker: Marker) -> NextMarker:

@@ -22,6 +22,7 @@ from tests.harness.queues.registrations import no_registrations
 
 pytestmark = pytest.mark.slow
 WORKER = """
+import asyncio
 from flotta import AsyncClient, Client, observers
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter
@@ -40,6 +41,10 @@ def in_thread(job):
 @async_client.queue("tasks").handler()
 async def in_task(job):
     await async_client.count()
+
+@async_client.queue("stuck").handler(run_ms_max=50)
+async def time_out(job):
+    await asyncio.Event().wait()
 """
 
 
@@ -198,7 +203,7 @@ async def test_retry_of_a_shared_commit_counts_for_each_member(address, monkeypa
     assert len(commits) < 20
 
 
-def test_job_is_one_run_without_the_consumers_requests(client):
+def test_job_is_one_run_without_the_consumers_requests(address, client):
     queue = client.queue("mail")
     with no_registrations(), record_calls(all_threads=True) as calls, traced() as spans:
 
@@ -215,7 +220,7 @@ def test_job_is_one_run_without_the_consumers_requests(client):
         "queue.put_many table=queues queue=mail rows=2",
         "get table=default rows=0",
         f"job.run queue=mail job_id={first}",
-        f"job.run queue=mail job_id={second} error=ValueError",
+        f"job.run queue=mail job_id={second} error=ValueError outcome=retried",
     ]
     assert (spans[0].name, spans[0].attributes["messaging.batch.message_count"]) == ("send mail", 2)
     assert spans[-1].kind is SpanKind.CONSUMER
@@ -225,18 +230,30 @@ def test_job_is_one_run_without_the_consumers_requests(client):
         "messaging.operation.type": "process",
         "messaging.destination.name": "mail",
         "messaging.message.id": second,
+        "messaging.flotta.attempt": 1,
+        "messaging.flotta.outcome": "retried",
+        "server.address": "127.0.0.1",
+        "server.port": int(address.rpartition(":")[2]),
         "error.type": "ValueError",
     }
 
 
 def test_worker_gives_each_job_a_trace(address, client, tmp_path):
     (tmp_path / "traced_jobs.py").write_text(WORKER.replace("ADDRESS", repr(address)))
-    for name in ("threads", "tasks"):
-        client.queue(name).put_many(["1", "2"])
+    with traced() as sends:
+        for name in ("threads", "tasks"):
+            client.queue(name).put_many(["1", "2"])
+        client.queue("stuck", attempts_max=1).put("3")
+    send_ids = {send.name.split()[1]: f"0x{send.context.span_id:016x}" for send in sends}
     command = [sys.executable, "-m", "flotta", "worker", "traced_jobs", "--burst", "--processes", "1"]
     traces = {}
     for span in map(json.loads, subprocess.check_output(command, cwd=tmp_path).splitlines()):
         traces.setdefault(span["context"]["trace_id"], []).append(span["name"])
-    assert (
-        sorted(traces.values()) == [["count default", "process tasks"]] * 2 + [["get default", "process threads"]] * 2
-    )
+        if queue := span["attributes"].get("messaging.destination.name"):
+            assert [link["context"]["span_id"] for link in span["links"]] == [send_ids[queue]]
+            assert span["attributes"].get("error.type") == ("TimeoutError" if queue == "stuck" else None)
+    assert sorted(traces.values()) == [
+        *[["count default", "process tasks"]] * 2,
+        *[["get default", "process threads"]] * 2,
+        ["process stuck"],
+    ]

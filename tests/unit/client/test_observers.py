@@ -18,9 +18,11 @@ from flotta import AsyncClient, Client, InvalidArgumentError, observers
 from flotta._async.primitives import Background
 from flotta.observers import CallInfo, record_calls
 from flotta_proto.kvdb.gateway_pb2 import Status
+from opentelemetry import context
 from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 from opentelemetry.trace import SpanKind, StatusCode, get_current_span
 
+from scripts.free_ports import free_address
 from tests.harness.client.fake_gateway import FakeGateway
 from tests.harness.client.observing import added, traced
 from tests.harness.loop_thread import LoopThread
@@ -181,6 +183,18 @@ def test_observer_is_added_once_and_can_be_removed(client):
         observers.add(asyncio.sleep)
 
 
+def test_add_works_as_a_decorator(client):
+    @observers.add
+    def collect(call):
+        calls.append(call)
+
+    calls = []
+    client.get("a")
+    observers.remove(collect)
+    client.get("a")
+    assert len(calls) == 1
+
+
 async def test_concurrent_blocks_get_their_own_calls(client, async_client):
     async def request(key):
         with record_calls(keys=True) as calls:
@@ -216,10 +230,64 @@ async def test_block_omits_background_work_and_later_calls(async_client):
 
 
 async def test_cancelled_call_is_reported(async_client):
-    with record_calls() as calls, pytest.raises(TimeoutError):
+    with record_calls() as calls, traced() as spans, pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
             await async_client.get("a")
     assert [call.error for call in calls] == [asyncio.CancelledError]
+    (span,) = spans
+    assert span.status.status_code is StatusCode.UNSET
+    assert "error.type" not in span.attributes
+    assert span.attributes["flotta.interrupted_by"] == "asyncio.exceptions.CancelledError"
+
+
+async def test_background_work_leaves_the_callers_trace(async_client):
+    done = asyncio.Event()
+
+    async def work():
+        await async_client.get("background")
+        done.set()
+
+    provider = TracerProvider(shutdown_on_exit=False)
+    with traced(provider) as spans, provider.get_tracer("test").start_as_current_span("request") as request:
+        background = Background(work)
+        await done.wait()
+        await async_client.count()
+    await background.stop()
+    assert {span.name: span.parent for span in spans} == {
+        "get default": None,
+        "count default": request.get_span_context(),
+        "request": None,
+    }
+
+
+def test_suppressed_call_has_no_span_here_or_in_the_gateway(gateway, client):
+    provider = TracerProvider(shutdown_on_exit=False)
+    with traced(provider) as spans, record_calls() as calls, provider.get_tracer("test").start_as_current_span("check"):
+        token = context.attach(context.set_value(context._SUPPRESS_INSTRUMENTATION_KEY, True))
+        client.get("a")
+        context.detach(token)
+        client.put("a", "1")
+    assert [span.name for span in spans] == ["put default", "check"]
+    assert [bool(request.ctx.traceparent) for request in gateway.seen] == [False, True]
+    assert len(calls) == 2
+
+
+def test_span_names_the_gateway_after_a_failover(gateway):
+    with Client(f"{free_address()},{gateway.address}", timeout_ms=30_000) as client, traced() as spans:
+        client.get("a")
+    assert [f"{span.attributes['server.address']}:{span.attributes['server.port']}" for span in spans] == [
+        gateway.address
+    ]
+
+
+@pytest.mark.parametrize(
+    ("address", "expected"),
+    [("[::1]:7001", ["::1", 7001]), ("localhost", ["localhost", 7000]), ("unix:///run/flotta", ["/run/flotta", None])],
+)
+def test_span_names_the_server_of_a_call_that_sends_nothing(address, expected):
+    with Client(address) as client, traced() as spans, pytest.raises(InvalidArgumentError):
+        client.delete(7)
+    assert [spans[0].attributes.get(name) for name in ("server.address", "server.port")] == expected
 
 
 def test_request_carries_the_span_of_its_call(gateway, client):
@@ -232,6 +300,8 @@ def test_request_carries_the_span_of_its_call(gateway, client):
         "db.system.name": "flotta",
         "db.operation.name": "get",
         "db.collection.name": "default",
+        "server.address": "127.0.0.1",
+        "server.port": int(gateway.address.rpartition(":")[2]),
         "flotta.rows": 0,
         "flotta.retries": 1,
         "flotta.keys": ("a",),

@@ -52,7 +52,8 @@ class AsyncHeldLock:
 class AsyncLockBlock:
     """The context manager that `client.lock` returns."""
 
-    def __init__(self, context: locks.AsyncLockContext) -> None:
+    def __init__(self, calls: AsyncCalls, context: locks.AsyncLockContext) -> None:
+        self._calls = calls  # for its spans
         self._context = context
 
     @observed("lock.acquire", on_cluster)
@@ -82,6 +83,7 @@ class AsyncClientLocks(primatomic.AsyncClient):
 
     def __init__(self, calls: AsyncCalls) -> None:
         locks.AsyncLocks.__init__(self)
+        self._calls = calls
         self._connections = calls.connections
         self._timeout_ms = calls.timeout_ms
 
@@ -94,7 +96,7 @@ class AsyncClientLocks(primatomic.AsyncClient):
             context = self.lock(LOCK_NAMESPACE, name, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=on_lost)
         except PrimatomicError as failure:
             raise _translated(failure) from None
-        return AsyncLockBlock(context)
+        return AsyncLockBlock(self._calls, context)
 
     async def create_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
         """Nothing to do: the acquisition creates the lock."""

@@ -61,9 +61,24 @@ class AsyncConnections:
 
     def gateway_access(self) -> GatewayAccess | None:
         """None for a smart client."""
+        access = self._select()._access
+        return None if access is None else GatewayAccess(*access)
+
+    def server_address(self) -> str:
+        """The gateway that the current owner uses, or a smart client's first coordinator. It makes no connections."""
+        selected = self._select()
+        first, _, others = selected.addresses.partition(",")
+        if others and isinstance(cluster := selected._by_owner.get(current_owner()), AsyncGateways):
+            return cluster.address
+        return first
+
+    def is_closed(self) -> bool:
+        """Whether the client is closed, and no owner is left with connections."""
+        return self._closed and all(map(is_gone, self._select()._by_owner.copy()))
+
+    def _select(self) -> Self:
         factory = connection_factory.installed
-        selected = self if factory is None else factory.select(self)
-        return None if selected._access is None else GatewayAccess(*selected._access)
+        return self if factory is None else factory.select(self)
 
     def __getstate__(self) -> dict[str, object]:
         return {**self.__dict__, "_by_owner": {}, "_redirects": {}, "on_close": []}

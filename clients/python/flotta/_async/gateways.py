@@ -95,6 +95,11 @@ class AsyncGateways(ClientState):
         self._failover_s = -math.inf
 
     @property
+    def address(self) -> str:
+        """The gateway that gets the next request."""
+        return self._address
+
+    @property
     def are_closed(self) -> bool:
         return self._channels.are_closed
 

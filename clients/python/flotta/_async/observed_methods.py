@@ -15,7 +15,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
-from flotta._observers.running_calls import RunningCall, note_keys
+from flotta._observers.running_calls import RunningCall, details_of, note_keys
 
 F = TypeVar("F", bound=Callable[..., Any])
 Describe = Callable[[str, Any, Any], CallInfo]
@@ -71,7 +71,7 @@ def observed(
                 return await method(*arguments, **options)
             parameter = _first_parameter(method)
             first = arguments[1] if len(arguments) > 1 else options.get(parameter)
-            with RunningCall(describe(operation, arguments[0], first)) as call:
+            with RunningCall(describe(operation, arguments[0], first), details_of(arguments[0])) as call:
                 if parameter == "key":
                     note_keys([first])
                 result = await method(*arguments, **options)

@@ -237,6 +237,11 @@ class AsyncScan(LazyResult, Generic[V]):
             builder.add(await self._next_page(builder.request))
         return builder.page()
 
+    @property
+    def _calls(self) -> AsyncCalls:
+        """For its spans."""
+        return self._pager._calls
+
     def _next_page(self, request: ScanRequest) -> Awaitable[ScanReply]:
         if self._pager.operation and is_observed():
             return self._observed_page(request)

@@ -14,7 +14,6 @@ from flotta._core.function_inspection import is_body_of
 from flotta._hooks.async_blocks import RunOnLoop, call_inside
 from flotta._hooks.registry import HOOKS, Hook, iterate_hooks
 from flotta._interruptions import is_signal_exit
-from flotta._observers.running_calls import observe_job
 from flotta._warning_types import WarningCode
 from flotta.errors import FlottaWarning, InvalidArgumentError
 from flotta.models import JobInfo
@@ -42,17 +41,15 @@ def run_dead_hooks(queue: str, job: JobInfo[Any], run: RunOnLoop) -> None:
 
 def call_with_hooks(handler: Callable[[Any], object], job: object, run: RunOnLoop) -> None:
     """Call a synchronous handler in this thread."""
-    with observe_job(job):
-        _call_nested(iterate_hooks(HOOKS.around_job), handler, job, run)
+    _call_nested(iterate_hooks(HOOKS.around_job), handler, job, run)
 
 
 async def await_with_hooks(handler: Callable[[Any], Awaitable[object]], job: object) -> None:
     """Call an asynchronous handler in this task."""
-    with observe_job(job):
-        if HOOKS.around_job:
-            await _await_nested(handler, job)
-        else:
-            await _await_handler(handler, job)
+    if HOOKS.around_job:
+        await _await_nested(handler, job)
+    else:
+        await _await_handler(handler, job)
 
 
 async def _await_nested(handler: Callable[[Any], Awaitable[object]], job: object) -> None:

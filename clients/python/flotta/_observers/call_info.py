@@ -1,16 +1,18 @@
-"""The record of a call. Pure.
+"""The record of a call, and the details that only its span has. Pure.
 
 Invariant: it has no value, token or error message. Messages can quote keys and values.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 from flotta._core.plain_text import single_line
 
 JOB_RUN: Final = "job.run"
+ENQUEUE: Final = "t.enqueue"
 KEYS_MAX: Final = 100
 
 
@@ -28,6 +30,7 @@ class CallInfo:
     retries: int = 0  # how often a request was sent again after a backoff
     reruns: int = 0  # how often a transaction's function ran again after a conflict
     error: type[BaseException] | None = None  # the class of the exception that it raised
+    outcome: str = ""  # of a `job.run`: `done`, `released`, `retried`, `dead` or `lost`
     keys: tuple[bytes, ...] = ()  # only on request: the first 100 keys that were passed to it
 
     def __str__(self) -> str:
@@ -38,5 +41,18 @@ class CallInfo:
                 words.append(f"{name}={value}")
         if self.error is not None:
             words.append(f"error={self.error.__name__}")
+        if self.outcome not in ("", "done"):
+            words.append(f"outcome={self.outcome}")
         words.append(f"duration_ms={self.duration_ms:.1f}")
         return single_line(" ".join(words).encode(errors="backslashreplace"))
+
+
+@dataclass(slots=True)
+class SpanDetails:
+    """What a call and the observer that creates its span tell each other."""
+
+    find_server: Callable[[], str]  # the address to which its client sends requests now
+    link: str = ""  # of a run: the `traceparent` that its job carries
+    attempt: int = 0  # of a run
+    traceparent: str = ""  # of a send, once its span has begun: what its jobs carry
+    sent_job_id: str = ""

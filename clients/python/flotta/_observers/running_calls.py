@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import ExitStack
 from contextvars import Context, ContextVar, copy_context
 from dataclasses import replace
 from itertools import islice
 from typing import Any, Final, Self
 
-from flotta._observers.call_info import JOB_RUN, KEYS_MAX, CallInfo
-from flotta._observers.registry import BLOCK_OBSERVERS, OnEnd, current_observers, is_observed, notify
+from flotta._core.tracing import leave_trace
+from flotta._observers.call_info import KEYS_MAX, CallInfo, SpanDetails
+from flotta._observers.registry import BLOCK_OBSERVERS, OnEnd, current_observers, notify
 from flotta.models import Data
 
 _INNERMOST: Final[ContextVar[CallCounts | None]] = ContextVar("flotta_call", default=None)
-_UNOBSERVED: Final = nullcontext()
 
 
 class CallCounts:
@@ -30,9 +30,11 @@ class CallCounts:
     retries = 0
     reruns = 0
     keys: tuple[bytes, ...] = ()
+    error: type[BaseException] | None = None
+    details: SpanDetails | None = None
 
     def __enter__(self) -> Self:
-        self.outer = _innermost()
+        self.outer = innermost()
         _INNERMOST.set(self)
         return self
 
@@ -41,15 +43,20 @@ class CallCounts:
 
 
 class RunningCall(CallCounts):
-    """Reports its block to the observers that exist when it begins."""
+    """Reports its block to the observers that exist when it begins. With `only_tracer`, it only has a span."""
 
-    def __init__(self, call: CallInfo) -> None:
+    details: SpanDetails
+    outcome = ""
+
+    def __init__(self, call: CallInfo, details: SpanDetails, *, only_tracer: bool = False) -> None:
         self.call = call
+        self.details = details
+        self._only_tracer = only_tracer
 
     def __enter__(self) -> Self:
         with ExitStack() as endings:
-            for observer in current_observers():
-                if (on_end := notify(observer.begin, self.call)) is not None:
+            for observer in current_observers(only_tracer=self._only_tracer):
+                if (on_end := notify(observer.begin, self.call, self.details)) is not None:
                     endings.callback(self._report, on_end, wants_keys=observer.wants_keys)
             self._endings = endings.pop_all()
         self._began_s = time.perf_counter()
@@ -65,14 +72,21 @@ class RunningCall(CallCounts):
                 duration_ms=duration_ms,
                 retries=self.retries,
                 reruns=self.reruns,
-                error=error,
+                error=error or self.error,
+                outcome=self.outcome,
             )
+        del self.details  # the context keeps this object, which must not keep the client's connections
 
     def _report(self, on_end: OnEnd, *, wants_keys: bool) -> None:
         notify(on_end, replace(self.call, keys=self.keys) if wants_keys else self.call)
 
 
-def _innermost() -> CallCounts | None:
+def details_of(owner: Any) -> SpanDetails:
+    """For a call of a client, or of one of its handles."""
+    return SpanDetails(owner._calls.connections.server_address)
+
+
+def innermost() -> CallCounts | None:
     counts = _INNERMOST.get()
     while counts is not None and counts.has_ended:
         counts = counts.outer
@@ -80,40 +94,38 @@ def _innermost() -> CallCounts | None:
 
 
 def note_retries(count: int = 1) -> None:
-    if (counts := _innermost()) is not None:
+    if (counts := innermost()) is not None:
         counts.retries += count
 
 
 def note_rerun() -> None:
-    if (counts := _innermost()) is not None:
+    if (counts := innermost()) is not None:
         counts.reruns += 1
 
 
 def note_rows(rows: int) -> None:
-    if (counts := _innermost()) is not None:
+    if (counts := innermost()) is not None:
         counts.rows = rows
 
 
 def note_keys(keys: Iterable[object]) -> None:
     """Invalid keys are left to the call's own checks."""
-    if (counts := _innermost()) is not None:
+    if (counts := innermost()) is not None:
         valid = [key for key in islice(keys, KEYS_MAX) if isinstance(key, Data)]
         counts.keys = tuple(key.encode(errors="replace") if isinstance(key, str) else bytes(key) for key in valid)
 
 
-def observe_job(job: Any) -> AbstractContextManager[object, None]:
-    """For a run of a `Job` or an `AsyncJob`. A handler that uses `with job` is still one run."""
-    if not is_observed():
-        return _UNOBSERVED
-    outer = _innermost()
-    if isinstance(outer, RunningCall) and outer.call.job_id == job.id:
-        return _UNOBSERVED
-    return RunningCall(CallInfo(operation=JOB_RUN, queue=job.queue, job_id=job.id))
+def note_error(error: type[BaseException]) -> None:
+    """For a failure that is handled within the call, so that the call itself raises nothing."""
+    if (counts := innermost()) is not None:
+        counts.error = error
 
 
 def background_context() -> Context:
-    """For a task that outlives the call that starts it. It belongs neither to that call nor to the caller's blocks."""
+    """For a task that outlives the call that starts it. It belongs neither to that call nor to the caller's blocks or
+    trace."""
     context = copy_context()
     context.run(_INNERMOST.set, None)
     context.run(BLOCK_OBSERVERS.set, ())
+    context.run(leave_trace)
     return context

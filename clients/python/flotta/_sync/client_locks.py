@@ -53,7 +53,8 @@ class HeldLock:
 class LockBlock:
     """The context manager that `client.lock` returns."""
 
-    def __init__(self, context: locks.LockContext) -> None:
+    def __init__(self, calls: Calls, context: locks.LockContext) -> None:
+        self._calls = calls  # for its spans
         self._context = context
 
     @observed("lock.acquire", on_cluster)
@@ -83,6 +84,7 @@ class ClientLocks(primatomic.Client):
 
     def __init__(self, calls: Calls) -> None:
         locks.Locks.__init__(self)
+        self._calls = calls
         self._connections = calls.connections
         self._timeout_ms = calls.timeout_ms
 
@@ -95,7 +97,7 @@ class ClientLocks(primatomic.Client):
             context = self.lock(LOCK_NAMESPACE, name, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=on_lost)
         except PrimatomicError as failure:
             raise _translated(failure) from None
-        return LockBlock(context)
+        return LockBlock(self._calls, context)
 
     def create_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
         """Nothing to do: the acquisition creates the lock."""

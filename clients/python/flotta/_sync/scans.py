@@ -238,6 +238,11 @@ class Scan(LazyResult, Generic[V]):
             builder.add(self._next_page(builder.request))
         return builder.page()
 
+    @property
+    def _calls(self) -> Calls:
+        """For its spans."""
+        return self._pager._calls
+
     def _next_page(self, request: ScanRequest) -> ScanReply:
         if self._pager.operation and is_observed():
             return self._observed_page(request)

@@ -13,7 +13,7 @@ from flotta_cluster.queue_txns import FINISHED, NextMarker
 from flotta_proto.flotta.queues_pb2 import Marker
 
 from flotta._core.plain_text import printable, single_line
-from flotta._core.queues.job_lease import JobHold
+from flotta._core.queues.job_lease import JobHold, outcome_of
 from flotta._core.queues.queue_spec import QueueSpec
 
 LOG = logging.getLogger("flotta.worker")
@@ -77,22 +77,13 @@ def log_job(
 ) -> None:
     """The one line of a delivery. `reason` says why it did not succeed, if the decision does not."""
     level = logging.INFO
-    outcome = "done"
     if decision != FINISHED:
         marker = Marker.FromString(decision.value)
-        is_refunded = marker.attempts < hold.marker.attempts
-        if decision.key == queue.keys.dead(hold.id):
-            outcome = "dead"
-        elif is_refunded:
-            outcome = "released"
-        else:
-            outcome = "retried"
-        if not is_refunded:
+        if marker.attempts >= hold.marker.attempts:  # the attempt is spent
             level = logging.ERROR if reason else logging.WARNING  # without one, it is the handler's own decision
             reason = reason or marker.error
     if hold.is_lost:
         level = logging.WARNING
-        outcome = "lost"
     if error is not None:
         level = logging.ERROR
     if LOG.disabled:  # a job has configured logging, as Alembic's migrations do
@@ -100,6 +91,7 @@ def log_job(
     if not LOG.isEnabledFor(level):
         return
     attempt = f"{hold.marker.attempts}/{hold.marker.attempts_max}"
+    outcome = outcome_of(queue.keys, hold, decision)
     line = f"{queue.name} {hold.id} attempt {attempt} {outcome} after {seconds:.3f} s"
     if reason:
         line += f": {reason[:ERROR_BYTES_MAX]}"

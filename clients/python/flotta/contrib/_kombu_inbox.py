@@ -42,7 +42,7 @@ class JobMessage(virtual.Message):  # type: ignore[misc]
     """A message that came from a stored queue."""
 
     inbox: JobInbox
-    has_group: bool
+    job: flotta.Job[bytes]
     is_exhausted: bool  # it is delivered only so that a worker records its failure
 
 

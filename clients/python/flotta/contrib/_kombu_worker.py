@@ -13,7 +13,9 @@ from weakref import WeakSet
 from celery import Task, signals
 from celery.exceptions import WorkerLostError
 
+from flotta._observers.registry import when_tracing
 from flotta.contrib._celery_internals import context_of, enable_mingle_and_gossip, guard_dispatch, guard_start
+from flotta.contrib._celery_spans import attach_ticket, connect_task_signals
 from flotta.contrib._kombu_inbox import JobInbox, JobMessage, logger
 
 _inboxes: WeakSet[JobInbox] = WeakSet()  # those that have delivered a task
@@ -25,6 +27,7 @@ def connect_worker(driver_type: str) -> None:
     enable_mingle_and_gossip(driver_type)
     signals.task_received.connect(_on_task_received)
     signals.worker_shutting_down.connect(_on_shutdown)
+    when_tracing(connect_task_signals)
 
 
 def _on_shutdown(**_: Any) -> None:
@@ -38,7 +41,8 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
     if not isinstance(message, JobMessage):
         return
     _inboxes.add(message.inbox)
-    if not message.has_group and getattr(request.task, "job_group", None):
+    attach_ticket(request, message.job)
+    if not message.job.group and getattr(request.task, "job_group", None):
         _warn_of_ignored_group(request.name)
     if not request.task.acks_late:
         _warn_of_early_ack(request.name, message)
@@ -62,7 +66,7 @@ def _warn_of_early_ack(task_name: str, message: JobMessage) -> None:
     """Such a task is acknowledged when it starts, which frees its group and its slot while it still runs."""
     if task_name in _warned:
         return
-    if message.has_group:
+    if message.job.group:
         consequence = "the tasks of its group can overlap"
     elif message.inbox.consumer.running_max:
         consequence = "the running limit of its queue does not count it"

@@ -32,6 +32,8 @@ from kombu.transport import virtual
 from kombu.utils import json
 
 import flotta
+from flotta._observers.observed_jobs import ticket_of
+from flotta._observers.registry import is_tracing
 from flotta._threads import new_waiter, wake
 from flotta.contrib._kombu_declarations import Declaration
 from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
@@ -62,6 +64,15 @@ def _delay_ms(eta: Any) -> int:
     except (TypeError, ValueError):  # no ETA, or another application's header
         return 0
     return max(0, math.ceil((due.replace(tzinfo=due.tzinfo or EARLIEST_ZONE).timestamp() - time.time()) * 1000))
+
+
+def _deliver(message: Any, callback: Callable[[Any], object]) -> None:
+    """Celery's callback only passes a task on to the pool, so `_celery_spans` traces that."""
+    if is_tracing() and isinstance(message, JobMessage) and "task" not in message.headers:
+        with ticket_of(message.job).trace_run():
+            callback(message)
+    else:
+        callback(message)
 
 
 @dataclass(frozen=True)
@@ -247,7 +258,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 with suppress(KeyError):  # cancelled by a signal handler
                     self._receivers.move_to_end(tag)
                 self.has_tasks |= "task" in message.headers
-                callback(message)
+                _deliver(message, callback)
                 return True
         return False
 
@@ -261,7 +272,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 envelope["properties"]["delivery_info"]["redelivered"] = job.attempt > 1
                 message = JobMessage(envelope, channel=self)
                 message.inbox = inbox
-                message.has_group = bool(job.group)
+                message.job = job
                 message.is_exhausted = job.attempt > envelope.get("attempts_max", math.inf)
                 has_expired = envelope.get("expires_s", math.inf) < time.time()
             except Exception as error:  # the body can be anything

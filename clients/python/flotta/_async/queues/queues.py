@@ -10,7 +10,7 @@ from types import EllipsisType
 from typing import Generic, TypeVar, overload
 
 from flotta_cluster import queue_rows as layout
-from flotta_cluster.queue_txns import GroupRows, cancel_txn, grouped_txn, marker_in, redrive_txn
+from flotta_cluster.queue_txns import GroupRows, cancel_txn, drop_traceparents, grouped_txn, marker_in, redrive_txn
 from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta.txn_pb2 import Txn
@@ -40,7 +40,8 @@ from flotta._core.queues.schedule_spec import (
 )
 from flotta._core.request_ids import WriteIds
 from flotta._core.transactions.running_functions import check_write
-from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
+from flotta._observers.observed_jobs import traced_send
+from flotta.errors import DecodeError, InvalidArgumentError, NoTableError, PayloadTooLargeError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, Schedule, ScheduleInfo, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
@@ -390,12 +391,25 @@ class AsyncQueue(Generic[V]):
     ) -> tuple[list[str], Txn]:
         shared = self._calls.cluster.job_queues
         now_ms = (self._calls.ids or WriteIds()).now_ms()
-        return self._spec.enqueue_txn(
-            partial(shared.next_position, now_ms), values, delay_ms, priority, dedup, dedup_ms
+        send = traced_send()
+        traceparent = "" if send is None else send.traceparent
+        job_ids, txn = self._spec.enqueue_txn(
+            partial(shared.next_position, now_ms), values, delay_ms, priority, dedup, dedup_ms, traceparent
         )
+        if send is not None and len(job_ids) == 1:
+            send.sent_job_id = job_ids[0]
+        return job_ids, txn
 
     async def _add(self, txn: Txn, group: str, timeout_ms: Duration | None) -> bool:
         attempts = self._calls.attempts(timeout_ms)
+        try:
+            return await self._commit_jobs(txn, group, attempts)
+        except PayloadTooLargeError:
+            if not drop_traceparents(txn):
+                raise
+        return await self._commit_jobs(txn, group, attempts)
+
+    async def _commit_jobs(self, txn: Txn, group: str, attempts: Attempts) -> bool:
         if not group and not txn.compares:  # a deduplication row may be locked
             commit_rows = partial(commit_with_others, (self.name, "put"))
             return await commit_new_rows(self._calls, txn, attempts, commit_rows=commit_rows)

@@ -3,7 +3,7 @@
 Invariants:
 - A lease counts from the moment when its renewal was sent, so it ends before the cluster's does.
 - A delivery reaches the program or is released as an orphan, never both.
-- The first decision about a delivery is final; only its error text may be shortened.
+- The first decision about a delivery is final; only its error text and its trace context may be cut.
 - A lease is extended only for a job that is held alone, so one job never delays the recovery of another.
 """
 
@@ -12,15 +12,17 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from typing import Literal
 
 from flotta_cluster.queue_rows import LEASE_MS_MAX, QueueKeys, job_id_of
-from flotta_cluster.queue_txns import FINISHED, NextMarker, QueueRow, marker_in, released
+from flotta_cluster.queue_txns import FINISHED, NextMarker, QueueRow, marker_in, released, without_traceparent
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 
 ACKS_TOGETHER = 5  # if the consumer dies, the finished jobs that wait for their acknowledgement run again
 QUICK_JOBS_S = 0.05
 LEASE_GROWTH = 4  # with each attempt of a recovered job
 LEASE_GROWTH_STEPS_MAX = 3
+JobOutcome = Literal["done", "released", "retried", "dead", "lost"]
 
 
 @dataclass(slots=True, eq=False)
@@ -65,8 +67,33 @@ def extended_lease_ms(lease_ms: int, marker: Marker) -> int:
     return min(lease_ms * factor, LEASE_MS_MAX)
 
 
-def shorten_errors(holds: Iterable[JobHold]) -> bool:
-    """Halve the longest errors in the holds' decisions, for a table that refused them. False: there are none."""
+def outcome_of(keys: QueueKeys, hold: JobHold, decision: NextMarker) -> JobOutcome:
+    """What becomes of a delivery. A snoozed job counts as released, because it spends no attempt either."""
+    if hold.is_lost:
+        return "lost"
+    if decision == FINISHED:
+        return "done"
+    if decision.key == keys.dead(hold.id):
+        return "dead"
+    return "released" if Marker.FromString(decision.value).attempts < hold.marker.attempts else "retried"
+
+
+def shorten_markers(holds: list[JobHold]) -> bool:
+    """Make the holds' decisions smaller, for a table that refused them. False: nothing can be left out."""
+    return _shorten_errors(holds) or _drop_traceparents(holds)
+
+
+def _drop_traceparents(holds: list[JobHold]) -> bool:
+    has_dropped = False
+    for hold in holds:
+        if hold.decision and (value := without_traceparent(hold.decision.value)) != hold.decision.value:
+            hold.decision = NextMarker(hold.decision.key, value)
+            has_dropped = True
+    return has_dropped
+
+
+def _shorten_errors(holds: list[JobHold]) -> bool:
+    """Halve the longest errors. False: there are none."""
     markers = {hold: Marker.FromString(hold.decision.value) for hold in holds if hold.decision}
     longest = max((len(marker.error.encode()) for marker in markers.values()), default=0)
     for hold, marker in markers.items():

@@ -93,8 +93,11 @@ class QueueSpec:
         priority: int,
         dedup: Data,
         dedup_ms: Duration,
+        traceparent: str = "",
     ) -> tuple[list[str], Txn]:
         marker = Marker()
+        if traceparent:
+            marker.traceparent = traceparent
         marker.attempts_max = self.attempts_max
         marker.dedup = arguments.data("dedup", dedup)
         marker.delay_ms = arguments.delay_ms("delay_ms", delay_ms, layout.DELAY_MS_MAX)

@@ -35,7 +35,7 @@ from flotta._core.queues.job_lease import (
     JobHold,
     JobLedger,
     extended_lease_ms,
-    shorten_errors,
+    shorten_markers,
 )
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.request_ids import WriteIds
@@ -221,7 +221,7 @@ class JobKeeper:
                 self.ledger.note_answer(hold, hold in committed, now_s())
 
     def _send_decisions(self, holds: list[JobHold]) -> list[JobHold]:
-        """Returns the holds that were settled. Errors are shortened until the table's value limit admits them."""
+        """Returns the holds that were settled. Markers are shortened until the table's value limit admits them."""
 
         def build(holds: list[JobHold]) -> pb.Txn:
             moves = [(hold.key, hold.version, hold.decision) for hold in holds if hold.decision]
@@ -237,7 +237,7 @@ class JobKeeper:
                 return commit_unchanged(calls, holds, build, attempts, commit_rows=commit_rows)
             except PayloadTooLargeError:
                 with self.lock:
-                    if not shorten_errors(holds):
+                    if not shorten_markers(holds):
                         raise
 
     def _note_refusal(self, holds: list[JobHold], error: FlottaError) -> None:

@@ -16,10 +16,10 @@ from flotta_cluster.queue_txns import FINISHED, NextMarker
 
 from flotta._core import arguments
 from flotta._core.lock_lease import now_s
-from flotta._core.queues.job_lease import AckBatch, JobHold
+from flotta._core.queues.job_lease import AckBatch, JobHold, JobOutcome, outcome_of
 from flotta._core.transactions.running_functions import check_write
+from flotta._observers.observed_jobs import observe_job
 from flotta._observers.registry import is_observed
-from flotta._observers.running_calls import observe_job
 from flotta._sync.open_calls import OpenCalls, tracked
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta.models import Duration, V
@@ -74,6 +74,11 @@ class Job(Generic[V]):
         """Whether its worker or consumer has been asked to stop. A long job can then save its progress and `release`
         itself."""
         return self._keeper.is_stopping
+
+    @property
+    def traceparent(self) -> str:
+        """The W3C trace context of the span that sent the job. Empty if its producer had tracing off."""
+        return self._hold.marker.traceparent
 
     def ack(self) -> None:
         """Delete the job, because it is done."""
@@ -136,6 +141,15 @@ class Job(Generic[V]):
         if self._hold.decision is None and (calls := list(self._open_calls.values())):
             return f"its call of {calls[0].name}() was not awaited"
         return ""
+
+    def _predict_outcome(self, *, has_raised: bool) -> JobOutcome:
+        """When its code has ended. Unless that has settled the job, the worker or the `with` statement does so next."""
+        hold = self._hold
+        decision = hold.decision
+        if decision is None:
+            has_failed = has_raised or self._find_unfinished_work()
+            decision = self._keeper.retried("", 0, hold) if has_failed else FINISHED
+        return outcome_of(self._keeper.queue.keys, hold, decision)
 
     def _retry_or_log(self, reason: str, delay_ms: int | None) -> None:
         self._keeper.settle_or_log([self._hold], partial(self._keeper.retried, reason, delay_ms))

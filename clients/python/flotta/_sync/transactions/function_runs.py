@@ -38,6 +38,7 @@ from flotta.errors import (
     InvalidArgumentError,
     NoTableError,
     OutcomeUnknownError,
+    PayloadTooLargeError,
     PreconditionFailedError,
     UnavailableError,
 )
@@ -216,9 +217,14 @@ class FunctionRun(RunAccesses):
             if self.jobs is not None:
                 txns = self.jobs.begin_commit(txns)
             self.commit_state = CommitState.IN_DOUBT  # stays if the commit is interrupted
-            if txns and self._is_blind():
-                succeeded = commit_blind(self.calls, self.cluster, txns, self.tables, self.new_attempts())
-            else:
+            try:
+                if txns and self._is_blind():
+                    succeeded = commit_blind(self.calls, self.cluster, txns, self.tables, self.new_attempts())
+                else:
+                    succeeded = self._send(txns, self.kept_result)
+            except PayloadTooLargeError:
+                if self.jobs is None or not self.jobs.shorten_markers(txns):
+                    raise
                 succeeded = self._send(txns, self.kept_result)
             self.commit_state = CommitState.COMMITTED if succeeded else CommitState.CONFLICT
         except FlottaError as error:

@@ -23,7 +23,16 @@ import time
 from dataclasses import dataclass
 from functools import partial
 
-from flotta_cluster.queue_txns import FINISHED, UnmergedJob, duplicate_txn, grouped_txn, move_txn, postpone_dedup
+from flotta_cluster.queue_txns import (
+    FINISHED,
+    UnmergedJob,
+    drop_traceparents,
+    duplicate_txn,
+    grouped_txn,
+    move_txn,
+    postpone_dedup,
+    without_traceparent,
+)
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core.attempts import Attempts
@@ -31,6 +40,7 @@ from flotta._core.queues.job_lease import JobHold
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.transactions.extended_puts import with_optional_jobs
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
+from flotta._observers.observed_jobs import observe_enqueue
 from flotta._sync.calls import Calls
 from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_keeper import JobKeeper
@@ -93,8 +103,9 @@ class TxnJobs:
     ) -> str:
         if not isinstance(queue, Queue) or calls_of(queue).connections is not self._calls.connections:
             raise InvalidArgumentError("queue must be a result of this client's queue()")
-        group = checked_group(group, priority)
-        job_id, txn = new_job(queue, value, delay_ms, priority, dedup, dedup_ms)
+        with observe_enqueue(queue):
+            group = checked_group(group, priority)
+            job_id, txn = new_job(queue, value, delay_ms, priority, dedup, dedup_ms)
         self._tables.setdefault(queue.table, False)
         if txn.compares:
             dedup_row = txn.compares[0].key
@@ -213,6 +224,12 @@ class TxnJobs:
         if len(compared) == 1 and compared[0] in self._deduplicated:
             return {compared[0]: txns[compared[0]], **txns}
         return txns
+
+    def shorten_markers(self, txns: dict[str, Txn]) -> bool:
+        """After a PayloadTooLargeError: remove the trace contexts from a commit. Returns whether it had any."""
+        for place, job in self._unmerged.items():
+            self._unmerged[place] = job._replace(marker=without_traceparent(job.marker))
+        return sum(map(drop_traceparents, txns.values())) > 0
 
     def with_delegated(self, txns: dict[str, Txn]) -> dict[str, Txn]:
         """Without the compares of delegated keys, and with their tables first."""

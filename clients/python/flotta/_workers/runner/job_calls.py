@@ -24,6 +24,7 @@ from flotta._core.queues.job_lease import ConsumerLease, JobHold
 from flotta._hooks.async_blocks import RunOnLoop
 from flotta._hooks.django_connections import await_as_request, call_as_request
 from flotta._interruptions import is_signal_exit
+from flotta._observers.observed_jobs import observe_job
 from flotta._sync.queues import jobs as sync_jobs
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta._workers.lease_deadlines import LeaseDeadlines
@@ -77,9 +78,10 @@ class JobCaller:
         run_ms_max = self._handler.run_ms_max
         time_limit = asyncio.timeout(run_ms_max / 1000 if run_ms_max else None)
         try:
-            async with time_limit:
-                received.job.value = self._queue.decode(delivery.job_id, delivery.body)
-                await await_as_request(self._handler.function, received.job)
+            with observe_job(received.job):  # outside the time limit, so that it sees an error and no cancellation
+                async with time_limit:
+                    received.job.value = self._queue.decode(delivery.job_id, delivery.body)
+                    await await_as_request(self._handler.function, received.job)
         except BaseException as error:
             if time_limit.expired() and isinstance(error, TimeoutError):
                 error.args = (f"it ran longer than {run_ms_max} ms",)
@@ -89,8 +91,9 @@ class JobCaller:
     def _call(self, delivery: JobDelivery) -> Finished:
         received = self._receive(delivery)
         try:
-            received.job.value = self._queue.decode(delivery.job_id, delivery.body)
-            call_as_request(self._call_function, received.job, self._run_on_loop)
+            with observe_job(received.job):
+                received.job.value = self._queue.decode(delivery.job_id, delivery.body)
+                call_as_request(self._call_function, received.job, self._run_on_loop)
         except BaseException as error:
             return self._conclude(received, error)
         return self._conclude(received, None)

@@ -69,10 +69,13 @@ def move(
 
 
 def _move_jobs(client: Client, jobs: Sequence[Job[bytes]], target: Queue[bytes]) -> None:
+    from flotta._observers.observed_jobs import keep_trace_of  # other commands start without the SDK
+
     def replace_with_copies(t: Transaction[bytes]) -> None:
         for job in jobs:
             queue = client.queue(target.name, table=target.table, attempts_max=job.attempts_max)
-            t.enqueue(queue, job.value, priority=job.priority, group=job.group)
+            with keep_trace_of(job):
+                t.enqueue(queue, job.value, priority=job.priority, group=job.group)
             t.ack(job)
 
     client.table(target.table).transact(replace_with_copies)

@@ -23,6 +23,7 @@ from django.utils.json import normalize_json
 
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
 from flotta._interruptions import is_signal_exit
+from flotta._observers.running_calls import note_error
 from flotta._workers.frameworks import JobHandler
 from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
@@ -89,6 +90,7 @@ class TaskWorker:
         except BaseException as error:
             if is_signal_exit(error):  # like a crash, it leaves no result, so the task runs again without `RETRIES`
                 raise
+            note_error(type(error))
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             traceback = "".join(format_exception(error))[:TRACEBACK_CHARACTERS_MAX]
             # Django's `attempts` counts runs; the job's also count deliveries to workers that lack the task's code.
