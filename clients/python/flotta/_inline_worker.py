@@ -170,10 +170,16 @@ def _decode(handler: JobHandler, job: Any) -> None:
 
 
 def _is_expected(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
-    """`retry_on=Exception` must not hide a failed `assert`."""
-    if isinstance(error, AssertionError):
-        retry_on = tuple(kind for kind in retry_on if kind is not Exception)
-    return isinstance(error, retry_on)
+    """`retry_on=Exception` must not hide what is meant to fail the test."""
+    named = tuple(kind for kind in retry_on if kind is not Exception)
+    return isinstance(error, named) or (isinstance(error, retry_on) and not _fails_test(error, named))
+
+
+def _fails_test(error: BaseException, named: tuple[type[Exception], ...]) -> bool:
+    """Whether it is or contains a failed `assert`, or a warning that a filter has made an error."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(_fails_test(inner, named) for inner in error.exceptions)
+    return isinstance(error, AssertionError | Warning) and not isinstance(error, named)
 
 
 def _exception_classes(retry_on: object) -> tuple[type[Exception], ...]:
@@ -198,16 +204,28 @@ def _tick_schedules(clocks: list[QueueClock], name: str) -> None:
 
 
 def _select_handlers(queues: Sequence[object]) -> list[JobHandler]:
-    """A queue's last handler counts, because a test suite may set up its application many times."""
-    handlers = {(handler.queue.table, handler.queue.name): handler for handler in REGISTERED}
-    advice = "import the module that has the @queue.handler(), or call your application's factory"
+    """A queue's last handler counts, because a test suite may set up its application many times. One whose client is
+    closed belongs to an earlier test."""
+    handlers = {_place_of(handler.queue): handler for handler in REGISTERED if not handler.has_closed_client}
     selected = {}
     for queue in queues:
         if not isinstance(queue, Queue | AsyncQueue):
             raise InvalidArgumentError(f"a queue is of type {type(queue).__name__}; pass what client.queue returns")
-        if (queue.table, queue.name) not in handlers:
+        place = _place_of(queue)
+        if place not in handlers:
+            advice = _advice([handler for handler in REGISTERED if _place_of(handler.queue) == place])
             raise InvalidArgumentError(f"queue {queue.name!r} of table {queue.table!r} has no handler; {advice}")
-        selected[queue.table, queue.name] = handlers[queue.table, queue.name]
+        selected[place] = handlers[place]
     if not handlers:
-        raise InvalidArgumentError(f"no queue has a handler; {advice}")
+        raise InvalidArgumentError(f"no queue has a handler; {_advice(REGISTERED)}")
     return list((selected or handlers).values())
+
+
+def _place_of(queue: Queue[Any] | AsyncQueue[Any]) -> tuple[str, str]:
+    return queue.table, queue.name
+
+
+def _advice(closed_handlers: list[JobHandler]) -> str:
+    if closed_handlers:
+        return f"the client of {closed_handlers[-1].name} is closed, so register it with an open one"
+    return "import the module that has the @queue.handler(), or call your application's factory"

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from flotta_cluster.queue_rows import JOB_ID_CHARS, QueueKeys, job_id_of
 from flotta_cluster.queue_txns import enqueue_txn
 from flotta_cluster.queues.limits import LimitKeys, decode_limits
 from flotta_cluster.queues.schedules import StoredSchedule, tick_job_id
 from flotta_proto.flotta.queues_pb2 import Marker
+from flotta_proto.flotta.schedules_pb2 import Schedule
 from flotta_proto.flotta.txn_pb2 import Compare
 
 from flotta._core.queues.timers import Timer, advance_txn, timer_in
@@ -22,6 +23,14 @@ from flotta.errors import InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Entry
 
 _SCHEDULE_HASH = slice(18, JOB_ID_CHARS)  # the part of an id that all jobs of a schedule share
+
+
+class _LastTick(NamedTuple):
+    declared_ms: int  # when the schedule's row was created; each test that declares it anew starts from the present
+    tick_ms: int
+
+
+_LAST_TICKS: dict[tuple[str, str, bytes], _LastTick] = {}  # by the cluster's addresses, table and schedule's key
 
 
 class QueueClock:
@@ -64,15 +73,24 @@ class QueueClock:
         return {row.key.removeprefix(prefix).decode(): row for row in self._scan(prefix)}
 
     def tick(self, row: Entry) -> None:
-        """Add the job of the next tick that has none. The schedule's row stays as it is, because the leader resets one
-        that is far ahead."""
-        keys = self._keys
+        """Add the job of the next tick that has not had one. This process remembers the last tick, because the leader
+        resets a schedule whose row is far ahead."""
+        place = (self._calls.connections.addresses, self._calls.table, row.key)
         schedule = StoredSchedule(row.value, row.update_time_ms)
-        ticked = schedule.after_tick(schedule.next_ms)
-        job_ids = {job_id_of(body.key) for body in self._scan(keys.body())}
-        while (job_id := tick_job_id(row.key, ticked)) in job_ids:
-            schedule = StoredSchedule(ticked.SerializeToString(), row.update_time_ms)
+        last = _LAST_TICKS.get(place)
+        if last is not None and last.declared_ms == row.create_time_ms and last.tick_ms >= schedule.next_ms:
+            ticked = _next_tick(schedule.after_tick(last.tick_ms))
+        else:
             ticked = schedule.after_tick(schedule.next_ms)
+        job_ids = {job_id_of(body.key) for body in self._scan(self._keys.body())}
+        while tick_job_id(row.key, ticked) in job_ids:
+            ticked = _next_tick(ticked)
+        self._add_job(tick_job_id(row.key, ticked), ticked, job_ids)
+        _LAST_TICKS[place] = _LastTick(row.create_time_ms, ticked.last_ms)
+
+    def _add_job(self, job_id: str, ticked: Schedule, job_ids: set[str]) -> None:
+        """Skips the tick if it may not overlap one of the queue's `job_ids`."""
+        keys = self._keys
         unfinished = job_ids - {job_id_of(marker.key) for marker in self._scan(keys.dead())}
         if ticked.no_overlap and any(other[_SCHEDULE_HASH] == job_id[_SCHEDULE_HASH] for other in unfinished):
             return
@@ -84,3 +102,8 @@ class QueueClock:
         with suppress(NoTableError):
             return [row for prefix in prefixes for row in scan_rows(self._calls, prefix, None)]
         return []
+
+
+def _next_tick(ticked: Schedule) -> Schedule:
+    schedule = StoredSchedule(ticked.SerializeToString(), ticked.start_ms)
+    return schedule.after_tick(schedule.next_ms)

@@ -34,7 +34,7 @@ def run_jobs(
 
     `advance_ms` lets that much time pass for the queues, without waiting, and runs delayed jobs and retries as they
     become due. An exception of a class in `retry_on` fails its attempt, but is not raised. `tick` is the name of a
-    schedule, which first adds the job of its next tick.
+    schedule, which first adds the job of its next tick; each call gives a later one.
     """
     if _is_in_event_loop():
         raise InvalidArgumentError("run_jobs would block the event loop; use `await run_jobs_async()`")

@@ -10,10 +10,10 @@ import threading
 import time
 import uuid
 from contextlib import closing
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
-from flotta import AsyncClient, Client, DecodeError, InvalidArgumentError, hooks
+from flotta import AsyncClient, Client, DecodeError, FlottaWarning, InvalidArgumentError, hooks
 from flotta._queue_clock import QueueClock
 from flotta.testing import run_jobs, run_jobs_async
 
@@ -367,6 +367,59 @@ def test_tick_runs_one_job_and_leaves_the_schedule(queue, handle, run):
     run(tick="leap", advance_ms=timedelta(days=3_000))
     assert jobs == [(1, 5, 2, schedules[0].next_ms)]
     assert queue.schedules() == schedules
+
+
+def test_each_call_runs_a_later_tick_until_the_schedule_is_declared_anew(queue):
+    ticks = {}
+    queue.handler()(lambda job: ticks.setdefault(job.id, datetime.fromtimestamp(job.tick_ms / 1000, UTC).year))
+    queue.schedule("leap", LEAP_DAY, 1)
+    year = datetime.fromtimestamp(queue.schedules()[0].next_ms / 1000, UTC).year
+    assert [run_jobs(tick="leap") for _ in range(3)] == [1, 1, 1]
+    assert list(ticks.values()) == [year, year + 4, year + 8]
+    ticks.clear()
+    queue.unschedule("leap")
+    queue.schedule("leap", LEAP_DAY, 1)
+    run_jobs(tick="leap")
+    assert list(ticks.values()) == [year]
+
+
+def test_handler_of_a_closed_client_is_left_out(address, queue):
+    with Client(address, timeout_ms=60_000) as earlier:
+        other = earlier.queue(uuid.uuid4().hex)
+        other.handler()(lambda job: None)
+    for queues in ([], [other]):
+        with pytest.raises(InvalidArgumentError, match="<lambda> is closed"):
+            run_jobs(*queues)
+    queue.handler()(lambda job: None)
+    queue.put(1)
+    assert run_jobs() == 1
+
+
+def test_replaced_handler_serves_again_after_the_test_that_replaced_it(address, queue):
+    served_by = []
+    queue.handler()(lambda job: served_by.append("application"))
+    queue.put_many([1, 2, 3, 4])
+    for _ in range(2):
+        with Client(address, timeout_ms=60_000) as own:
+            own.queue(queue.name).handler()(lambda job: served_by.append("test"))
+            run_jobs(limit=1)
+        run_jobs(limit=1)
+    assert served_by == ["test", "application"] * 2
+
+
+@pytest.mark.parametrize("failure", [FlottaWarning("slip"), DeprecationWarning("old"), AssertionError("wrong")])
+@pytest.mark.parametrize("in_group", [False, True])
+def test_retry_on_hides_a_failure_of_the_test_only_by_name(queue, failure, in_group):
+    error = ExceptionGroup("tasks", [OSError(), failure]) if in_group else failure
+
+    @queue.handler()
+    def fail(job):
+        raise error
+
+    queue.put(1)
+    with pytest.raises(type(error)):
+        run_jobs(retry_on=Exception)
+    assert run_jobs(retry_on=(Exception, type(failure))) == 1
 
 
 @pytest.mark.parametrize(("overlap", "count"), [(True, 3), (False, 1)])

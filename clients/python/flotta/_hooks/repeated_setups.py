@@ -2,6 +2,8 @@
 
 A worker allows one handler for each queue. So a second one marks a new setup, and the registrations around it that
 repeat those around the first one replace them. The function's name alone would not do: a loop may register several.
+
+A handler that another function has replaced is only set aside. It serves again once the client of that one is closed.
 """
 
 from __future__ import annotations
@@ -19,16 +21,29 @@ from flotta._core.registrations import Registration
 from flotta._hooks.registry import HOOKS, Hook
 
 R = TypeVar("R", bound=Registration)
+_SET_ASIDE: set[int] = set()  # the numbers of handlers that mark no setup any more
 
 
 def remove_earlier_setups() -> None:
-    identities: dict[int, object] = {handler.number: _identify_handler(handler) for handler in REGISTERED}
+    handlers = [handler for handler in REGISTERED if handler.number not in _SET_ASIDE]
+    identities: dict[int, object] = {handler.number: _identify_handler(handler) for handler in handlers}
     for kind, hooks in HOOKS.by_kind().items():
         identities |= {hook.number: _identify_hook(kind, hook) for hook in hooks}
-    replaced = set(_find_repeated(identities, REGISTERED))
-    _remove(REGISTERED, replaced)
+    replaced = set(_find_repeated(identities, handlers))
+    _set_aside(replaced)
     for hooks in HOOKS.by_kind().values():
         _remove(hooks, replaced)
+
+
+def _set_aside(replaced: set[int]) -> None:
+    """Keeps one handler for each queue and definition, and none that has been replaced and cannot serve again."""
+    _SET_ASIDE.update(replaced)
+    newest = {
+        (_identify_handler(handler), identity_of(inspect.unwrap(handler.function))): handler for handler in REGISTERED
+    }
+    usable = {handler.number for handler in newest.values() if not handler.has_closed_client}
+    _remove(REGISTERED, _SET_ASIDE - usable)
+    _SET_ASIDE.intersection_update(usable)
 
 
 def _remove(entries: list[R], numbers: set[int]) -> None:

@@ -37,6 +37,10 @@ class JobHandler(Registration):
         return inspect.iscoroutinefunction(self.function)
 
     @property
+    def has_closed_client(self) -> bool:
+        return bool(self.queue._calls.connections.is_closed())
+
+    @property
     def has_async_client(self) -> bool:
         return inspect.iscoroutinefunction(self.queue.put)
 
