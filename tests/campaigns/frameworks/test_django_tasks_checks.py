@@ -32,6 +32,7 @@ from flotta.contrib.django_tasks.backend import record_key
 from flotta.contrib.django_tasks.management.commands.flotta_worker import Command
 from flotta_cluster.queue_rows import QueueKeys
 
+from tests.harness.client.observing import traced
 from tests.harness.waiting import wait_until
 
 URL = sys.argv.pop(1)
@@ -75,6 +76,16 @@ class Checks(unittest.TestCase):
     def exit_code(self, process):
         process.join(60)
         return process.exitcode
+
+    def test_run_links_to_its_enqueue_and_shows_a_failure(self):
+        with traced() as spans:
+            tasks.echo.enqueue()
+            tasks.misbehave.enqueue("raise")
+            with self.assertLogs(level="ERROR"):
+                burst()
+        sends = [span.context.span_id for span in spans if span.name == "send default"]
+        runs = {span.links[0].context.span_id: span for span in spans if span.name == "process default"}
+        self.assertEqual([runs[sent].attributes.get("error.type") for sent in sends], [None, "ZeroDivisionError"])
 
     def test_scheduled_task(self):
         queue = backend.queue("default")

@@ -23,7 +23,7 @@ def install_django_6(folder: Path) -> Path:
     installer = ["pip", "--python", str(python), "install", "--no-compile"]
     if (options := uv_options(pip_config())) is not None:
         installer = ["uv", "pip", "install", "--no-config", "--python", str(python), *options]
-    packages = ["--constraint", folder / "pins.txt", DJANGO_6, *project["project"]["dependencies"]]
+    packages = ["--constraint", folder / "pins.txt", DJANGO_6, "opentelemetry-sdk", *project["project"]["dependencies"]]
     subprocess.run([sys.executable, "-m", *installer, "--quiet", *packages], check=True)
     (site,) = folder.glob("venv/lib/python3*/site-packages")
     sources = [Path(package).parent for package in project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]]
