@@ -332,7 +332,8 @@ def show_mirror(cluster: Cluster) -> Fields:
 
 def copy_mirror(cluster: Cluster) -> Fields:
     num_shards = cluster.random.choice((0, 0, 1, 2))
-    return {"table_id": id_of(mirror(cluster)), "source_id": "", "num_shards": num_shards, "known_copy": 0}
+    wanted = {"table_id": id_of(mirror(cluster)), "source_id": "", "num_shards": num_shards, "known_copy": 0}
+    return wanted | {flag: True for flag in ("guarded", "replaces", "notes_unguarded") if cluster.random.random() < 0.5}
 
 
 def split_mirror(cluster: Cluster) -> Fields:
@@ -389,7 +390,12 @@ def identify_tables(cluster: Cluster) -> Fields:
 def note_source(cluster: Cluster) -> Fields:
     found = mirror(cluster)
     learnt = {"source_uid": cluster.random.choice((0, 77)), "rolled_back": cluster.random.random() < 0.3}
-    return {"table_id": id_of(found), "copy": found["mirror"]["copy"], **learnt}
+    return {
+        "table_id": id_of(found),
+        "copy": found["mirror"]["copy"],
+        "replaced": cluster.random.random() < 0.5,
+        **learnt,
+    }
 
 
 def set_aside_mirror(cluster: Cluster) -> Fields:
@@ -401,7 +407,7 @@ def keep_rows(cluster: Cluster) -> Fields:
         raise ValueError("there are enough")
     found = mirror(cluster)
     wanted = {"table_id": id_of(found), "copy": found["mirror"]["copy"], "keep_ms": 600_000, "avoid": []}
-    return wanted | identify_tables(cluster)
+    return wanted | {"replaced": "replacing_copy" in found["mirror"]} | identify_tables(cluster)
 
 
 def drop_kept(cluster: Cluster) -> Fields:

@@ -74,7 +74,7 @@ class Feature(enum.Enum):
     # begin_roster_change, end_roster_change; `roster` of recover_coordinators
     ROSTER_CHANGES = 29, "changes of the coordinators"
     ALL_FACTORS = 30, "setting the replication factor of all tables"  # set_all_replication_factors
-    KEPT_TABLES = 31, "kept tables"  # set_aside_mirror, keep_rows, restore_kept, drop_kept; `replaces` of copy_mirror
+    KEPT_TABLES = 31, "kept tables"  # set_aside_mirror, keep_rows, restore_kept, drop_kept; fields of copy_mirror
     # identify_tables, note_source; `seed` of all commands, and `source_uid` of those about mirrors
     NAMED_HISTORY = 32, "random ids of tables and terms"
     SKIPPED_GROUPS = 33, "ids that a rollback does not reuse"  # the field `group_min` of all commands

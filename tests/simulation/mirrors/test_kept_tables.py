@@ -11,7 +11,9 @@ from flotta_cluster.features import Feature
 from flotta_coordinator import planner_loop
 from flotta_coordinator.api import mirrors_service
 from flotta_coordinator.core import checks, leader_checks
+from flotta_gateway.core.mirror_failures import MirrorFailure
 from flotta_gateway.mirrors import gone_sources, mirrors
+from flotta_gateway.mirrors.replication import source_shard
 from flotta_gateway.mirrors.replication.kept_rows import CANNOT_KEEP
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.flotta import kv_tables_pb2, tables_pb2
@@ -159,6 +161,67 @@ def test_copy_stalls_until_its_rows_can_be_kept(sites: Pair, obstacle: str, monk
         assert sites.values_of(sites.table("default")) == MONDAY
     sites.until_equal()
     assert sites.values_of(sites.kept("default")[0]) == dict.fromkeys(KEYS[:2], b"monday")
+
+
+def test_replacement_that_another_copy_interrupts_goes_on_and_keeps_the_old_table_whole(
+    sites: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill_new_orders(value: bytes) -> None:
+        request = tables_pb2.CreateTableRequest(name="orders", num_shards=2, replication_factor=1, token=value.hex())
+        sites.source._until_answered(TablesStub, "Create", request)
+        fill_orders(value)
+
+    def fill_orders(value: bytes) -> None:
+        for key in KEYS:
+            sites.source.put_value(key, value, "orders")
+
+    def lack_of_space(_, job: str, shard_id: str) -> str:
+        return "the disk is full" if job == "the kept rows" and shard_id.endswith("1") else ""
+
+    sites.begin()
+    fill_new_orders(b"monday")
+    sites.until(lambda: sites.values_of(sites.table("orders")) == MONDAY)
+    with monkeypatch.context() as patch:
+        patch.setattr(Hints, "lack_of_space", lack_of_space)
+        sites.cut()
+        sites.source.drop("orders")
+        sites.rome.wait(3_000)
+        fill_new_orders(b"tuesday")
+        sites.rome.world.world.network.heal()
+        sites.until(lambda: b"tuesday" in sites.values_of(sites.table("orders")).values())
+        sites.cut()
+        fill_orders(b"friday")
+        sites.heal()
+        sites.until(lambda: sites.table("orders").mirror.copy == 3)
+        assert not any(table.kept.whole for table in sites.kept("orders"))
+    sites.until(lambda: sites.values_of(sites.table("orders")) == dict.fromkeys(KEYS, b"friday"))
+    sites.until(lambda: any(table.kept.whole for table in sites.kept("orders")))
+    assert [sites.values_of(table) for table in sites.kept("orders") if table.kept.whole] == [MONDAY]
+    assert not sites.table("orders").mirror.rolled_back
+
+
+def test_copy_goes_on_if_the_source_names_its_first_term_meanwhile(
+    sites: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(source_shard, "PAGE_ROWS", 2)
+    monkeypatch.setitem(source_shard.SourceShard.changes.__kwdefaults__, "bytes_max", 300)
+    read_page = source_shard.SourceShard.page
+
+    async def first_page_only(shard, start: bytes, after: int):
+        if start:
+            raise MirrorFailure("held")
+        return await read_page(shard, start, after)
+
+    sites.put_all(b"monday")
+    with monkeypatch.context() as patch:
+        withhold_feature(patch, term_requests, Feature.NAMED_HISTORY)
+        sites.begin()
+        patch.setattr(source_shard.SourceShard, "page", first_page_only)
+        sites.order_copy()
+        sites.rome.wait(5_000)
+        sites.put_all(b"t" * 200)
+    sites.until_equal()
+    assert sites.table("default").mirror.copy == 2
 
 
 def test_kept_table_cannot_be_made_writable(sites: Pair) -> None:

@@ -25,7 +25,8 @@ from flotta_coordinator.core.commands.table_commands import CreateTable, DropTab
 from flotta_coordinator.core.credentials import OPEN
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.kept_tables import expired_tables, kept_for_copy, kept_table_advice
+from flotta_coordinator.core.kept_tables import expired_tables, kept_table_advice
+from flotta_coordinator.core.mirrors import kept_for_copy
 from flotta_coordinator.core.transitions import apply
 
 from tests.unit.coordinator.mirror_table_steps import APP, BAD, EXISTS, ORDERS, ROME, UNMET, now, retry, shown
@@ -43,7 +44,7 @@ def set_aside(world, order=ORDERS):
 def keep_rows(world, order=ORDERS):
     table = now(world, order)
     world.do(KeepRows(table.table_id, table.mirror.copy, WEEK_MS))
-    return kept_for_copy(world.state, table.table_id, table.mirror.copy)
+    return kept_for_copy(world.state, table.table_id, table.mirror.copy, replaced=False)
 
 
 def permission(world, name, table):
@@ -83,6 +84,11 @@ def test_kept_rows_close_with_their_mirror_and_never_open_with_it():
     grant(world, "search", table.table_id, Right.NONE)
     grant(world, "search", ALL_TABLES, Right.READ)
     assert permission(world, "search", kept) == Right.NONE
+
+    world.do(CreateCredential("reports", "", "ann"))
+    grant(world, "reports", table.table_id, Right.READ)
+    grant(world, "reports", ALL_TABLES, Right.ADMIN)
+    assert permission(world, "reports", kept) == Right.NONE
 
 
 @either_way

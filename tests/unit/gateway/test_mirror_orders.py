@@ -139,6 +139,14 @@ async def test_another_table_with_the_same_id_and_name_is_copied_only_on_request
     assert [(request.source_id, request.source_uid) for request in site.ordered] == [("t7", 78)]
 
 
+async def test_mirror_that_learns_the_uid_of_its_source_keeps_its_waiting_writes() -> None:
+    table = Site(uid=1).table
+    learnt = MirrorOf(cluster_id="rome", table_id="t7", copy=1, source_uid=77)
+    replaced = MirrorOf(cluster_id="rome", table_id="t7", copy=2, source_uid=77)
+    assert table.is_same(table.mirror._replace(of=learnt))
+    assert not table.is_same(table.mirror._replace(of=replaced))
+
+
 async def test_mirror_without_a_uid_records_that_its_table_is_missing() -> None:
     """The source may later show a drop of its id, which is then no proof."""
     site = Site(uid=1)

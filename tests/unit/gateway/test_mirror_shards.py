@@ -57,7 +57,12 @@ class Site:
         never, copying = cast("Any", None), asyncio.Semaphore(1)
         parts = MirrorContext(never, never, self.clock, self.draw.random, never, rate, self.turns, self.waits, copying)
         mirror = ShardCopier(
-            parts, copy, source, cast("Any", self.local), ReachedRevisions(self.clock), is_guarded=is_guarded
+            parts,
+            copy,
+            source,
+            cast("Any", self.local),
+            ReachedRevisions(self.clock),
+            guarded_from=0 if is_guarded else None,
         )
         self.running.append(asyncio.create_task(mirror.run()))
         return mirror

@@ -207,6 +207,8 @@ def kept_table(table: coordinator_pb2.TableRecord) -> KeptTable:
     kept = table.options.kept
     reason: Literal["dropped", "replaced", "copied"] = "dropped"
     if kept.copy:
-        reason = "replaced" if kept.whole else "copied"
+        reason = "replaced" if kept.replaced else "copied"
     times = {"since_ms": kept.since_ms, "until_ms": kept.until_ms}
-    return KeptTable(name=table.name, table_id=table.table_id, mirror=kept.name, reason=reason, **times)
+    return KeptTable(
+        name=table.name, table_id=table.table_id, mirror=kept.name, reason=reason, whole=kept.whole, **times
+    )

@@ -39,8 +39,7 @@ from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
 from flotta_coordinator.core.commands.index_commands import MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.copy_space import table_needs
-from flotta_coordinator.core.kept_tables import kept_for_copy
-from flotta_coordinator.core.mirrors import mirror_of
+from flotta_coordinator.core.mirrors import kept_for_copy, mirror_of
 from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mirrors
 from flotta_coordinator.core.results import Applied, Reply
@@ -185,8 +184,9 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
             # Only gateways name the copy that they know without being operators. A new source has other rows anyway.
             guarded = bool(request.copy) and not request.by_operator and not request.source_id
             command = replace(command, guarded=guarded, copied_before=Copied.SOME if copied is None else copied)
-        if request.source_id and self._member.level() >= Feature.KEPT_TABLES.level:
-            command = replace(command, replaces=True, source_uid=self._uid_to_log(request.source_uid))
+        if self._member.level() >= Feature.KEPT_TABLES.level:
+            command = replace(command, replaces=bool(request.source_id), notes_unguarded=True)
+            command = replace(command, source_uid=self._uid_to_log(request.source_uid))
         done = await self._submit(command)
         await wait_for_nodes_to_follow(self._member, request.table_id, done, context)
         return _answer(done)
@@ -251,9 +251,9 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     @at_leader()
     async def KeepRows(self, request: pb.KeepRowsRequest, context: Context) -> pb.CreateMirrorResponse:
         member = self._member
-        command = mirror_commands.KeepRows(request.table_id, request.copy, request.keep_ms)
+        command = mirror_commands.KeepRows(request.table_id, request.copy, request.keep_ms, request.replaced)
         done = await self._submit(command, Feature.KEPT_TABLES)
-        table = kept_for_copy(member.store.state(), request.table_id, request.copy)
+        table = kept_for_copy(member.store.state(), request.table_id, request.copy, replaced=request.replaced)
         made = await wait_for_leaders(member, table, "the kept table", done.message, context)
         return pb.CreateMirrorResponse(table_id=made.table.table_id, map_version=made.map_version)
 

@@ -24,7 +24,7 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import DropKept, KeepRows, RestoreKept, SetAsideMirror
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.indexes.index_transitions import inherit_indexes
-from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror, removable_mirror
+from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror, kept_for_copy, removable_mirror
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, KeptRecord, Promotion, Table, TableOptions
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
@@ -63,10 +63,10 @@ def set_aside_mirror(draft: Draft, command: SetAsideMirror) -> Applied:
 def keep_rows(draft: Draft, command: KeepRows) -> Applied:
     checks.check_range("keep_ms", command.keep_ms, 1, KEEP_MS_MAX)
     table, mirror = found_mirror(draft, command.table_id)
-    if command.copy != mirror.copy:
+    if command.copy != (mirror.replacing_copy if command.replaced else mirror.copy) or not command.copy:
         raise checks.unmet("copy", f"copy {mirror.copy} of {table.name} is in progress")
     until_ms = draft.now_ms + command.keep_ms
-    known = kept_for_copy(draft.base, table.table_id, mirror.copy)
+    known = kept_for_copy(draft.base, table.table_id, command.copy, replaced=command.replaced)
     if known is not None and known.kept is not None:
         if until_ms > known.kept.until_ms:
             draft.put_table(replace(known, kept=replace(known.kept, until_ms=until_ms)))
@@ -81,13 +81,13 @@ def keep_rows(draft: Draft, command: KeepRows) -> Applied:
         number=number,
         options=TableOptions(value_bytes_max=table.options.value_bytes_max),
         tags=table.tags,
-        kept=KeptRecord(name, table.table_id, mirror.copy, mirror.replaces, draft.now_ms, until_ms),
+        kept=KeptRecord(name, table.table_id, command.copy, False, draft.now_ms, until_ms, command.replaced),
     )
-    if mirror.replaces:
+    if command.replaced:
         new = inherit_indexes(draft, new, table.index_specs)
     copy_grants(draft, table.table_id, new.table_id)
     create(draft, new, 0, avoid=command.avoid)
-    draft.decide("table-kept/copy", new.table_id, table=name, name=new.name, copy=mirror.copy)
+    draft.decide("table-kept/copy", new.table_id, table=name, name=new.name, copy=command.copy)
     return draft.finish(f"{new.name} is created")
 
 
@@ -114,15 +114,6 @@ def drop_kept(draft: Draft, command: DropKept) -> Applied:
     check_stays(draft.base, table)
     begin_drop(draft, table, "table-dropped/kept", table.name)
     return draft.finish(f"{table.name} is being dropped")
-
-
-def kept_for_copy(state: ClusterState, table_id: str, copy: int) -> Table | None:
-    """The kept table with the rows that this copy of a mirror has replaced."""
-    for table in state.tables.values():
-        kept = table.kept
-        if kept is not None and (kept.table_id, kept.copy) == (table_id, copy) and not table.dropping:
-            return table
-    return None
 
 
 def expired_tables(state: ClusterState, now_ms: int) -> list[DropKept]:

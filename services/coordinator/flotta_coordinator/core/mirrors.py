@@ -65,6 +65,17 @@ def mirror_of(state: ClusterState, cluster_id: str, source_id: str, source_uid: 
     return None
 
 
+def kept_for_copy(state: ClusterState, table_id: str, copy: int, *, replaced: bool) -> Table | None:
+    """The kept table with the rows that this copy of a mirror has removed. `replaced`: as in `KeptRecord`."""
+    for table in state.tables.values():
+        kept = table.kept
+        if kept is None or table.dropping:
+            continue
+        if (kept.table_id, kept.copy, kept.replaced) == (table_id, copy, replaced):
+            return table
+    return None
+
+
 def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     """Create a hidden table, or `default`, or mark `default` or a namespace that exists. A repeat changes nothing."""
     name = command.name
@@ -155,12 +166,14 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     if other is not None and other.table_id != table.table_id:
         raise checks.already_exists("source_id", f"{other.name} is already a mirror of this table")
     guarded = command.guarded and not table.stands_for  # no client has seen the rows of a hidden mirror
+    if command.notes_unguarded and not mirror.guarded:
+        mirror = replace(mirror, unguarded_copy=mirror.copy)
+    if command.replaces:
+        mirror = replace(mirror, replacing_copy=mirror.copy + 1)
     mirror = replace(
         mirror, table_id=source_id, copy=mirror.copy + 1, guarded=guarded, copied_before=command.copied_before
     )
-    mirror = replace(
-        mirror, source_uid=source_uid, replaces=command.replaces, rolled_back=mirror.rolled_back and guarded
-    )
+    mirror = replace(mirror, source_uid=source_uid, rolled_back=mirror.rolled_back and guarded)
     table = replace(table, mirror=mirror)
     draft.put_table(table)
     draft.decide(
@@ -205,6 +218,11 @@ def note_source(draft: Draft, command: NoteSource) -> Applied:
     if command.copy != mirror.copy:
         return draft.finish(f"copy {mirror.copy} of {table.name} is in progress")
     noted = replace(mirror, source_uid=mirror.source_uid or command.source_uid, rolled_back=command.rolled_back)
+    if command.replaced:
+        noted = replace(noted, replacing_copy=0)
+        old = kept_for_copy(draft.base, table.table_id, mirror.replacing_copy, replaced=True)
+        if old is not None and old.kept is not None:
+            draft.put_table(replace(old, kept=replace(old.kept, whole=True)))
     if noted != mirror:
         draft.put_table(replace(table, mirror=noted))
     if noted.rolled_back != mirror.rolled_back:

@@ -209,7 +209,8 @@ class MirrorRecord:
     source_moved_at: int = later(0)  # the source's `moved_at`, once a planned promotion has all its changes
     source_uid: int = later(0)  # the source's `Table.uid`; 0: unknown
     rolled_back: bool = later(False)  # the source may have lost rows that are here, so an operator has to decide
-    replaces: bool = later(False)  # this copy is of another table than the one before
+    unguarded_copy: int = later(0)  # these two are as in kvdb.coordinator.MirrorOf
+    replacing_copy: int = later(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,6 +223,7 @@ class KeptRecord:
     whole: bool
     since_ms: int  # group time
     until_ms: int
+    replaced: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ DROP_AFTER_MS: Final = 300_000
 requests a new copy ends this sooner."""
 LOST_AFTER_MS: Final = 5_000  # until then, the source's gateway may only have an old map
 _KEEP: Final = "promote the mirror with --unsafe to keep its rows"
-_REPLACE: Final = "request a new copy to replace them with those of the table that has its name there"
+_REPLACE: Final = "request a new copy to replace its rows with those of the table that has its name there"
 
 
 class Fate(enum.Enum):
@@ -41,7 +41,9 @@ class Absence(NamedTuple):
 
 def judge(mirror: LocalMirror, there: SourceTables, absence: Absence) -> Verdict:
     has_heir = replacement_of(mirror, there) is not None
-    advice = f"{_KEEP}, or {_REPLACE if has_heir else 'drop it'}"
+    advice = _REPLACE if has_heir else "drop it"
+    if not mirror.is_hidden:  # a first copy that is not complete cannot be promoted
+        advice = f"{_KEEP}, or {advice}"
     if mirror.is_changing:
         return Verdict(Fate.WAIT)
     if not there.has_dropped(mirror):

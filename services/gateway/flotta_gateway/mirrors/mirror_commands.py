@@ -45,6 +45,7 @@ from flotta_gateway.mirrors.replication.table_plan import (
     LocalMirror,
     Renewal,
     SourceTables,
+    guarded_from,
     missing_mirrors,
     new_indexes,
     renewal_of,
@@ -150,6 +151,8 @@ class MirrorCommands:
         RequestFailed or ServiceError."""
         if table.is_doubtful and await self._note_source(table, rolled_back=True):
             return True
+        if table.mirror.of.replacing_copy and table.mirror.uid and await self._end_replacement(table):
+            return True
         try:
             return await self._give(table, there)
         except SourceDoubtful:
@@ -230,6 +233,16 @@ class MirrorCommands:
         request.source_uid = uid
         return await self._run_command("NoteSource", request)
 
+    async def _end_replacement(self, table: TableMirror) -> bool:
+        """Once no shard has rows that it has not saved, the kept table of the old source is whole."""
+        of = table.mirror.of
+        landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
+        if any(shard.progress.copy < of.replacing_copy for shard in landed):
+            return False
+        request = NoteSourceRequest(table_id=table.mirror.table.table_id, copy=of.copy, replaced=True)
+        request.rolled_back = of.rolled_back
+        return await self._run_command("NoteSource", request)
+
     async def _handle_gone_source(self, table: TableMirror, there: SourceTables) -> bool:
         """The source does not list the mirror's table (`gone_sources.py`)."""
         mirror = table.mirror
@@ -299,6 +312,8 @@ class MirrorCommands:
         logs = await asyncio.gather(*(source.terms() for source in sources))
         shared = gcd(len(landed), there)
         for index, shard in enumerate(landed):
+            if shard.progress.copy < min(guarded_from(mirror.of), mirror.of.copy):
+                continue  # its rows are to be replaced in any case
             for other in range(index % shared, there, shared):  # the shards that may have keys of this one
                 if doubt := why_doubtful(shard.progress, revisions[other]):
                     raise SourceDoubtful(doubt)

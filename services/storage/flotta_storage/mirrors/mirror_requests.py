@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
-from flotta_proto.flotta.mirror_pb2 import Step, Witness
+from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_replica.group_time import AHEAD_MS
 from flotta_replica.registry import raise_revisions
@@ -172,8 +172,8 @@ def _progress(request: Operation, replica: Replica, revision: int = 0, *, has_sp
         return _written(request)
     message = (progress or NOTHING_COPIED).to_message()
     message.has_split = has_split
-    message.named.extend(map(Witness.FromString, replica.witnesses()))
-    return replies.done(request, message.SerializeToString(), revision=max(revision, replica.applied_revision()))
+    revision = max(revision, replica.applied_revision())
+    return replies.done(request, message.SerializeToString(), revision=revision, witnesses=replica.witnesses())
 
 
 def _written(request: Operation) -> Reply:

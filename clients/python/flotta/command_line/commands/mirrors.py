@@ -283,6 +283,8 @@ def kept(service: Service) -> None:
     shown = table("table", "mirror", "contents", "kept since", "until")
     for entry in tables:
         contents = CONTENTS.get(entry["reason"], entry["reason"])
+        if entry["reason"] != "copied" and not entry["whole"]:
+            contents = f"some rows of {contents}"
         shown.add_row(
             entry["name"], entry["mirror"], contents, local_time(entry["since_ms"]), local_time(entry["until_ms"])
         )

@@ -65,7 +65,8 @@ class CopyMirror(ClusterCommand):
     guarded: bool = codec.later(False)  # as in `MirrorRecord`
     copied_before: Copied = codec.later(Copied.ALL)  # noqa: RUF009 - it is a field
     source_uid: int = codec.later(0)  # with `source_id`
-    replaces: bool = codec.later(False)  # as in `MirrorRecord`
+    replaces: bool = codec.later(False)  # set `replacing_copy` of `MirrorRecord`
+    notes_unguarded: bool = codec.later(False)  # keep its `unguarded_copy` up to date
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +129,7 @@ class NoteSource(ClusterCommand):
     copy: int  # that the gateway knows
     source_uid: int  # for a mirror that has none; 0: unknown
     rolled_back: bool  # as in `MirrorRecord`
+    replaced: bool = False  # no shard has the rows of the table that the mirror followed before
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +150,7 @@ class KeepRows(ClusterCommand):
     table_id: str  # of the mirror
     copy: int
     keep_ms: int
+    replaced: bool = False  # as in `KeptRecord`
     avoid: tuple[str, ...] = ()  # as in `CreateTable`
 
 

@@ -73,8 +73,8 @@ def limit_kept_tables(draft: Draft, credential_name: str, table: Table, most: in
         if kept.kept is None or kept.kept.name != name or kept.dropping:
             continue
         known = draft.anonymous() if credential_name == ANONYMOUS else draft.credential(credential_name)
-        if known is not None and most <= known.permission_on(kept.table_id):
-            _set_right(draft, known, kept.table_id, most)
+        if known is not None:
+            _set_right(draft, known, kept.table_id, min(most, known.permission_on(kept.table_id)))
             close(draft, [kept.table_id])
 
 

@@ -1,7 +1,7 @@
 """Saves the rows that a new copy of a mirror is about to overwrite or delete, in a kept table.
 
-Each copy has its own kept table, which is created when the first row has to be saved. A copy of another table than
-before saves every row, so that the old table stays whole.
+Each copy has its own kept table, which is created when the first row has to be saved. Before a shard begins to
+copy another table than before, it saves all its rows, so that the old table stays whole.
 
 Invariant: a step replaces rows only after they are committed in the kept table. If that fails, the copy stalls.
 """
@@ -15,8 +15,9 @@ from typing import Final
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import hashed_parts
 from flotta_native import key_hashes
-from flotta_proto.flotta.mirror_pb2 import KeepRowsRequest, Step
+from flotta_proto.flotta.mirror_pb2 import KeepRowsRequest, Progress, Step
 from flotta_proto.flotta.watch_pb2 import Row
+from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.mirror_failures import MirrorFailure, MovedOn
@@ -30,6 +31,7 @@ from flotta_gateway.mirrors.replication.steps import replaced_range, rows_lost_t
 
 RENEW_MS: Final = 60_000  # the retention counts from the last rows that were saved, give or take this
 CANNOT_KEEP: Final = "its copy waits, because the rows that it replaces cannot be kept (see `mirror_keep`)"
+_REPLACED: Final = "another gateway has replaced the rows that were read, so they may be new ones"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,39 +46,63 @@ class Keeping:
 
 
 class RowKeeper:
-    """The keeper for one copy of a mirror's shard. `keeps_all`: also rows that the copy leaves as they are."""
+    """The keeper for one copy of a mirror's shard. Its methods raise a MirrorFailure or RequestFailed."""
 
-    def __init__(self, keeping: Keeping, local: LocalShard, *, keeps_all: bool) -> None:
-        self._keeping = keeping
+    def __init__(self, keeping: Keeping, local: LocalShard, of: MirrorOf) -> None:
         self._local = local
-        self._keeps_all = keeps_all
-        self._kept_id = ""
-        self._renewed_ms = 0
+        self._of = of
+        self._differences = _KeptTable(keeping, local.table_id, of.copy, replaced=False)
+        self._old_table = _KeptTable(keeping, local.table_id, of.replacing_copy, replaced=True)
+        self._saved_upto = b""  # the key at which an interrupted `save_old_table` continues
+
+    async def save_old_table(self, at: Progress) -> None:
+        """Save all rows of the shard, if they are those of a table that the source has replaced."""
+        if at.copy >= self._of.replacing_copy:
+            return
+        async for rows in self._local.pages(self._saved_upto, b""):
+            if not rows:
+                continue
+            if (await self._local.progress()).progress.copy >= self._of.replacing_copy:
+                raise MovedOn(_REPLACED)
+            await self._old_table.save(rows)
+            self._saved_upto = rows[-1].key
 
     async def save_before(self, step: Step) -> None:
-        """Raises a MirrorFailure or RequestFailed."""
+        """Save the rows of an earlier copy that the step overwrites or deletes."""
         bounds = replaced_range(step)
-        if bounds is None:
+        if bounds is None or self._of.copy == self._of.replacing_copy:
             return
         async for rows in self._local.pages(*bounds):
-            lost = rows if self._keeps_all else rows_lost_to(step, rows)
+            lost = rows_lost_to(step, rows)
             if not lost:
                 continue
             progress = (await self._local.progress()).progress
             if progress.copy >= step.after.copy and progress != step.before:
-                raise MovedOn("another gateway has replaced these rows")  # so they may be new ones
-            try:
-                await self._save(step.after.copy, lost)
-            except (RequestFailed, ServiceError) as failure:
-                self._kept_id = ""
-                raise MirrorFailure(f"{CANNOT_KEEP}: {failure}") from failure
+                raise MovedOn(_REPLACED)
+            await self._differences.save(lost)
 
-    async def _save(self, copy: int, rows: Sequence[Row]) -> None:
+
+class _KeptTable:
+    """Writes to the kept table of a copy, which it creates if need be. `replaced`: as in kvdb.coordinator.Kept."""
+
+    def __init__(self, keeping: Keeping, mirror_id: str, copy: int, *, replaced: bool) -> None:
+        self._keeping = keeping
+        self._request = KeepRowsRequest(table_id=mirror_id, copy=copy, keep_ms=keeping.keep_ms, replaced=replaced)
+        self._kept_id = ""
+        self._renewed_ms = 0
+
+    async def save(self, rows: Sequence[Row]) -> None:
+        try:
+            await self._save(rows)
+        except (RequestFailed, ServiceError) as failure:
+            self._kept_id = ""
+            raise MirrorFailure(f"{CANNOT_KEEP}: {failure}") from failure
+
+    async def _save(self, rows: Sequence[Row]) -> None:
         keeping = self._keeping
         now_ms = keeping.clock.monotonic_ms()
         if not self._kept_id or now_ms - self._renewed_ms >= min(RENEW_MS, keeping.keep_ms // 2):
-            request = KeepRowsRequest(table_id=self._local.table_id, copy=copy, keep_ms=keeping.keep_ms)
-            self._kept_id = (await keeping.calls.run("KeepRows", request)).table_id
+            self._kept_id = (await keeping.calls.run("KeepRows", self._request)).table_id
             self._renewed_ms = now_ms
         record = keeping.maps.current.tables.get(self._kept_id)
         if record is None or record.dropping or not record.options.HasField("kept"):

@@ -115,11 +115,9 @@ class LocalShard:
 
     async def _send(self, value: bytes) -> Landed:
         reply = await self._ask(Operation(kind=MIRROR, value=value))
-        answer = Progress.FromString(reply.value)
         progress = Progress.FromString(reply.value)
-        progress.ClearField("named")
         progress.ClearField("witnesses")
-        return Landed(progress, reply.revision, tuple(answer.named))
+        return Landed(progress, reply.revision, tuple(map(Witness.FromString, reply.witnesses)))
 
     async def _ask(self, request: Operation) -> Reply:
         deadline_ms = self._clock.monotonic_ms() + LAND_MS

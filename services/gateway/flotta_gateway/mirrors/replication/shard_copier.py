@@ -101,7 +101,7 @@ class _CopyRound(NamedTuple):
 
 
 class ShardCopier:
-    """`is_guarded`: no operator asked for this copy, so it begins only if the source once had the rows here."""
+    """`guarded_from`: as in `table_plan.guarded_from`; None: no rows are guarded."""
 
     def __init__(
         self,
@@ -111,11 +111,11 @@ class ShardCopier:
         local: LocalShard,
         reached: ReachedRevisions,
         *,
-        is_guarded: bool = False,
+        guarded_from: int | None = None,
         keeper: RowKeeper | None = None,
     ) -> None:
         self._copy = copy
-        self._is_guarded = is_guarded
+        self._guarded_from = copy + 1 if guarded_from is None else guarded_from
         self._keeper = keeper
         self._witness_due_ms: int | None = None  # None: the shard has stored a witness
         self._source = source
@@ -238,7 +238,8 @@ class ShardCopier:
             return
         if at.copy > self._copy:
             raise MirrorFailure("this gateway does not know yet that a new copy was requested")
-        is_overruled = at.copy < self._copy and not self._is_guarded
+        is_guarded = at.copy >= self._guarded_from
+        is_overruled = at.copy < self._copy and not is_guarded
         self._lineage = SourceLineage(self._source, self._keys, () if is_overruled else landed.witnesses)
         self._note_witnesses(landed)
         if at.copy < self._copy:
@@ -253,11 +254,13 @@ class ShardCopier:
             await self._check_source(at)
             if not at.whole:
                 async with self._parts.copying:
-                    if self._is_guarded and not at.key and self._copy == self._local.first_copy:
+                    if is_guarded and not at.key and self._copy == self._local.first_copy:
                         await prove_takeover(self._source, self._local)
-                    elif self._is_guarded and not at.key:
+                    elif is_guarded and not at.key:
                         await check_source(self._source, landed.progress)
                         await prove_rows(self._source, self._local, self._lineage, landed.progress)
+                    if self._keeper is not None:
+                        await self._keeper.save_old_table(landed.progress)
                     at = await self._work(at, is_copying=True)
             await self._work(at, is_copying=False)
         except SourceHistoryGone:

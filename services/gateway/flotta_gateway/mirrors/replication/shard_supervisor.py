@@ -28,7 +28,7 @@ from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.source_lineage import SourceLineage
 from flotta_gateway.mirrors.replication.source_shard import check_source
-from flotta_gateway.mirrors.replication.table_plan import LocalMirror
+from flotta_gateway.mirrors.replication.table_plan import LocalMirror, guarded_from
 from flotta_gateway.mirrors.replication.table_sources import SourceId
 
 HELP_AFTER_MS: Final = 10  # most writes are shown sooner
@@ -61,9 +61,9 @@ class MirrorShard:
         if self.following is None:
             parts = self._parts
             of = self._of
-            keeper = None if parts.keeping is None else RowKeeper(parts.keeping, self.local, keeps_all=of.replaces)
+            keeper = None if parts.keeping is None else RowKeeper(parts.keeping, self.local, of)
             self.following = ShardCopier(
-                parts, of.copy, self.source, self.local, self.reached, is_guarded=of.guarded, keeper=keeper
+                parts, of.copy, self.source, self.local, self.reached, guarded_from=guarded_from(of), keeper=keeper
             )
             parts.waits.shards += 1
             self._task = parts.spawn(self._name, self.following.run())

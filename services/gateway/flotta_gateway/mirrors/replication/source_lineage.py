@@ -51,7 +51,9 @@ class SourceLineage:
         """Take over the witness of an answer. An answer from the same term as the last one needs no further request.
         Raises SourceDoubtful, or MirrorFailure if the answer must be read again."""
         is_same_term = {witness.term_id for witness in self.witnesses} == {term_id}
-        if self.witnesses and not is_same_term:
+        if not term_id and self.witnesses and all(revision < witness.revision for witness in self.witnesses):
+            await self.verify()  # the changes are older than the source's first named term, which a page has shown
+        elif self.witnesses and not is_same_term:
             await self._check(term_id, revision)
         self._advance(term_id, revision)
 

@@ -47,9 +47,11 @@ class TableMirror:
     def is_same(self, mirror: LocalMirror) -> bool:
         """Whether the mirror still has the same shards and the same source."""
         known = self.mirror
-        now = mirror
-        sources = [(one.num_shards, SourceId.of(one.of), one.of.first_copy) for one in (known, now)]
-        return sources[0] == sources[1]
+        source = SourceId.of(mirror.of)
+        if not known.of.source_uid and mirror.of.copy == known.of.copy:
+            source = source._replace(uid=0)  # the mirror has only learnt it
+        is_same_source = source == SourceId.of(known.of) and mirror.of.first_copy == known.of.first_copy
+        return is_same_source and mirror.num_shards == known.num_shards
 
     def take_over(self, earlier: TableMirror) -> None:
         """Replace the same mirror with other shards or another source. After a split within one copy, following and

@@ -183,6 +183,12 @@ def new_indexes(mirror: LocalMirror, there: SourceTables) -> Sequence[IndexDefin
     return None if tuple(indexes) == mirror.indexes else indexes
 
 
+def guarded_from(of: MirrorOf) -> int:
+    """The rows of a shard at this copy or a later one may be replaced only if the source once had them. Those of
+    earlier copies were given up by an operator, or are of another table."""
+    return of.unguarded_copy if of.guarded else of.copy + 1
+
+
 def replacement_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
     """A new copy, of the table that has got the mirror's name at the source since its own source is gone. A mirror
     cannot take over the rows of a table that spreads its keys in another way."""
