@@ -32,7 +32,15 @@ from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import CATCHING_UP, DISK_FAILING, DISK_SPACE_NEEDED, KEYS_BLOCKED, ROWS_UNREADABLE
+from flotta_runtime.notice_kinds import (
+    CATCHING_UP,
+    DISK_FAILING,
+    DISK_SPACE_NEEDED,
+    HISTORIES_DIFFER,
+    KEYS_BLOCKED,
+    MAP_OUTDATED,
+    ROWS_UNREADABLE,
+)
 from flotta_runtime.process.descriptors import database_files_max
 from flotta_runtime.process.disk_space import segment_bytes
 from flotta_runtime.process.disk_watch import DiskWatch
@@ -152,6 +160,8 @@ class Backend:
             "cannot-catch-up",
             lambda: starved_notice(host.starved_followers(), parts.replicas, parts.model.view.numbers),
         )
+        notices.add(HISTORIES_DIFFER, self.manager.conflicts_notice)
+        notices.add(MAP_OUTDATED, self.manager.outdated_map_notice)
         notices.add(KEYS_BLOCKED, self.recovery.notice)
         notices.add_advice("transactions-incomplete", self.recovery.incomplete.advice)
         return notices

@@ -182,7 +182,7 @@ class Drop:
 
 @dataclass(frozen=True, slots=True)
 class LogProblem:
-    """Log an error: this node cannot do what the map asks for, for now or ever. No notice reports it."""
+    """Log an error: this node cannot do what the map asks for, for now or ever."""
 
     group: int
     reason: str

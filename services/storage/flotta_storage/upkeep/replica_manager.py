@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from functools import partial
 
+from flotta_cluster.text_format import name_some
 from flotta_consensus.api import Failpoints, StateCorrupt, UnsafeRecovery
 from flotta_consensus.groups import Groups
 from flotta_consensus.tasks import wait_for_event
@@ -104,6 +105,7 @@ class ReplicaManager:
         self._copies = copies
         self._wake = asyncio.Event()
         self._complaints: set[str] = set()
+        self._conflicts: set[int] = set()  # groups whose replica stays because their leader has another history
         self._unsettled = set(parts.model.view.shards)  # groups, for `decide`
         self._splitting: set[int] = set()  # groups with an open split
         self._rewritten: deque[int] = deque()  # groups whose kept rows have changed since `_splitting` was made
@@ -117,6 +119,29 @@ class ReplicaManager:
     def map_changed(self) -> None:
         self._unsettled |= self._model.changed
         self._wake.set()
+
+    def conflicts_notice(self) -> str:
+        records = self._records.state.replicas
+        shard_ids = sorted(records[group].shard_id for group in self._conflicts if group in records)
+        if not shard_ids:
+            return ""
+        return (
+            f"keeps replicas of {name_some(shard_ids)} that their leaders do not know, as after a node started "
+            "from an older copy of its data directory; they may have the only copy of some writes: save this node's "
+            f"data directory, and then replace the node with `flotta drain {self._records.state.node_id} --remove`"
+        )
+
+    def outdated_map_notice(self) -> str:
+        """The coordinators notice this themselves only while a running node has the newer map."""
+        version = self._model.view.version
+        acted_version = self._records.state.acted_version
+        if not 0 < version < acted_version:
+            return ""
+        return (
+            f"has acted on version {acted_version} of the shard map, but gets version {version}, so it creates and "
+            "removes no replicas: start the coordinators with their newest data directories or, if those are lost, "
+            "restore a backup into a new cluster"
+        )
 
     async def recover(self, machines: Mapping[int, Machine]) -> None:
         """Bring records, machines and log into line after a start."""
@@ -189,10 +214,14 @@ class ReplicaManager:
                 await self._remove(action.group, view.version)
         questions = [action for action in actions if isinstance(action, AskMembership)]
         self.questions += len(questions)
+        self._conflicts &= {question.group for question in questions}
         for answer in await asyncio.gather(*(self._ask(question, view) for question in questions)):
+            if answer.known:
+                self._conflicts.discard(answer.group)
             if not may_remove(answer, self._records.state):
                 continue
             if conflict := self._conflict_of_histories(answer.group):
+                self._conflicts.add(answer.group)
                 self._complain(conflict)
                 continue
             await self._make_children()  # from rows that are about to go
