@@ -27,7 +27,6 @@ from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader, FileCorrupt
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
-from flotta_backup.pitr.transaction_gaps import all_gaps
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
@@ -42,13 +41,14 @@ class StoredArchive:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._reader = ArchiveReader(store)
-        self._coverage = self._reader.survey()
-        check_has_backups(store.place, self._coverage)
+        self._histories = self._reader.histories()
+        if not self._histories.full_backups:
+            check_has_backups(store.place, self._histories.newest)
 
     def look_through(self) -> Iterator[FileFound]:
         """Check one file after the other. After a corrupt one, the others are checked as well. For a file of changes,
         `rows` counts the changes."""
-        first = self._coverage
+        first = self._histories
         for name, why in first.corrupt_files.items():
             if name.endswith(MANIFEST_FILE):
                 yield FileFound(name, 0, None, first.sizes[name], why)
@@ -61,27 +61,27 @@ class StoredArchive:
                         rows += len(keys)
                 except FileCorrupt as error:
                     self._reader.distrust(error.file, wrong := error.why)
-                    if folder not in self._reader.survey().full_backups:
+                    if folder not in self._reader.histories().full_backups:
                         break  # the backup was too old
                 yield FileFound(f"{folder}/{shard.file}", rows, shard.rows, shard.file_bytes, wrong)
         end_ms = max((file.name.upto_ms for file in first.changes), default=0)
         read = set[ChangesName]()
-        while left := [one for one in self._coverage.changes if one.name not in read and one.name.from_ms <= end_ms]:
+        while left := [one for one in self._histories.changes if one.name not in read and one.name.from_ms <= end_ms]:
             for file in left:
                 read.add(file.name)
                 with suppress(FileNotFoundError):  # it was joined with others, or too old
                     yield self._check_changes(file.name, file.corruption)
-            self._coverage = self._reader.survey()
-        self._coverage = self._reader.survey()
+            self._histories = self._reader.histories()
+        self._histories = self._reader.histories()
 
     def foreign_files(self) -> list[str]:
         """Complete files that do not belong to the archive. Unfinished files and backups are left out, because an
         archiver may be writing them."""
-        full_backups = self._coverage.full_backups
+        full_backups = self._histories.full_backups
         known = {f"{folder}/{shard.file}" for folder, full in full_backups.items() for shard in full.shards}
         return [
             name
-            for name in sorted(self._coverage.sizes)
+            for name in sorted(self._histories.sizes)
             if name not in known
             and not name.endswith((PARTIAL, f"/{MANIFEST_FILE}"))
             and (parse(name.partition("/")[0]) is None or ("/" in name and name.partition("/")[0] in full_backups))
@@ -90,13 +90,13 @@ class StoredArchive:
     def missing(self) -> list[str]:
         """Changes that the archive has lost, and why its newest state cannot be restored. Call this after
         `look_through`. Gaps that never were archived, as after a merge, are no fault of the files."""
-        coverage = self._coverage
         faults = [
-            f"{coverage.timeline.lives[gap.table_id].table.name} lacks changes from {RestorePoint(gap.from_ms)} "
+            f"{name} lacks changes from {RestorePoint(gap.from_ms)} "
             f"{'on' if gap.until_ms == NEVER else f'to {RestorePoint(gap.until_ms)}'}: {gap.why}"
-            for gap in coverage.gaps
+            for name, gap in self._histories.gaps
             if gap.why == MISSING
         ]
+        coverage = self._histories.newest
         try:
             make_plan(coverage, Wanted(None, RestorePoint(newest_ms(coverage))))
         except PreconditionFailed as error:
@@ -105,9 +105,9 @@ class StoredArchive:
 
     @property
     def what(self) -> str:
-        coverage = self._coverage
-        gaps = f", with {count(number, 'gap')}" if (number := len(all_gaps(coverage))) else ""
-        return f"an archive from {RestorePoint(coverage.from_ms)} to {RestorePoint(coverage.until_ms)}{gaps}"
+        histories = self._histories
+        gaps = f", with {count(number, 'gap')}" if (number := len(histories.gaps)) else ""
+        return f"an archive from {RestorePoint(histories.from_ms)} to {RestorePoint(histories.newest.until_ms)}{gaps}"
 
     def _check_changes(self, name: ChangesName, wrong: str) -> FileFound:
         changes = 0
@@ -117,7 +117,7 @@ class StoredArchive:
         except (FileCorrupt, DecodeError) as error:
             wrong = error.why if isinstance(error, FileCorrupt) else "its changes cannot be read"
             self._reader.distrust(str(name), wrong)
-        return FileFound(str(name), changes, None, self._coverage.sizes[str(name)], wrong)
+        return FileFound(str(name), changes, None, self._histories.sizes[str(name)], wrong)
 
 
 def stored(place: str) -> StoredArchive | StoredBackup:

@@ -5,6 +5,8 @@
     state-20261224T093002130Z-1a2b.json                          the state of an earlier release
 
 No change in a `.log` file has a group time outside of its name's period. An archiver picks a random suffix at startup.
+After a rollback of the cluster, the suffix ends with the number of the new history, as in `1a2b-h1`. Releases up to
+0.9.0 ignore such files.
 """
 
 from __future__ import annotations
@@ -20,8 +22,9 @@ from flotta_backup.format.manifest import MANIFEST_FILE
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MOMENT: Final = r"(\d{8}T\d{6}(?:\d{3})?Z)"
-_FULL: Final = re.compile(rf"full-{_MOMENT}-([0-9a-f]+)")
-_CHANGES: Final = re.compile(rf"changes-{_MOMENT}-{_MOMENT}-([0-9a-f]+)\.log")
+_RUN: Final = r"([0-9a-f]+(?:-h[1-9][0-9]{0,8})?)"
+_FULL: Final = re.compile(rf"full-{_MOMENT}-{_RUN}")
+_CHANGES: Final = re.compile(rf"changes-{_MOMENT}-{_MOMENT}-{_RUN}\.log")
 _STATE: Final = re.compile(rf"state-{_MOMENT}-([0-9a-f]+)\.json")
 
 
@@ -71,6 +74,17 @@ def parse(name: str) -> ChangesName | FullBackupName | StateName | None:
     except ValueError:
         return None  # no such day or hour
     return None
+
+
+def run_in(history: int, random_hex: str) -> str:
+    """The suffix for files of this history."""
+    return f"{random_hex}-h{history}" if history else random_hex
+
+
+def history_of(file: str) -> int:
+    """The number of the history to which a file or folder belongs; 0 also for one that is no part of an archive."""
+    name = parse(file.partition("/")[0])
+    return 0 if name is None else int(name.run.partition("-h")[2] or 0)
 
 
 def _text(time_ms: int) -> str:

@@ -31,6 +31,9 @@ def append_span(chains: list[Span], span: Span) -> None:
     last.complete_ms = max(last.complete_ms, span.complete_ms)
     last.sealed |= span.sealed
     last.split_count = last.split_count or span.split_count
+    if span.term_revision > last.term_revision:
+        last.term_id = span.term_id
+        last.term_revision = span.term_revision
 
 
 def append_catalog(catalogs: list[Catalog], catalog: Catalog) -> None:

@@ -65,6 +65,7 @@ class BackupAsOf:
         self._growing = growing
         self._wanted = wanted
         self._rows_max = rows_max
+        self._history = 0  # of the current plan
         self._has_transactions = False  # across shards
         self._lacks_decisions = False
         self.document = b""
@@ -76,7 +77,8 @@ class BackupAsOf:
     def steps(self) -> Generator[None, None, None]:
         """PreconditionFailed if the archive lacks something that a table needs, or the disk lacks room."""
         while not self.document:
-            coverage = self._reader.survey()
+            coverage = self._reader.survey(self._wanted.until_ms)
+            self._history = coverage.history
             plan = make_plan(coverage, self._wanted)
             self.corrupt_files = coverage.corrupt_files
             self.lacking = "".join(f"; {remark}" for remark in plan.remarks)
@@ -149,7 +151,7 @@ class BackupAsOf:
                 shards, halves = yield from self._read_once(plan, until_ms, missing)
                 if not missing.needs_search or len(plan.segments) == 1:
                     return shards, halves
-                has_found = yield from missing.search(self._reader, plan.segments)
+                has_found = yield from missing.search(self._reader, self._history, plan.segments)
                 if not has_found:
                     return shards, halves
                 self._lacks_decisions = True
@@ -239,7 +241,7 @@ class BackupAsOf:
         shards = {cursor.key: cursor for shard in growing for cursor in shard.cursors}
         while lacking := [key for key, shard in shards.items() if shard.lacks_changes]:
             has_progress = False
-            for file in self._reader.survey().changes:
+            for file in self._reader.histories().numbered(self._history).changes:
                 spans = Summary.FromString(file.summary).spans
                 if not sum(shards[key].needs(span) for span in spans if (key := key_of(span)) in shards):
                     continue

@@ -23,7 +23,7 @@ from flotta_backup.format.catalog import ListedTable
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL, Manifest, ShardFile
 from flotta_backup.pitr import reading
 from flotta_backup.pitr.as_of import manifest_of
-from flotta_backup.pitr.coverage import LATE_MS, Coverage
+from flotta_backup.pitr.coverage import LATE_MS, ROLLED_BACK, Coverage
 from flotta_backup.pitr.plan import NotYet, Plan, Wanted, catalog_fault, make_plan, newest_ms, tables_at
 from flotta_backup.pitr.reading import ArchiveReader, OnCorruption
 from flotta_backup.pitr.restore_points import RestorePoint
@@ -152,10 +152,10 @@ def _from_archive(
 
 def survey_for(reader: ArchiveReader, until: RestorePoint | None, *, waits: bool = False) -> tuple[Coverage, Wanted]:
     """For all tables at a time; None: the newest state. NotYet if it `waits`, and their list is about to be stored."""
-    coverage = reader.survey(near_ms=NEVER if until is None else until.ms)
+    until_ms = NEVER if until is None else until.ms
+    coverage = reader.histories(near_ms=until_ms).at(until_ms)
     check_has_backups(reader.store.place, coverage)
-    begun_ms = min(coverage.timeline.first_ms, *(full.begun_ms for full in coverage.full_backups.values()))
-    if until is not None and until.ms < begun_ms:
+    if until is not None and until.ms < coverage.begun_ms:
         first = until.beside(coverage.from_ms or max(full.ended_ms for full in coverage.full_backups.values()), up=True)
         raise PreconditionFailed(f"until: the archive has nothing from before {first}; choose that time or a later one")
     end_ms = max(newest_ms(coverage), coverage.timeline.last_ms - LATE_MS if reader.has_skipped else 0)
@@ -198,7 +198,8 @@ def archive_name(folder: str) -> str | None:
 def check_has_backups(place: str, coverage: Coverage) -> None:
     if not coverage.full_backups:
         why = "".join(f"; {name} is corrupt: {wrong}" for name, wrong in list(coverage.corrupt_files.items())[-1:])
-        raise PreconditionFailed(f"directory: the archive in {place} has no complete full backup{why}")
+        since = f" since {ROLLED_BACK}" if coverage.history else ""
+        raise PreconditionFailed(f"directory: the archive in {place} has no complete full backup{since}{why}")
 
 
 def check_tables(

@@ -27,6 +27,7 @@ from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS, NEVER, Listing, Timeli
 LATE_MS: Final = 15_000  # by which one shard of a working archive may be behind another
 SPLIT: Final = "its shards have split or merged"
 MISSING: Final = "a file is missing"
+ROLLED_BACK: Final = "the cluster was rolled back to an earlier state"
 
 Period = tuple[int, int]
 """The times after the first one, up to and including the second one."""
@@ -95,7 +96,8 @@ class Gap(NamedTuple):
 
 class Coverage:
     """`sizes`: of all files. `full_backups`: by folder. `corrupt_files`: what is wrong, by the name of the file.
-    `summaries`: those of `changes`, perhaps merged."""
+    `summaries`: those of `changes`, perhaps merged. All files are of one history (`histories.py`), which has the number
+    `history`. A later one begins at `superseded_ms`."""
 
     def __init__(
         self,
@@ -105,7 +107,12 @@ class Coverage:
         changes: Sequence[ChangesFile],
         corrupt_files: Mapping[str, str],
         summaries: Iterable[bytes] = (),
+        *,
+        history: int = 0,
+        superseded_ms: int = NEVER,
     ) -> None:
+        self.history = history
+        self.superseded_ms = superseded_ms
         self.cluster_id = cluster_id
         self.sizes = sizes
         self.full_backups = full_backups
@@ -184,6 +191,20 @@ class Coverage:
 
     def last_span(self, key: ShardKey) -> Span | None:
         return self._chains[key][-1] if key in self._chains else None
+
+    def last_spans(self, table_id: str) -> list[Span]:
+        """Of each shard that the table has had."""
+        return [self._chains[key][-1] for key in self._keys.get(table_id, ()) if key in self._chains]
+
+    @property
+    def is_superseded(self) -> bool:
+        """Then no archiver adds to it."""
+        return self.superseded_ms < NEVER
+
+    @cached_property
+    def begun_ms(self) -> int:
+        """The first time at which the files show the cluster; `NEVER`: they do not."""
+        return min([self.timeline.first_ms, *(full.begun_ms for full in self.full_backups.values())])
 
     # --- one table
 
@@ -269,6 +290,8 @@ class Coverage:
         keys = self._keys.get(table_id, ())
         if not periods or from_ms < periods[0][0]:
             return "the archive has no earlier full backup of it"
+        if self.is_superseded and until_ms == NEVER:
+            return ROLLED_BACK
         for shard in reversed(self._behind.get(table_id, ())):
             if from_ms - LATE_MS <= shard.since_ms < until_ms:
                 return shard.why

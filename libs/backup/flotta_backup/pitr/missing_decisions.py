@@ -60,10 +60,10 @@ class MissingDecisions:
                 self._wanted[shard] = range(min(wanted.start, vote), max(wanted.stop, vote + 1))
         return reply.changes
 
-    def search(self, reader: ArchiveReader, segments: Sequence[Segment]) -> Generator[None, None, bool]:
+    def search(self, reader: ArchiveReader, history: int, segments: Sequence[Segment]) -> Generator[None, None, bool]:
         """Reads the segments in steps. Returns whether any wanted decision is known."""
         self._searched = dict(self._wanted)
-        for block in _blocks_of(reader, segments):
+        for block in _blocks_of(reader, history, segments):
             self._collect(block)
             yield
         return bool(self._database.run("SELECT 1 FROM parts LIMIT 1"))
@@ -95,7 +95,7 @@ class MissingDecisions:
         return bytes(rows[0][0]) if rows else b""
 
 
-def _blocks_of(reader: ArchiveReader, segments: Sequence[Segment]) -> Iterator[ShardBlock]:
+def _blocks_of(reader: ArchiveReader, history: int, segments: Sequence[Segment]) -> Iterator[ShardBlock]:
     """In any order, and some perhaps twice."""
     by_key = {segment.key: segment for segment in segments}
 
@@ -107,7 +107,7 @@ def _blocks_of(reader: ArchiveReader, segments: Sequence[Segment]) -> Iterator[S
     is_listed = False
     while not is_listed:
         is_listed = True
-        for file in reader.survey().changes:
+        for file in reader.histories().numbered(history).changes:
             if file.name in seen or not any(map(overlaps, Summary.FromString(file.summary).spans)):
                 continue
             seen.add(file.name)

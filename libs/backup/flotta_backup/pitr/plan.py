@@ -12,7 +12,7 @@ from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.text_format import duration, name_some
 
 from flotta_backup.format.catalog import ListedTable
-from flotta_backup.pitr.coverage import LATE_MS, ChainStart, Coverage, Segment
+from flotta_backup.pitr.coverage import LATE_MS, ROLLED_BACK, ChainStart, Coverage, Segment
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.settling import Settling, settlings
 from flotta_backup.pitr.timeline import NEVER, TablesAt
@@ -183,7 +183,8 @@ def _unsettled(coverage: Coverage, wanted: Wanted, plan: Plan, lacking: Sequence
     if until_ms == NEVER:
         return PreconditionFailed(f"{text}: {name} did not answer that backup, and no later one has reached it")
     has, needs = (RestorePoint(time_ms, wanted.named.zone) for time_ms in (start.complete_ms, until_ms))
-    kind = NotYet if wanted.waits and coverage.round_ms < until_ms + WAIT_MS_MAX else PreconditionFailed
+    may_grow = not coverage.is_superseded and coverage.round_ms < until_ms + WAIT_MS_MAX
+    kind = NotYet if wanted.waits and may_grow else PreconditionFailed
     return kind(f"{text}: the archive has the changes of {name} up to {has}, but they are needed up to {needs}")
 
 
@@ -210,7 +211,8 @@ def starts_of(
     from_ms = min(from_ms, coverage.timeline.last_ms)
     next_ms = min((low + 1 for low, _ in periods if low >= until_ms), default=NEVER)
     text = f"{table.name} cannot be restored to {'its newest state' if wanted.moment is None else named}"
-    is_last = table_id in coverage.tables and next_ms == NEVER and not coverage.has_lost(table_id)
+    is_followed = table_id in coverage.tables and not coverage.is_superseded
+    is_last = is_followed and next_ms == NEVER and not coverage.has_lost(table_id)
     if wanted.waits and is_last and from_ms > until_ms - WAIT_MS_MAX:
         return starts, NotYet(
             f"{text}: the archive has its changes only up to {RestorePoint(from_ms, named.zone)} so far"
@@ -244,6 +246,9 @@ def catalog_fault(coverage: Coverage, wanted: Wanted) -> PreconditionFailed | No
     if wanted.tables is None and last_ms and wanted.until_ms < coverage.timeline.first_ms - LATE_MS:
         first = RestorePoint(coverage.timeline.first_ms, wanted.named.zone)
         return PreconditionFailed(f"the archive has no list of tables before {first}")
+    if coverage.is_superseded and last_ms < wanted.until_ms:
+        resumed = RestorePoint(coverage.superseded_ms, wanted.named.zone)
+        return PreconditionFailed(f"{text}, and continues at {resumed}: {ROLLED_BACK}")
     if wanted.moment is not None:
         kind = NotYet if wanted.waits and last_ms > wanted.until_ms - WAIT_MS_MAX else PreconditionFailed
         return kind(text) if last_ms < wanted.until_ms else None

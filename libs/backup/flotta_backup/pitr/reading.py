@@ -24,10 +24,11 @@ from flotta_backup.format import frames
 from flotta_backup.format.catalog import tables_in
 from flotta_backup.format.files import FIRST_LINE, BackupCorrupt
 from flotta_backup.format.manifest import MANIFEST_BYTES_MAX, Manifest, ShardFile, decode, file_of
-from flotta_backup.format.names import ChangesName, FullBackupName, parse
+from flotta_backup.format.names import ChangesName, FullBackupName, history_of, parse
 from flotta_backup.format.summary import BlockScanner, Summarizer
 from flotta_backup.pitr.coverage import ChangesFile, Coverage
-from flotta_backup.pitr.timeline import Listing
+from flotta_backup.pitr.histories import Histories
+from flotta_backup.pitr.timeline import NEVER, Listing
 from flotta_backup.stores.places import in_s3
 from flotta_backup.stores.store import Store, StoredFile, StoreFailed
 
@@ -53,7 +54,7 @@ class ForeignArchive(PreconditionFailed):
 
 class ArchiveReader:
     """Files never change, so each is read once, and of a file of changes only its summary. One thread at a time may
-    call `survey`."""
+    call `survey` or `histories`."""
 
     def __init__(self, store: Store, on_corruption: OnCorruption | None = None) -> None:
         self.store = store
@@ -69,8 +70,12 @@ class ArchiveReader:
         if self._on_corruption is not None:
             self._on_corruption(self.store.place, name, why)
 
-    def survey(self, cluster_id: str = "", *, near_ms: int | None = None) -> Coverage:
-        """The store's current coverage. Raises ForeignArchive for files of two clusters, or of another cluster.
+    def survey(self, at_ms: int = NEVER) -> Coverage:
+        """The coverage of the history that a restore to this time uses; `NEVER`: the newest. See `histories`."""
+        return self.histories().at(at_ms)
+
+    def histories(self, cluster_id: str = "", *, near_ms: int | None = None) -> Histories:
+        """What the store holds now. Raises ForeignArchive for files of two clusters, or of another cluster.
 
         A file of an earlier release has no summary, and is read to its end. With `near_ms`, only those around that
         time are, or the newest ones; `has_skipped` then says whether there are others."""
@@ -84,6 +89,27 @@ class ArchiveReader:
         known = self._known = {file: self._known[file] for file in files if file in self._known}
         owners = {file.name: one.cluster_id for file, one in known.items() if not isinstance(one, str)}
         _check_owners(self.store.place, owners, cluster_id)
+        owner = next(filter(None, owners.values()), "")
+        by_history: dict[int, list[StoredFile]] = {}
+        for file in files:
+            by_history.setdefault(history_of(file.name), []).append(file)
+        before, self._merged = self._merged, {}
+        coverages: list[Coverage] = []
+        superseded_ms = NEVER
+        for history in sorted(by_history or [0], reverse=True):
+            coverages.insert(0, self._coverage(owner, history, by_history.get(history, ()), superseded_ms, before))
+            superseded_ms = min(superseded_ms, coverages[0].begun_ms)
+        return Histories(coverages)
+
+    def _coverage(
+        self,
+        owner: str,
+        history: int,
+        files: Sequence[StoredFile],
+        superseded_ms: int,
+        before: Mapping[tuple[bytes, ...], bytes],
+    ) -> Coverage:
+        known = {file: self._known[file] for file in files if file in self._known}
         full_backups = {file.name.partition("/")[0]: one for file, one in known.items() if isinstance(one, Manifest)}
         changes = [one for one in known.values() if isinstance(one, ChangesFile)]
         sizes = {file.name: file.size for file in files}
@@ -98,9 +124,10 @@ class ArchiveReader:
                     corrupt_files[name] = f"it has {sizes[name]} bytes instead of {shard.file_bytes}"
                 elif name in self._corrupt:
                     corrupt_files[name] = self._corrupt[name]
-        before, self._merged = self._merged, {}
         summaries = self._summaries(changes, GROUPS_MS, before)
-        return Coverage(next(filter(None, owners.values()), ""), sizes, full_backups, changes, corrupt_files, summaries)
+        return Coverage(
+            owner, sizes, full_backups, changes, corrupt_files, summaries, history=history, superseded_ms=superseded_ms
+        )
 
     def _summaries(
         self, files: Sequence[ChangesFile], widths_ms: Sequence[int], before: Mapping[tuple[bytes, ...], bytes]

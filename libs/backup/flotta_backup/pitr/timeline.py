@@ -75,6 +75,7 @@ class Timeline:
         self.first_ms = min((listing.time_ms for listing in self._listings), default=NEVER)
         self.last_ms = self._listings[-1].until_ms if self._listings else 0
         self.last_version = self._listings[-1].map_version if self._listings else 0
+        self.last_access_version = self._listings[-1].access_version if self._listings else 0
         self.lives = self._lives()  # by table id
 
     def at(self, time_ms: int) -> TablesAt:

@@ -38,7 +38,8 @@ OnChange = Callable[[ShardMap, pb.ShardMapDelta | None], None]
 
 class MapWatch:
     """`watch()` and `refresh()` are tasks that run until they are cancelled. `poll_ms`: the longest pause between two
-    polls. `jitter`: from 0 to 1, lengthens each pause by up to a quarter."""
+    polls. `jitter`: from 0 to 1, lengthens each pause by up to a quarter. `begins_whole`: each watch begins with the
+    whole map, so that deltas of coordinators that were rolled back are never applied to a map from before that."""
 
     def __init__(
         self,
@@ -51,7 +52,9 @@ class MapWatch:
         poll_ms: int = RETRY_MS_MAX,
         jitter: Callable[[], float] = lambda: 0.0,
         cluster_id: str = "",
+        begins_whole: bool = False,
     ) -> None:
+        self._begins_whole = begins_whole
         self._link = link
         self._on_change = on_change
         self._clock = clock
@@ -139,7 +142,8 @@ class MapWatch:
         """Follow one watch until it ends. Returns the address of the leader if the coordinator has named it."""
         if self._link.is_foreign(address):
             return ""
-        request = pb.WatchShardMapRequest(from_version=self.current.version, all_tables=True, tags=True)
+        from_version = 0 if self._begins_whole else self.current.version
+        request = pb.WatchShardMapRequest(from_version=from_version, all_tables=True, tags=True)
         metadata = (*RECORDS_METADATA, *self._link.channels[address].metadata)
         call = self._link.stub(CoordinatorStub, address).WatchShardMap(request, metadata=metadata)
         reading: asyncio.Future[object] | None = None
@@ -177,10 +181,16 @@ class MapWatch:
                 await asyncio.gather(reading, return_exceptions=True)
 
     async def _take(self, delta: pb.ShardMapDelta) -> bool:
-        """Apply one delta. Returns False if the coordinator belongs to another cluster."""
+        """Apply one delta. Returns False if the coordinator belongs to another cluster, or if the whole map with
+        which a watch must begin is older than the current one."""
         self.answered = True
+        base = self.current
+        if self._begins_whole and delta.HasField("full_state"):
+            if delta.full_state.map_version < base.version:
+                return False
+            base = ShardMap(cluster_id=base.cluster_id)
         try:
-            following = self.current.with_delta(delta)
+            following = base.with_delta(delta)
         except OtherClusterMapError as error:
             self._log.error("shard map refused", reason=str(error))
             return False

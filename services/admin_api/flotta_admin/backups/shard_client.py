@@ -81,9 +81,11 @@ class ShardClient:
         begin: Callable[[], Awaitable[None]],
         piece: Callable[[bytes], Awaitable[None]],
         head: Callable[[pb.DumpHead], None] = lambda _: None,
+        witness: Callable[[str], pb.TermPoint | None] = lambda _: None,
     ) -> tuple[pb.DumpHead, pb.DumpEnd]:
         """Read all rows of a shard, from any replica. `begin` and `head` are called before the first piece, and again
-        whenever the dump starts from the beginning. Its revision never goes back then."""
+        whenever the dump starts from the beginning. Its revision never goes back then. `witness` gets the shard's id,
+        and returns the witness for each attempt."""
 
         idle_timer = _IdleTimer()
 
@@ -94,7 +96,8 @@ class ShardClient:
         async def once(address: str) -> tuple[pb.DumpHead, pb.DumpEnd]:
             await begin()
             link = self._channels[address]
-            call = BackupsStub(link.grpc).Dump(pb.DumpRequest(shard_id=shard_id), metadata=link.metadata)
+            request = pb.DumpRequest(shard_id=shard_id, witness=witness(shard_id))
+            call = BackupsStub(link.grpc).Dump(request, metadata=link.metadata)
             try:
                 return await _read(call, taken, head)
             finally:

@@ -322,8 +322,13 @@ class CoordinatorClient:
         return (await self._access_news(access_pb2.WatchRequest())).state
 
     async def dated_credentials(self) -> access_pb2.AccessNews:
-        """With every acknowledged change, and a date. A coordinator of an earlier release gives neither."""
-        return await self._access_news(access_pb2.WatchRequest(dated=True))
+        """With every acknowledged change, and a date. A coordinator of an earlier release gives neither. A date
+        before a map that this client had seen proves a rollback, so the client then accepts the older map."""
+        seen_version = self.seen_version
+        news = await self._access_news(access_pb2.WatchRequest(dated=True))
+        if news.date.time_ms and news.date.map_version < seen_version:
+            self.seen_version = news.date.map_version
+        return news
 
     async def _access_news(self, request: access_pb2.WatchRequest) -> access_pb2.AccessNews:
         async def fetch(connection: Channel, timeout_s: float) -> access_pb2.AccessNews:

@@ -74,7 +74,7 @@ class BackupsService(BackupsServicer):
                 if host.now_ms() >= until_ms or self._replicas.of_group(replica.group) is not replica:
                     text = f"keys of {request.shard_id} are locked by a transaction across shards: see `flotta status`"
                     raise Unavailable(text, shard_id=request.shard_id)
-            async for part in dump(replica):
+            async for part in dump(replica, request.witness):
                 yield part
 
     async def Load(self, request: pb.LoadRequest, context: object) -> pb.LoadResponse:

@@ -19,6 +19,7 @@ from flotta_replica.api import FrozenView
 from flotta_runtime.saved_rows import SavedRow, encode_row
 
 from flotta_storage.core import keys
+from flotta_storage.core.named_terms import lacks_point, term_id_at
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import ShardState, Stage
 from flotta_storage.replicas.replica_table import Replica
@@ -29,10 +30,10 @@ SLICE_ROWS: Final = 256
 _KEY_AT = len(keys.DATA_PREFIX)
 
 
-async def dump(replica: Replica) -> AsyncIterator[pb.DumpPart]:
+async def dump(replica: Replica, witness: pb.TermPoint) -> AsyncIterator[pb.DumpPart]:
     """The head, the pieces and the end, from the state at the first step. Unavailable if the replica is still empty, or
     as soon as a corrupt row is read."""
-    head = _head(replica)
+    head = _head(replica, witness)
     mixed = replica.state() if replica.has_foreign_keys() else None
     if mixed is not None and mixed.sealed:  # its rows are those of the keys that it owned last
         mixed = replace(mixed, stage=Stage.SERVES)
@@ -50,11 +51,12 @@ async def dump(replica: Replica) -> AsyncIterator[pb.DumpPart]:
         view.close()
 
 
-def _head(replica: Replica) -> pb.DumpHead:
+def _head(replica: Replica, witness: pb.TermPoint) -> pb.DumpHead:
     state = replica.state()
     machine = replica.machine
     if state is None:
         raise Unavailable(f"the replica of {replica.shard_id} here is still empty", shard_id=replica.shard_id)
+    terms = machine.kept_row(keys.NAMED_TERMS_KEY)
     return pb.DumpHead(
         shard_id=state.shard_id,
         table=state.table,
@@ -65,6 +67,8 @@ def _head(replica: Replica) -> pb.DumpHead:
         revision=replica.applied_revision(),
         group_time_ms=machine.group_time_ms(),
         cross_shard_revision=replica.ledger().last_revision,
+        term_id=term_id_at(terms, replica.applied_revision()),
+        diverged=lacks_point(terms, witness.term_id, witness.revision),
     )
 
 

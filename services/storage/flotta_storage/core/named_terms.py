@@ -1,11 +1,11 @@
-"""The named terms of a shard that is the source of a mirror: the row `NAMED_TERMS_KEY`, and `kv.term@2`. Pure.
+"""The named terms of a shard that is mirrored or archived: the row `NAMED_TERMS_KEY`, and `kv.term@2`. Pure.
 
 Like PostgreSQL's timelines, they show where a log has branched. A cluster that restarts from older disks begins a new
 Raft term at a revision that it had used before. Term numbers repeat then, so each leader logs a random id instead.
 
 Invariants:
 - A record states a fact: this shard's history contains that of the term, up to `last_revision`. A missing record proves
-  nothing, so a term that was never named, or that was trimmed, can only stop a mirror.
+  nothing, so a term that was never named, or that was trimmed, can only stop a mirror or end a chain of an archive.
 - A term ends in the write that applies the first entry of the next one, whether or not that gets a name.
 - Children inherit the terms up to their split. `row_for_children` is the same whenever a child is made.
 """
@@ -85,6 +85,12 @@ def term_id_at(row: bytes | None, revision: int) -> int:
         if not term.is_merged and term.first_revision <= revision <= term.last_revision:
             return term.term_id
     return 0
+
+
+def lacks_point(row: bytes | None, term_id: int, revision: int) -> bool:
+    """Whether the terms fail to show this revision of a named term. The id 0 asks for nothing."""
+    is_shown = any(term.term_id == term_id and revision <= term.last_revision for term in decode_terms(row))
+    return term_id != 0 and not is_shown
 
 
 def ended_at(row: bytes, revision: int) -> bytes:

@@ -1,7 +1,7 @@
 """Requests for a shard's named terms (`core/named_terms.py`), and the entries that name them.
 
-A shard names its first term at the first request, so tables without mirrors pay nothing. From then on each leader names
-its term.
+A shard names its first term at the first request, so tables without a mirror or an archive pay nothing. From then on
+each leader names its term.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from flotta_storage.core.named_terms import current_term_id, decode_terms, name_
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.shard_access import LeaderRequest
+from flotta_storage.requests.shard_access import LeaderRequest, ShardAccess
 
 
 def new_term_id() -> int:
@@ -32,15 +32,20 @@ def due_name_payload(replica: Replica, groups: Groups) -> bytes | None:
     return None
 
 
+def may_name_term(replica: Replica, shards: ShardAccess) -> bool:
+    """Whether a leader that has passed a read barrier has a term without a name, and all nodes can apply one."""
+    if replica.machine.kept_row(NAMED_TERMS_KEY) is None:
+        return replica.may_begin(Feature.NAMED_HISTORY, shards.levels, shards.hints.nodes)
+    return replica.lacks_term_name()
+
+
 def serve_term_log(request: LeaderRequest) -> None:
     """An answer covers the current term. It has no named terms while a node is too old for them."""
     shards = request.shards
     replica = request.replica
 
     def name_term(state: ShardState) -> None:
-        is_first = replica.machine.kept_row(NAMED_TERMS_KEY) is None
-        may_begin = is_first and replica.may_begin(Feature.NAMED_HISTORY, shards.levels, shards.hints.nodes)
-        if not may_begin and not replica.lacks_term_name():
+        if not may_name_term(replica, shards):
             reply(state)
             return
         # The second barrier reports a lost leadership or an exceeded deadline.

@@ -19,6 +19,7 @@ Invariants:
   archive concludes from a waiting request that nothing has changed.
 - A `strong` request waits only at a leader. For `SEALED_MS` after a shard was sealed, it gets the shard's last changes,
   also if the replica is gone.
+- A request with a `witness` neither waits nor gets changes at a replica whose history lacks that point.
 - While a request waits, the shard's next change is applied at once, which is otherwise delayed (`apply_delay_ms`). If
   the node's watched shards change fast, they are applied after that delay.
 """
@@ -34,16 +35,17 @@ from typing import Final, NamedTuple
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange
-from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges, ShardSplit
+from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges, ShardSplit, TermPoint
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.new_machine import FIRST_INDEX
 
 from flotta_storage.core.keys import NAMED_TERMS_KEY
-from flotta_storage.core.named_terms import term_id_at
+from flotta_storage.core.named_terms import lacks_point, name_payload, term_id_at
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.history.memory import History
+from flotta_storage.mirrors.term_requests import may_name_term, new_term_id
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -186,7 +188,22 @@ class ShardWatches:
             elif role is None or not role.leader:
                 answer([replies.not_leader(request, self._shards.hints, role)], 0)
             else:  # unless it is strong: this replica may be behind, or the revision does not exist
-                self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, poll))
+                self._after_barrier(replica, request, answer, partial(self._name_term, replica, poll))
+
+    def _name_term(self, replica: Replica, poll: Poll) -> None:
+        """Continue a request, once its answer can serve as the next witness."""
+        request = poll.request
+        proceed = partial(self._answer_or_wait, replica.group, poll)
+        wants_name = request.changes.strong and request.changes.HasField("witness")
+        if not wants_name or not may_name_term(replica, self._shards):
+            proceed()
+            return
+        self._groups.propose_many_with(
+            replica.group,
+            [name_payload(new_term_id())],
+            lambda _: self._after_barrier(replica, request, poll.answer, proceed),  # it reports a lost leadership
+            self._shards.deadlines.of(request),
+        )
 
     def _answer_with_time(self, answer: Answer, answers: list[Reply], taken: int) -> None:
         for reply in answers:
@@ -243,6 +260,9 @@ class ShardWatches:
         if history is None:
             return replies.unavailable(request, f"this node keeps no history of {request.shard_id}")
         upto = history.revision()
+        if request.changes.HasField("witness") and _lacks_witness(replica, request.changes.witness):
+            diverged = ShardChanges(diverged=True).SerializeToString()
+            return _done(request, state, upto, changes=diverged, compacted=f"{request.shard_id} has another history")
         reply = self._changes(one, history, state, upto)
         one.seen = upto
         return None if reply is None else _with_term(reply, replica)
@@ -429,8 +449,12 @@ class ShardWatches:
         return _with_term(_done(one.request, state, one.seen), replica)
 
 
+def _lacks_witness(replica: Replica, witness: TermPoint) -> bool:
+    return lacks_point(replica.machine.kept_row(NAMED_TERMS_KEY), witness.term_id, witness.revision)
+
+
 def _with_term(reply: Reply, replica: Replica) -> Reply:
-    """The reply with the id of the term that covers its changes, if the shard is the source of a mirror."""
+    """The reply with the id of the term that covers its changes, if the shard names its terms."""
     row = replica.machine.kept_row(NAMED_TERMS_KEY)
     if row is not None and reply.code == Status.OK:
         reply.value += ShardChanges(term_id=term_id_at(row, reply.revision)).SerializeToString()

@@ -84,7 +84,7 @@ def restore(store: Store, until_ms: int | None) -> Restored:
         making = BackupAsOf(reader, Path(folder), wanted)
         for _ in making.steps():
             pass
-        coverage = reader.survey()
+        coverage = reader.survey(wanted.until_ms)
         splits = sum(table.num_shards > len(table.starts) for table in make_plan(coverage, wanted).tables)
         restored = Restored(named.ms, {}, {}, {}, making.lacking, coverage.timeline.lives.keys(), splits)
         for table in decode(making.document).tables:

@@ -24,6 +24,7 @@ from flotta_admin.backups.archiver import archiver, follower, retention
 from flotta_admin.backups.inventory.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
+from flotta_backup.format.names import history_of
 from flotta_backup.pitr.coverage import MISSING
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.transaction_gaps import UNSETTLED
@@ -183,6 +184,8 @@ class ArchiveWorld:
 
     def _audit(self) -> Archive | None:
         before = dict(self.bucket.files)
+        if later := [name for name in before if history_of(name)]:
+            raise SafetyViolation(f"nothing was rolled back, but an archiver has begun a new history: {later[0]}")
         stored_ms = min(process.archiver.report.until_ms for process in self._processes)
         offer, now_ms = self._offer(), self.cluster.world.wall_ms
         is_current = before.items() <= self.bucket.files.items()  # otherwise the answer may be about deleted files

@@ -5,6 +5,7 @@ Invariants:
   forgotten them by then, that period cannot be restored, and a new full backup begins.
 - The archiver compares the files with what it has stored. A table whose files are lost gets a new full backup, and
   files of another cluster stop the archiver.
+- It writes to one history of the cluster. After a rollback (`lineage.py`) it begins the next one, without any chain.
 - It changes the store only through an `OwnedStore`.
 """
 
@@ -17,7 +18,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.format.names import run_in
+from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
 from flotta_backup.stores.store import Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
@@ -31,6 +33,7 @@ from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.change_log import ChangeLog
 from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.following import Following
+from flotta_admin.backups.archiver.lineage import RolledBack
 from flotta_admin.backups.archiver.owned_store import OwnedStore
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.archiver.retention import outdated_files
@@ -70,10 +73,11 @@ class Archiver:
         self._every_ms = every_ms
         self._keep_ms = keep_ms
         self._cluster_id = ""
+        self._history = 0
         self._changes: ChangeLog | None = None  # None: nothing is archived now
         self._reading = asyncio.Lock()  # of the reader
-        self._surveying: asyncio.Task[Coverage] | None = None
-        self._last: Coverage | None = None
+        self._surveying: asyncio.Task[Histories] | None = None
+        self._last: Histories | None = None
         self._fresh_until_ms = 0
         self._alarmed = asyncio.Event()  # a survey has found another cluster's files
         self._log = get_logger("admin.archive")
@@ -85,6 +89,9 @@ class Archiver:
         while True:
             try:
                 await self._archive()
+            except* RolledBack as errors:
+                self._history += 1
+                self._log.warning("the cluster was rolled back; starting a new full backup", reason=reason(errors))
             except* (OSError, ServiceError) as errors:
                 self.report.note_error(errors)
                 self._log.warning("restarting the archiver", reason=reason(errors))
@@ -93,7 +100,7 @@ class Archiver:
                 self._log.error("unexpected error in the archiver", exc_info=errors)
             await asyncio.sleep(AGAIN_S)
 
-    async def coverage(self, *, may_be_old: bool = False) -> Coverage:
+    async def histories(self, *, may_be_old: bool = False) -> Histories:
         """What the store holds. However many ask, it is asked once. ForeignArchive, or Unavailable if it does not
         answer. `may_be_old`: for those who poll, so that they do not keep a slow store busy."""
         if may_be_old and self._last is not None and self._clock.monotonic_ms() < self._fresh_until_ms:
@@ -120,25 +127,28 @@ class Archiver:
         if os.path.realpath(place) == os.path.realpath(self._store.place):
             self._reader.distrust(name, why)
 
-    async def _survey(self) -> Coverage:
+    async def _survey(self) -> Histories:
         began_ms = self._clock.monotonic_ms()
+        history = self._history
         chains = self.chains
         changes = self._changes
         roots = dict(chains.roots)
         stored = changes.stored if changes is not None else ()
         try:
-            coverage = await self._with_reader(lambda: _evaluated(self._reader.survey(self._cluster_id)))
+            histories = await self._with_reader(lambda: _evaluated(self._reader.histories(self._cluster_id)))
         except ForeignArchive:
             self._alarmed.set()
             raise
         taken_ms = self._clock.monotonic_ms() - began_ms
-        self._last = coverage
+        self._last = histories
         self._fresh_until_ms = began_ms + RESTS * taken_ms if taken_ms > QUICK_MS else 0
-        self.report.take(coverage)
-        if changes is not None and (names := chains.check(coverage, roots, stored)):
+        self.report.take(histories)
+        if histories.last_number > history:
+            chains.lineage.diverge("another archiver has begun a new history")
+        elif changes is not None and (names := chains.check(histories.numbered(history), roots, stored)):
             self._log.error("archive files are missing; starting a new full backup", tables=name_some(names))
             self.report.lost, self.report.lost_ms = name_some(names), self._clock.wall_ms()
-        return coverage
+        return histories
 
     async def _with_reader(self, work: Callable[[], T]) -> T:
         async with self._reading:
@@ -148,16 +158,20 @@ class Archiver:
         clock = self._clock
         report = self.report
         coordinators = self._coordinators
+        if self._cluster_id:  # otherwise the client would refuse the map of a cluster that was rolled back
+            await coordinators.dated_credentials()
         while not (cluster_id := (await coordinators.state()).cluster_id):  # noqa: ASYNC110 - the cluster is forming
             await asyncio.sleep(NO_ID_S)
         self._cluster_id = cluster_id
         clock.compare("coordinators", (await coordinators.dated_credentials()).date.time_ms)
         store = OwnedStore(self._store, cluster_id)
-        coverage = await self._with_reader(lambda: store.check_owner(self._reader))
+        histories = await self._with_reader(lambda: store.check_owner(self._reader))
         self._alarmed.clear()
-        run = secrets.token_hex(4)
-        chains = Chains.resumed(coverage)
-        changes = ChangeLog(store, cluster_id, run, secrets.token_hex(4))
+        self._history = max(self._history, histories.last_number)
+        run = run_in(self._history, secrets.token_hex(4))
+        chains = Chains.resumed(histories.numbered(self._history))
+        chains.lineage.check_date((await coordinators.dated_credentials()).date)
+        changes = ChangeLog(store, cluster_id, run, run_in(self._history, secrets.token_hex(4)))
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)
         rounds = ArchiveRounds(coordinators, clock, chains, changes, following, report)
         full_backups = FullBackups(
@@ -184,11 +198,11 @@ class Archiver:
         while True:
             began_ms = self._clock.monotonic_ms()
             try:
-                coverage = await self._survey()
+                histories = await self._survey()
                 pause_s = max(SURVEY_S, RESTS * (self._clock.monotonic_ms() - began_ms) / 1000)
                 if began_ms >= due_ms:
                     due_ms = began_ms + MAINTENANCE_MS
-                    await self._apply_retention(store, coverage, changes, full_backups)
+                    await self._apply_retention(store, histories, changes, full_backups)
             except (OSError, ValueError, Unavailable) as error:
                 pause_s = SURVEY_S
                 self._log.warning("archive maintenance failed", reason=reason(error))
@@ -198,19 +212,20 @@ class Archiver:
             self._alarmed.clear()
 
     async def _apply_retention(
-        self, store: Store, coverage: Coverage, changes: ChangeLog, full_backups: FullBackups
+        self, store: Store, histories: Histories, changes: ChangeLog, full_backups: FullBackups
     ) -> None:
         now_ms = self._clock.wall_ms()
-        if old := outdated_files(coverage, self.chains.wanted.keys(), now_ms, self._keep_ms, full_backups.given_up):
+        if old := outdated_files(histories, self.chains.wanted.keys(), now_ms, self._keep_ms, full_backups.given_up):
             self._log.info("deleted expired files from the archive", files=len(old))
             await asyncio.to_thread(store.remove, old)
-            coverage = await self._survey()
+            histories = await self._survey()
         await asyncio.to_thread(store.remove_unfinished, now_ms - REMAINS_MS)
-        if corruption := await asyncio.to_thread(changes.join, coverage, now_ms):
+        if corruption := await asyncio.to_thread(changes.join, histories.numbered(self._history), now_ms):
             self._reader.distrust(*corruption)
 
 
-def _evaluated(coverage: Coverage) -> Coverage:
+def _evaluated(histories: Histories) -> Histories:
     """Computes its cached properties, which must not keep the event loop busy."""
-    _ = coverage.gaps, coverage.until_ms
-    return coverage
+    for coverage in histories.coverages:
+        _ = coverage.gaps, coverage.until_ms
+    return histories

@@ -8,10 +8,11 @@ from typing import Final, NamedTuple
 
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.names import FullBackupName, ShardKey
+from flotta_backup.pitr.coverage import ROLLED_BACK
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import Store, reason
 from flotta_cluster.backoff import backoff
-from flotta_cluster.errors import ServiceError, Unavailable
+from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
@@ -89,7 +90,10 @@ class FullBackups:
     async def _save(self, name: FullBackupName, table_ids: set[str]) -> None:
         client = ShardClient(self._coordinators, self._dial)
         begin_chain = partial(self._begin_chain, self._clock.wall_ms() - CLOCKS_DIFFER_MS)
-        backup = FullBackup(self._coordinators, client, self._store, self._clock, self._await_map, begin_chain)
+        witness_of = self._chains.lineage.witness
+        backup = FullBackup(
+            self._coordinators, client, self._store, self._clock, self._await_map, begin_chain, witness_of
+        )
         manifest: Manifest | None = None
         why = "its later changes are incomplete"
         try:
@@ -123,6 +127,12 @@ class FullBackups:
             raise Unavailable("the archiver has not received the current shard map") from error
 
     def _begin_chain(self, begun_ms: int, head: DumpHead) -> None:
+        lineage = self._chains.lineage
+        if head.diverged:
+            lineage.diverge(f"{head.shard_id} lacks changes that it had")
+        if lineage.divergence:
+            raise PreconditionFailed(ROLLED_BACK)
+        lineage.note_point(head.shard_id, head.term_id, head.revision)
         self._chains.begin(ShardKey(head.table, head.shard_index, head.shard_count), head.revision, begun_ms)
 
     def _take(self, name: FullBackupName, manifest: Manifest) -> set[str]:

@@ -19,8 +19,11 @@ from typing import Final
 from flotta_backup.format.names import ShardKey
 from flotta_backup.format.summary import key_of
 from flotta_backup.pitr.coverage import SPLIT, Coverage
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta.archive_pb2 import Behind, Span
-from flotta_proto.flotta.storage_pb2 import ShardSplit
+from flotta_proto.flotta.storage_pb2 import ShardSplit, TermPoint
+
+from flotta_admin.backups.archiver.lineage import Lineage
 
 ENDING_MS: Final = 60_000  # for so long, storage nodes keep the last changes of a dropped table
 
@@ -35,7 +38,7 @@ class Chain:
     ends_ms: int = 0  # its table is gone, and the chain is given up at this time; 0: the table exists
     sealed: bool = False  # it has the last change of its shard
 
-    def position(self, key: ShardKey, split_count: int = 0) -> Span:
+    def position(self, key: ShardKey, witness: TermPoint, split_count: int = 0) -> Span:
         return Span(
             **key._asdict(),
             after=self.saved,
@@ -44,6 +47,8 @@ class Chain:
             complete_ms=self.covered_ms,
             sealed=self.sealed,
             split_count=split_count,
+            term_id=witness.term_id,
+            term_revision=witness.revision,
         )
 
 
@@ -55,6 +60,7 @@ class Chains:
     wanted: dict[str, frozenset[ShardKey]] = field(default_factory=dict)  # the shards of each table now
     followed: int = 0  # grows when chains begin or end
     requested_ms: int = 0  # an operator wants full backups that begin at this time or later
+    lineage: Lineage = field(default_factory=Lineage)
     _lost: list[Behind] = field(default_factory=list)
     _splits: list[Span] = field(default_factory=list)  # the ends of the chains that have split in this round
     _parents: dict[str, dict[ShardKey, int]] = field(default_factory=dict)  # `covered_ms` of all since the table's root
@@ -62,7 +68,7 @@ class Chains:
     @classmethod
     def resumed(cls, coverage: Coverage) -> Chains:
         """Each shard continues where the files end, also if an earlier file is missing."""
-        chains = cls()
+        chains = cls(lineage=Lineage.resumed(coverage))
         for table_id in coverage.tables:
             starts = coverage.newest(table_id)
             for segment in (segment for start in starts for segment in start.segments):
@@ -91,6 +97,8 @@ class Chains:
                 chain.ends_ms = 0
         for key in [key for key, chain in self.shards.items() if chain.sealed and not chain.ends_ms]:
             self.lose(key, SPLIT)
+        followed = (key for key in self.shards if key.table_id in tables)
+        self.lineage.keep_only({key.shard_id for keys in (followed, *self.wanted.values()) for key in keys})
 
     def begin(self, key: ShardKey, revision: int, begun_ms: int) -> None:
         """A full backup reads this shard as of `revision`. A shard without a chain gets one that begins there, unless
@@ -105,12 +113,22 @@ class Chains:
         parent = self.shards.pop(key)
         revision = split.revision
         parent.upto = revision
-        self._splits.append(parent.position(key, split.shard_count))
+        self._splits.append(parent.position(key, self.lineage.witness(key.shard_id), split.shard_count))
         self._parents.setdefault(key.table_id, {})[key] = parent.covered_ms
         for part in key.parts(split.shard_count):
             upto = revision if part.shard_index == key.shard_index else split.child_revision
+            if part.shard_index != key.shard_index:
+                self.lineage.forget(part.shard_id)
             self.shards[part] = Chain(revision, upto, revision, parent.covered_ms, ends_ms=parent.ends_ms)
         self.followed += 1
+
+    def seal(self, key: ShardKey) -> None:
+        """This chain has the last change of its shard. A merge never seals the first shard, so that shows a drop, which
+        the map may not show yet."""
+        self.shards[key].sealed = True
+        self.lineage.forget(key.shard_id)
+        if key.shard_index == 0 and key.table_id != DEFAULT_TABLE:  # a restore replaces the shards of `default`
+            self.lineage.dropped.add(key.table_id)
 
     def split_parents(self) -> list[Behind]:
         """The shards that have split since their table's last full backup: a gap for releases that follow no splits."""
@@ -144,7 +162,9 @@ class Chains:
     def end_round(self, now_ms: int) -> tuple[list[Span], list[Behind]]:
         """The position of each chain, and the shards that have lost changes since their table last had a root.
         `now_ms`: monotonic."""
-        spans, self._splits = [*self._splits, *(chain.position(key) for key, chain in self.shards.items())], []
+        positions = (chain.position(key, self.lineage.witness(key.shard_id)) for key, chain in self.shards.items())
+        spans = [*self._splits, *positions]
+        self._splits = []
         for key, chain in list(self.shards.items()):
             if chain.ends_ms and (chain.sealed or chain.ends_ms < now_ms):
                 del self.shards[key]
@@ -157,6 +177,7 @@ class Chains:
     def check(self, coverage: Coverage, roots: Mapping[str, int], stored: Iterable[Span]) -> list[str]:
         """Compares the files with the roots and positions that were stored before they were listed. A table that has
         lost something needs a new full backup; returns their names."""
+        self.lineage.dropped &= coverage.timeline.lives.keys()
         revisions = {key_of(span): span.upto for span in stored}
         names = []
         for table_id, begun_ms in roots.items():
@@ -175,7 +196,7 @@ class Chains:
     def due(self, now_ms: int, every_ms: int, running: Iterable[str]) -> set[str]:
         """Tables that need a full backup now: those without a root, and those whose root is older than `every_ms`. The
         latter take along all whose root is older than half of that, so that they come together."""
-        left = self.wanted.keys() - set(running)
+        left = self.wanted.keys() - set(running) - self.lineage.dropped
         ages = {table_id: now_ms - begun_ms for table_id, begun_ms in self.roots.items() if table_id in left}
         asked = {table_id for table_id in ages if self.roots[table_id] < self.requested_ms <= now_ms}
         at_once = (left - ages.keys()) | asked

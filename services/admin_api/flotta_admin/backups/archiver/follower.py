@@ -8,6 +8,7 @@
 - If the leader lacks the history, the other replicas are asked before the chain is given up. Their answers continue the
   chain, but do not prove that it is up to date.
 - The shards of a dropped table are asked at their last leaders, until they answer that they are sealed.
+- Each request carries the shard's witness (`lineage.py`), and only the leader's answer can show a rollback.
 - While `has_room` is false, no shard is asked, and answers are dropped.
 """
 
@@ -208,6 +209,7 @@ class Follower:
             strong=not shard.others,
             follows_splits=True,
             with_decisions=True,
+            witness=None if chain.ends_ms else self._chains.lineage.witness(key.shard_id),
         )
         return Operation(call=shard.call, kind=CHANGES, shard_id=key.shard_id, deadline_ms=wait_ms, changes=wanted)
 
@@ -253,12 +255,17 @@ class Follower:
         chain = shard.chain
         found = ShardChanges.FromString(value)
         self.node_ms = found.now_ms
+        if _has_diverged(shard, found):
+            self._chains.lineage.diverge(f"{key.shard_id} lacks changes that it had")
+            self._drop(shard)
+            return False
         if found.compacted:
             self._lacks_history(shard, found)
             return False
         if shard.others and found.upto <= chain.upto and not found.HasField("split"):  # this replica is behind
             self._failed(shard, "", now_ms, "")
             return False
+        self._chains.lineage.note_point(key.shard_id, found.term_id, found.upto)
         shard.failures = 0
         shard.hint = ""
         shard.has_answered = not shard.others
@@ -295,7 +302,7 @@ class Follower:
         asked_ms = shard.sent_ms - (CLOCKS_DIFFER_MS if found.newest else SLACK_MS)
         chain.covered_ms = max(chain.covered_ms, found.sealed_ms or asked_ms)
         if found.sealed_ms:
-            chain.sealed = True
+            self._chains.seal(key)
             self._drop(shard)
         else:
             self._rest(shard, shard.due_ms)
@@ -341,3 +348,10 @@ class Follower:
         self._calls.pop(shard.call, None)
         self._idle.pop(shard.key, None)
         shard.call = 0
+
+
+def _has_diverged(shard: _Shard, found: ShardChanges) -> bool:
+    """A follower may be behind, and a shard that has ended may share its id with another one."""
+    if shard.others or shard.chain.ends_ms or found.sealed_ms:
+        return False
+    return found.diverged or (bool(found.compacted) and found.upto < shard.chain.upto)

@@ -20,6 +20,7 @@ from flotta_runtime.rpc.server import Dial
 from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.follower import Follower
+from flotta_admin.backups.archiver.lineage import RolledBack
 from flotta_admin.backups.archiver.node_streams import NodeStreams
 
 TICK_S: Final = 0.2
@@ -41,7 +42,7 @@ class Following:
         self._chains = chains
         self._clock = clock
         self._link = CoordinatorLink(addresses, dial)
-        self._maps = MapWatch(self._link, self._map_changed, clock, idle_ms=MAP_IDLE_MS)
+        self._maps = MapWatch(self._link, self._map_changed, clock, idle_ms=MAP_IDLE_MS, begins_whole=True)
         self._streams = NodeStreams(dial, self._replied, self._broken)
         self._follower = Follower(chains, self._streams.send, take, has_room, self._replicas_of)
         self._seen: ShardMap | None = None
@@ -54,14 +55,16 @@ class Following:
         return self._maps.current.version
 
     async def run(self) -> None:
+        """Until it is cancelled, or raises RolledBack."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._maps.watch(), name="archive map")
-                while True:
+                while not self._chains.lineage.divergence:
                     if self.ready.is_set():
                         self._look_at_map()
                         self._follower.tick(self._clock.monotonic_ms(), self._clock.wall_ms())
                     await asyncio.sleep(TICK_S)
+                raise RolledBack(self._chains.lineage.divergence)
         finally:
             await self._streams.close()
             await self._link.close()

@@ -20,7 +20,7 @@ from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.hashing import table_of
 from flotta_cluster.tables.table_records import chosen_tables, is_dropping, shards_of, tables_of
-from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead
+from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead, TermPoint
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord, TableRecord
 
 from flotta_admin.backups.archiver.clock import ArchiveClock
@@ -35,6 +35,8 @@ OnMap = Callable[[int], Awaitable[None]]
 """Awaited with the version of the map whose shards are saved, before any of them is read."""
 OnHead = Callable[[DumpHead], None]
 """Called with the revision at which a shard is read, before its rows are read."""
+WitnessOf = Callable[[str], TermPoint]
+"""Gets the id of a shard, and returns the point that its history must contain."""
 
 
 class FullBackup:
@@ -48,6 +50,7 @@ class FullBackup:
         clock: ArchiveClock,
         on_map: OnMap,
         on_head: OnHead,
+        witness_of: WitnessOf,
     ) -> None:
         self._coordinators = coordinators
         self._client = client
@@ -55,6 +58,7 @@ class FullBackup:
         self._clock = clock
         self._on_map = on_map
         self._on_head = on_head
+        self._witness_of = witness_of
         self._slots = asyncio.Semaphore(SHARDS_AT_ONCE)
         self._has_transactions = False  # across shards
         self.left_out: dict[str, str] = {}
@@ -165,6 +169,7 @@ class FullBackup:
                     lambda: asyncio.to_thread(file.begin),
                     lambda piece: asyncio.to_thread(file.write, piece),
                     self._on_head,
+                    self._witness_of,
                 )
                 sha256 = await run_to_completion(asyncio.to_thread(file.finish))
             finally:

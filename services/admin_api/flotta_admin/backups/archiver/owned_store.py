@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Final
 
-from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.stores.store import NewFile, Store, StoredFile
@@ -29,11 +29,11 @@ class OwnedStore:
     def place(self) -> str:
         return self._store.place
 
-    def check_owner(self, reader: ArchiveReader) -> Coverage:
+    def check_owner(self, reader: ArchiveReader) -> Histories:
         identity = self._store.identity()  # first, so that a mount during the survey causes another one
-        coverage = reader.survey(self._cluster_id, near_ms=NEVER)
+        histories = reader.histories(self._cluster_id, near_ms=NEVER)
         self._checked_identity = identity
-        return coverage
+        return histories
 
     def identity(self) -> Hashable:
         return self._store.identity()

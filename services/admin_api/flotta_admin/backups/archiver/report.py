@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.reading import ForeignArchive
 from flotta_backup.stores.store import StoreFailed, first_error, reason
 from flotta_cluster.text_format import name_some
@@ -30,9 +30,9 @@ class ArchiveReport:
     lost: str = ""  # tables whose files were found missing at `lost_ms`
     lost_ms: int = 0
 
-    def take(self, coverage: Coverage) -> None:
-        self.full_ms = max((full.ended_ms for full in coverage.full_backups.values()), default=0)
-        self.corruption = name_some([f"{name} ({why})" for name, why in coverage.corrupt_files.items()])
+    def take(self, histories: Histories) -> None:
+        self.full_ms = max((full.ended_ms for full in histories.full_backups.values()), default=0)
+        self.corruption = name_some([f"{name} ({why})" for name, why in histories.corrupt_files.items()])
 
     def note_error(self, error: BaseException) -> None:
         """Records why nothing is archived."""

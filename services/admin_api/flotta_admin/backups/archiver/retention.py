@@ -2,7 +2,8 @@
 
 Keeps everything that a point-in-time restore after `horizon_ms` needs: for each table that has existed since then, the
 newest full backup before that time, all later ones, and all changes since the oldest of them began. A full backup that
-is still being made stays, too, with all changes since it began.
+is still being made stays, too, with all changes since it began. The tables of a history count as dropped when a
+later history begins, but not while that lacks a full backup of a table that still exists.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Final
 
 from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.histories import Histories
 
 SLACK_MS: Final = 600_000
 """Clocks of machines differ by less, and an archiver lists a dropped table for less."""
@@ -31,9 +33,21 @@ class Full:
 
 
 def outdated_files(
+    histories: Histories, tables: Collection[str], now_ms: int, keep_ms: int, given_up: Collection[str]
+) -> list[str]:
+    """`tables`: the ids of those that exist."""
+    outdated = []
+    needed = set(tables)
+    for coverage in reversed(histories.coverages):
+        outdated += _outdated_in(coverage, needed, now_ms, keep_ms, given_up)
+        needed = {table_id for table_id in needed if not coverage.newest(table_id)}
+    return outdated
+
+
+def _outdated_in(
     coverage: Coverage, tables: Collection[str], now_ms: int, keep_ms: int, given_up: Collection[str]
 ) -> list[str]:
-    """`tables`: the ids of those that exist. A corrupt full backup replaces no older one."""
+    """A corrupt full backup replaces no older one."""
     full_backups = [
         Full(
             name,
@@ -48,7 +62,11 @@ def outdated_files(
         for folder, full in coverage.full_backups.items()
         if isinstance(name := parse(folder), FullBackupName)
     ]
-    dropped = {table_id: life.gone_ms for table_id, life in coverage.timeline.lives.items() if table_id not in tables}
+    dropped = {
+        table_id: min(life.gone_ms, coverage.superseded_ms)
+        for table_id, life in coverage.timeline.lives.items()
+        if table_id not in tables
+    }
     return too_old(coverage.sizes.keys(), full_backups, dropped, now_ms, keep_ms, given_up)
 
 

@@ -88,14 +88,21 @@ class ArchiveRounds:
     async def _read_catalog(self) -> None:
         """Tables count only if they were the same before the coordinators answered and at their version of the map."""
         tables = await self._following.tables_at(0)
+        lineage = self._chains.lineage
+        lineage.note_map(self._following.map_version)
+        dropped = set(lineage.dropped)
         asked_ms = self._clock.monotonic_ms()
         news = await self._coordinators.dated_credentials()
         date = news.date
+        lineage.check_date(date)
         last = self._catalog
         self._clock.compare("coordinators", date.time_ms)
         # The permissions held at this time, but may have changed while the reply was under way.
         time_ms = self._clock.translate_ms(max(date.time_ms, date.access_changed_ms), asked_ms)
         if time_ms is None or await self._following.tables_at(date.map_version) is not tables:
+            return
+        lineage.check_tables((table.table_id for table in tables), dropped)
+        if lineage.divergence:
             return
         changed_ms = date.access_changed_ms and time_ms - max(0, date.time_ms - date.access_changed_ms)
         access = date.access_version if date.time_ms else news.state

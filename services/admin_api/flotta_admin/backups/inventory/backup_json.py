@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from flotta_backup.pitr.choice import survey_for
-from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.plan import NotYet, catalog_fault, starts_of, tables_at
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
-from flotta_backup.pitr.transaction_gaps import all_gaps
 
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.inventory.saved_backups import SavedBackup
@@ -20,8 +19,9 @@ from flotta_admin.models.backups import FoundBackup, TriedRestore
 TABLES_SHOWN = 20
 
 
-def archive(report: ArchiveReport, coverage: Coverage, tables: Mapping[str, str], now_ms: int) -> Archive:
+def archive(report: ArchiveReport, histories: Histories, tables: Mapping[str, str], now_ms: int) -> Archive:
     """`tables`: the names of those that exist, by id."""
+    coverage = histories.newest
     lives = coverage.timeline.lives
     until_ms = coverage.until_ms
     names = {table_id: lives[table_id].table.name for table_id in coverage.tables} | dict(tables)
@@ -32,21 +32,21 @@ def archive(report: ArchiveReport, coverage: Coverage, tables: Mapping[str, str]
     ]
     return Archive(
         archive=report.place,
-        from_ms=coverage.from_ms or None,
+        from_ms=histories.from_ms or None,
         until_ms=until_ms or None,
         lag_ms=max(0, now_ms - (until_ms or report.begun_ms)),
         gaps=[
             ArchiveGap(
-                table=lives[gap.table_id].table.name,
+                table=name,
                 from_ms=gap.from_ms,
                 until_ms=None if gap.until_ms == NEVER else gap.until_ms,
                 why=gap.why,
             )
-            for gap in all_gaps(coverage)
+            for name, gap in histories.gaps
         ],
         waiting=sorted(waiting),
         full_backup_ms=min(map(coverage.saved_ms, names), default=0) or None,
-        bytes=sum(coverage.sizes.values()),
+        bytes=sum(histories.sizes.values()),
         problem=report.problem(now_ms) or None,
     )
 
@@ -54,7 +54,7 @@ def archive(report: ArchiveReport, coverage: Coverage, tables: Mapping[str, str]
 def archived_tables(reader: ArchiveReader, at: RestorePoint | None, *, waits: bool) -> ArchivedTables:
     """Blocks."""
     _, wanted = survey_for(reader, at, waits=waits)
-    coverage = reader.survey()
+    coverage = reader.survey(wanted.until_ms)
     if fault := catalog_fault(coverage, wanted):
         raise fault
     tables = []

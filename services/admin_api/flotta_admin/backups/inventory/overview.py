@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.reading import ForeignArchive
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.tables.table_records import chosen_tables
@@ -60,10 +61,11 @@ async def look_at_archive(archiver: Archiver, now_ms: int, *, may_be_old: bool =
     """Unavailable if its store does not answer. Another cluster's files count for nothing."""
     report = archiver.report
     try:
-        coverage = await archiver.coverage(may_be_old=may_be_old)
+        histories = await archiver.histories(may_be_old=may_be_old)
     except ForeignArchive as error:
-        coverage, report = Coverage("", {}, {}, [], {}), replace(report, store_problem=error.message)
-    return await asyncio.to_thread(backup_json.archive, report, coverage, archiver.chains.names, now_ms)
+        histories = Histories([Coverage("", {}, {}, [], {})])
+        report = replace(report, store_problem=error.message)
+    return await asyncio.to_thread(backup_json.archive, report, histories, archiver.chains.names, now_ms)
 
 
 async def _reach(archiver: Archiver, now_ms: int) -> tuple[Archive | None, ArchiveWindow]:

@@ -189,8 +189,8 @@ async def _find(parts: ConsoleContext, name: str) -> tuple[SavedBackup, str]:
     archiver = parts.context.archiver
     if in_s3(name) and archiver is not None and archiver.report.place == name:
         names = tuple(archiver.chains.names.values())
-        coverage = await archiver.coverage()
-        return SavedBackup(name, coverage.from_ms, coverage.until_ms, names, is_archive=True), name
+        histories = await archiver.histories()
+        return SavedBackup(name, histories.from_ms, histories.newest.until_ms, names, is_archive=True), name
     backups = parts.context.backups
     if backups is None:
         raise PreconditionFailed("This admin service has no backup directory: set backup_dir.")
