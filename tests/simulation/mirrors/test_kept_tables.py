@@ -127,10 +127,10 @@ def test_copy_that_changes_nothing_keeps_nothing(sites: Pair) -> None:
 
 
 def test_kept_tables_go_after_their_retention(sites: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    keep_for(monkeypatch, "20s")
+    keep_for(monkeypatch, "1m")
     sites.begin_with_orders()
     kept = sites.set_orders_aside()
-    sites.rome.wait(12_000)
+    sites.rome.wait(50_000)
     assert sites.kept("orders")
     sites.until(lambda: kept.table_id not in sites.paris.world.map_rules.newest.tables)
 
@@ -254,7 +254,6 @@ def test_mirror_resumes_once_the_source_has_its_right_disks_again(sites: Pair) -
     sites.restart(older)
     sites.until(lambda: sites.table("orders").mirror.rolled_back)
     sites.restart(newer)
-    sites.restart_gateways()
     sites.until(lambda: not sites.table("orders").mirror.rolled_back)
     assert sites.table("orders").mirror.copy == 1
 

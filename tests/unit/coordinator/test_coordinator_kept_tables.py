@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from flotta_backup.format.saved_permissions import options_of
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_cluster.shard_map import ShardMap
 from flotta_cluster.tables.table_names import table_name_fault
@@ -25,9 +26,9 @@ from flotta_coordinator.core.commands.table_commands import CreateTable, DropTab
 from flotta_coordinator.core.credentials import OPEN
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.kept_tables import expired_tables, kept_table_advice
-from flotta_coordinator.core.mirrors import kept_for_copy
+from flotta_coordinator.core.kept_tables import expired_tables, kept_for_copy, kept_table_advice
 from flotta_coordinator.core.transitions import apply
+from flotta_proto.flotta.access_pb2 import AccessState
 
 from tests.unit.coordinator.mirror_table_steps import APP, BAD, EXISTS, ORDERS, ROME, UNMET, now, retry, shown
 from tests.unit.coordinator.table_steps import refused, world_of
@@ -99,6 +100,7 @@ def test_kept_table_is_read_only_noted_and_in_no_default_backup(keep):
     state = wire.cluster_state(world.state, wire.MapScope.ALL)
     assert kept.name not in [table.name for table in chosen_tables(state, None)]
     assert chosen_tables(state, [kept.name])[0].options.read_only
+    assert "read_only" not in options_of(chosen_tables(state, [kept.name])[0], AccessState())
     (advice,) = kept_table_advice(world.state)
     assert (advice.subject, advice.is_problem) == (kept.name, False)
 
@@ -205,3 +207,19 @@ def test_gateway_learns_the_uid_of_a_dropped_table_that_it_never_saw():
     state = draft.finish("").state
     delta = wire.delta_message(state, Delta(before.version, state.map_version, tables=(table.table_id,)))
     assert before.with_delta(delta).dropped_uids == (table.uid,)
+
+
+@pytest.mark.parametrize("is_restored_meanwhile", [False, True])
+def test_replaced_table_is_whole_only_if_one_kept_table_got_all_its_rows(is_restored_meanwhile):
+    world = world_of()
+    table_id = shown(world).table_id
+    world.do(CopyMirror(table_id, "t10099", 0, 1, replaces=True))
+    keep = KeepRows(table_id, 2, WEEK_MS, replaced=True)
+    world.do(keep)
+    first = kept_for_copy(world.state, table_id, 2, replaced=True)
+    assert not first.kept.whole
+    if is_restored_meanwhile:
+        world.do(RestoreKept(first.table_id, "some-orders"))
+        world.do(keep)
+    world.do(NoteSource(table_id, 2, 0, rolled_back=False, replaced=True))
+    assert kept_for_copy(world.state, table_id, 2, replaced=True).kept.whole != is_restored_meanwhile

@@ -17,6 +17,7 @@ from flotta_cluster.tables.table_options import (
     OPTIONS,
     is_read_only,
 )
+from flotta_cluster.tables.table_records import is_kept
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import TableRecord
@@ -93,9 +94,9 @@ def _limits(grant: access.Grant) -> dict[str, int]:
 
 def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
     """The options of a table for its backup: those in `OPTIONS`, its indexes, and its permissions unless everybody may
-    do everything without limits. A mirror is saved as an ordinary table."""
+    do everything without limits. A mirror or a kept table is saved as an ordinary one."""
     ruled = {field.name: value for field, value in table.options.ListFields() if field.name in OPTIONS}
-    if not is_read_only(table.options):
+    if is_kept(table) or not is_read_only(table.options):
         ruled.pop("read_only", None)
     if indexes := definitions_to_back_up(table.options):
         ruled["indexes"] = [MessageToDict(index, preserving_proto_field_name=True) for index in indexes]

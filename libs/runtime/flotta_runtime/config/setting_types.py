@@ -90,8 +90,17 @@ SizeBytes = Annotated[int, Field(ge=1), SIZE]
 """Whole bytes, or with a unit: `512MiB`."""
 LongDuration = Annotated[int, Field(ge=60_000, le=36_500 * 86_400_000), DURATION]
 """Whole milliseconds, or with a unit: `7d`."""
-Retention = Annotated[int, Field(ge=0, le=36_500 * 86_400_000), DURATION]
-"""Like `LongDuration`, but it may be short, or 0."""
+
+
+def _zero_or_long(duration_ms: int) -> int:
+    """A small number was most likely meant as days."""
+    if 0 < duration_ms < 60_000:
+        raise ValueError(f"must be 0 or at least 1m, not {duration_ms} ms; write a unit, such as 7d")
+    return duration_ms
+
+
+Retention = Annotated[int, Field(ge=0, le=36_500 * 86_400_000), DURATION, AfterValidator(_zero_or_long)]
+"""Like `LongDuration`, but it may be 0."""
 
 
 def env(*names: str) -> dict[str, Any]:

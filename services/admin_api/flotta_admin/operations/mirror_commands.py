@@ -18,7 +18,7 @@ from flotta_admin.models.mirrors import MirrorChanged
 async def promote(coordinators: CoordinatorClient, name: str, *, unsafe: bool) -> MirrorChanged:
     """Begin to make an ordinary table of a mirror."""
     state = await coordinators.state(all_tables=True)
-    table = table_or_mirror(state, name)
+    table = _unless_kept(table_or_mirror(state, name))
     if not table.options.HasField("mirror"):
         message = f"{name} is already an ordinary table"
         read_only = is_read_only(table.options)
@@ -55,7 +55,7 @@ async def rejoin(coordinators: CoordinatorClient, name: str, cluster_id: str) ->
 
 async def cancel(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
     """End a planned promotion."""
-    table = table_or_mirror(await coordinators.state(all_tables=True), name)
+    table = _unless_kept(table_or_mirror(await coordinators.state(all_tables=True), name))
     if not table.options.HasField("mirror"):
         raise PreconditionFailed(f"name: {name} is an ordinary table, so there is no promotion to cancel")
     return await _change(coordinators, name, table, "Cancel", pb.MirrorRequest(table_id=table.table_id))
@@ -63,7 +63,7 @@ async def cancel(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
 
 async def copy(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
     """Recopy all rows of a mirror."""
-    table = table_or_mirror(await coordinators.state(all_tables=True), name)
+    table = _unless_kept(table_or_mirror(await coordinators.state(all_tables=True), name))
     if not table.options.HasField("mirror"):
         raise PreconditionFailed(f"name: {name} is an ordinary table, not a mirror")
     request = pb.CopyMirrorRequest(table_id=table.table_id, copy=table.options.mirror.copy, by_operator=True)
@@ -84,6 +84,13 @@ async def restore(coordinators: CoordinatorClient, name: str, new_name: str | No
     done = await coordinators.change_mirror("Restore", pb.RestoreKeptRequest(table_id=table.table_id, name=new_name))
     read_only = is_read_only(table_or_mirror(await coordinators.state(all_tables=True), new_name).options)
     return MirrorChanged(name=new_name, message=done.message, map_version=done.map_version, read_only=read_only)
+
+
+def _unless_kept(table: TableRecord) -> TableRecord:
+    if is_kept(table):
+        text = f"{table.name} is a kept table, not a mirror: `flotta mirror restore` makes an ordinary table of it"
+        raise PreconditionFailed(f"name: {text}")
+    return table
 
 
 async def _change(

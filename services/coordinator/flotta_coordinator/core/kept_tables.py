@@ -24,7 +24,7 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import DropKept, KeepRows, RestoreKept, SetAsideMirror
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.indexes.index_transitions import inherit_indexes
-from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror, kept_for_copy, removable_mirror
+from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror, removable_mirror
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, KeptRecord, Promotion, Table, TableOptions
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
@@ -85,6 +85,8 @@ def keep_rows(draft: Draft, command: KeepRows) -> Applied:
     )
     if command.replaced:
         new = inherit_indexes(draft, new, table.index_specs)
+    if command.replaced and not mirror.old_table_id:
+        draft.put_table(replace(table, mirror=replace(mirror, old_table_id=new.table_id)))
     copy_grants(draft, table.table_id, new.table_id)
     create(draft, new, 0, avoid=command.avoid)
     draft.decide("table-kept/copy", new.table_id, table=name, name=new.name, copy=command.copy)
@@ -103,7 +105,8 @@ def restore_kept(draft: Draft, command: RestoreKept) -> Applied:
     check_stays(draft.base, table)
     draft.put_table(apply_limits_of_name(draft, replace(table, name=name, kept=None)))
     draft.decide("table-kept/restored", table.table_id, table=table.name, name=name)
-    return draft.finish(f"{table.name} is restored as {name}")
+    remark = "" if table.kept.whole else f"; it has only some rows of {table.kept.name}"
+    return draft.finish(f"{table.name} is restored as {name}{remark}")
 
 
 def drop_kept(draft: Draft, command: DropKept) -> Applied:
@@ -114,6 +117,17 @@ def drop_kept(draft: Draft, command: DropKept) -> Applied:
     check_stays(draft.base, table)
     begin_drop(draft, table, "table-dropped/kept", table.name)
     return draft.finish(f"{table.name} is being dropped")
+
+
+def kept_for_copy(state: ClusterState, table_id: str, copy: int, *, replaced: bool) -> Table | None:
+    """The kept table with the rows that this copy of a mirror has removed. `replaced`: as in `KeptRecord`."""
+    for table in state.tables.values():
+        kept = table.kept
+        if kept is None or table.dropping:
+            continue
+        if (kept.table_id, kept.copy, kept.replaced) == (table_id, copy, replaced):
+            return table
+    return None
 
 
 def expired_tables(state: ClusterState, now_ms: int) -> list[DropKept]:

@@ -65,17 +65,6 @@ def mirror_of(state: ClusterState, cluster_id: str, source_id: str, source_uid: 
     return None
 
 
-def kept_for_copy(state: ClusterState, table_id: str, copy: int, *, replaced: bool) -> Table | None:
-    """The kept table with the rows that this copy of a mirror has removed. `replaced`: as in `KeptRecord`."""
-    for table in state.tables.values():
-        kept = table.kept
-        if kept is None or table.dropping:
-            continue
-        if (kept.table_id, kept.copy, kept.replaced) == (table_id, copy, replaced):
-            return table
-    return None
-
-
 def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     """Create a hidden table, or `default`, or mark `default` or a namespace that exists. A repeat changes nothing."""
     name = command.name
@@ -169,7 +158,7 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     if command.notes_unguarded and not mirror.guarded:
         mirror = replace(mirror, unguarded_copy=mirror.copy)
     if command.replaces:
-        mirror = replace(mirror, replacing_copy=mirror.copy + 1)
+        mirror = replace(mirror, replacing_copy=mirror.copy + 1, old_table_id="")
     mirror = replace(
         mirror, table_id=source_id, copy=mirror.copy + 1, guarded=guarded, copied_before=command.copied_before
     )
@@ -219,8 +208,8 @@ def note_source(draft: Draft, command: NoteSource) -> Applied:
         return draft.finish(f"copy {mirror.copy} of {table.name} is in progress")
     noted = replace(mirror, source_uid=mirror.source_uid or command.source_uid, rolled_back=command.rolled_back)
     if command.replaced:
-        noted = replace(noted, replacing_copy=0)
-        old = kept_for_copy(draft.base, table.table_id, mirror.replacing_copy, replaced=True)
+        noted = replace(noted, replacing_copy=0, old_table_id="")
+        old = draft.base.tables.get(mirror.old_table_id)
         if old is not None and old.kept is not None:
             draft.put_table(replace(old, kept=replace(old.kept, whole=True)))
     if noted != mirror:

@@ -60,4 +60,4 @@ def judge(mirror: LocalMirror, there: SourceTables, absence: Absence) -> Verdict
         return Verdict(Fate.REPLACE if has_heir else Fate.REMOVE)
     end = "replaced by the new table that has its name there" if has_heir else "dropped here, too"
     text = f"the source has dropped this table, so it will be {end}, in {left_ms // 1000} s"
-    return Verdict(Fate.WAIT, f"{text}: promote it with --unsafe to keep it")
+    return Verdict(Fate.WAIT, f"{text}: promote it with --unsafe to keep it under its name")

@@ -69,6 +69,7 @@ FAST_EVERY_MS: Final = 40
 """Limits how often the source is polled while mirrors change fast and no caller waits for a revision: each answer is a
 log entry."""
 TERMS_EVERY_MS: Final = 60_000  # how often a shard without a witness tries to get one, as after an upgrade
+PROOF_EVERY_MS: Final = 10_000  # how often a shard that has stopped for a rollback looks at the source
 REPORT_AFTER_MS: Final = 5_000  # shorter problems end by themselves
 AT_SPLIT_MS: Final = 1_000  # how often a shard that waits at a split asks the source again
 AT_SPLIT: Final = "the source has split its shards, and the mirror continues once its own have split too"
@@ -204,7 +205,8 @@ class ShardCopier:
             except MovedOn:
                 pass  # after a short pause, so that one of the two gateways gets ahead
             except (SourceDoubtful, SourceHistoryGone) as failure:
-                get_logger("gateway.mirrors").warning("a mirror is stalled", reason=failure.message)
+                table_id = self._local.table_id
+                get_logger("gateway.mirrors").warning("a mirror is stalled", table_id=table_id, reason=failure.message)
                 self.stopped = failure
                 if isinstance(failure, SourceDoubtful):
                     self._reached.give_up(failure.message)
@@ -221,6 +223,26 @@ class ShardCopier:
             pauses = pauses + 1 if self.at == before else 0
             await asyncio.sleep(pause_ms(pauses, self._parts.jitter()) / 1000)
             await self._parts.throttle.wait()
+
+    async def run_through_rollbacks(self) -> None:
+        """Like `run`, but a shard that has stopped for a rollback continues if the source gets its disks back."""
+        await self.run()
+        while isinstance(self.stopped, SourceDoubtful) and await self._wait_for_witnesses():
+            self.stopped = None
+            self._was_current = False
+            await self.run()
+
+    async def _wait_for_witnesses(self) -> bool:
+        """Returns once the source shows them. False: it always did, so the shard has stopped for another reason."""
+        were_missing = False
+        while self._lineage.witnesses:
+            try:
+                await self._lineage.verify()
+                break
+            except MirrorFailure as failure:  # `stopped` says why the shard waits
+                were_missing |= isinstance(failure, SourceDoubtful)
+            await asyncio.sleep(PROOF_EVERY_MS / 1000)
+        return were_missing
 
     def _failed(self, problem: str) -> None:
         now_ms = self._clock.monotonic_ms()

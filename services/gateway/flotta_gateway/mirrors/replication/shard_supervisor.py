@@ -66,7 +66,7 @@ class MirrorShard:
                 parts, of.copy, self.source, self.local, self.reached, guarded_from=guarded_from(of), keeper=keeper
             )
             parts.waits.shards += 1
-            self._task = parts.spawn(self._name, self.following.run())
+            self._task = parts.spawn(self._name, self.following.run_through_rollbacks())
 
     def leave(self) -> None:
         """Let other gateways follow the source."""
