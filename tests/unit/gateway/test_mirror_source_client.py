@@ -219,6 +219,10 @@ def test_token_without_encryption_causes_a_warning(
             "mirror_source: '127.0.0.1:99999' has a bad port; a port is a number from 1 to 65535 "
             "(from flag --mirror-source)",
         ),
+        (
+            ("--mirror-keep", "7"),
+            "mirror_keep: must be 0 or at least 1m, not 7 ms; write a unit, such as 7d (from flag --mirror-keep)",
+        ),
     ],
 )
 def test_wrong_flags_are_explained(flags: tuple[str, ...], sentence: str) -> None:
