@@ -195,6 +195,7 @@ class TakingShard(Mirror):
 
     first_copy = 0
     index = 0
+    table_id = "t1"
 
     def __init__(self) -> None:
         super().__init__()
