@@ -119,10 +119,8 @@ def keys(page):
     return [entry.key for entry in page.entries]
 
 
-def walk(scan, rows, hidden, random, steps):
+def walk(scan, expected, random, where, steps):
     """Follows links and the cursors of rows at random. The page must always be `expected[low:high]`."""
-    expected = [key for key in rows if key not in hidden]
-    where = (lambda entry: entry.key not in hidden) if hidden else None
     low = 0
     high = random.randint(1, len(expected))
     page = scan.page(high, where=where)
@@ -139,13 +137,11 @@ def walk(scan, rows, hidden, random, steps):
         if side == "after":
             low = place
             high = min(place + size, len(expected))
-            is_last = high - low < size or (high == len(expected) and rows[-1] not in hidden)
-            assert page.previous and (page.next is None) == is_last
+            assert page.previous and (page.next is None) == (high == len(expected))
         else:
             low = max(place - size, 0)
             high = place
-            is_first = high - low < size or (low == 0 and rows[0] not in hidden)
-            assert page.next and (page.previous is None) == is_first
+            assert page.next and (page.previous is None) == (low == 0)
         assert keys(page) == expected[low:high]
 
 
@@ -155,8 +151,9 @@ def check_against_sqlite(source, model, random, steps):
             expected = query.expected(model)[:: -1 if reverse else 1]
             assert len(expected) > 4
             hidden = set(random.sample(expected, random.choice((0, len(set(expected)) // 2))))
+            where = (lambda entry, hidden=hidden: entry.key not in hidden) if hidden else None
             scan = query.scan(source, reverse=reverse, keys_only=random.random() < 0.5, page_size=random.choice((0, 4)))
-            walk(scan, expected, hidden, random, steps)
+            walk(scan, [key for key in expected if key not in hidden], random, where, steps)
 
 
 def test_pages_agree_with_sqlite(table):
@@ -287,8 +284,8 @@ def test_filter_needs_few_requests_and_stops_at_the_limit(client):
     with patch.object(Pager, "ask", autospec=True, side_effect=Pager.ask) as ask:
         client.scan("n").page(20)
         assert ask.call_count == 1
-        page = client.scan("n").page(3, where=lambda entry: entry.value)
-        assert (keys(page), page.next, ask.call_count) == ([b"n150", b"n300"], None, 6)
+        page = client.scan("n").page(2, where=lambda entry: entry.value)
+        assert (keys(page), page.next, ask.call_count) == ([b"n150", b"n300"], None, 7)
     scan = client.scan("n", limit=100)
     pages = [scan.page(2, where=lambda entry: entry.value)]
     while pages[-1].next:
@@ -297,19 +294,24 @@ def test_filter_needs_few_requests_and_stops_at_the_limit(client):
 
 
 @pytest.mark.parametrize("size", [1, 2, 7])
-def test_filter_sees_each_row_once_so_it_can_skip_repeated_keys(table, size):
+@pytest.mark.parametrize(("times_max", "options"), [(1, {}), (1, {"look_ahead": False}), (2, {"look_ahead": False})])
+def test_filter_that_remembers_rows_loses_none(table, size, times_max, options):
     scan = table.index("tags").scan()
     asked = []
 
-    def is_new(entry):
+    def is_within_quota(entry):
         asked.append(entry.key)
-        return asked.count(entry.key) == 1
+        return asked.count(entry.key) <= times_max
 
-    pages = [scan.page(size, where=is_new)]
+    expected = [entry.key for entry in scan if is_within_quota(entry)]
+    rows = asked.copy()
+    asked.clear()
+    pages = [scan.page(size, where=is_within_quota, **options)]
     while pages[-1].next:
-        pages.append(scan.page(size, after=pages[-1].next, where=is_new))
-    assert asked == [entry.key for entry in scan]
-    assert [key for page in pages for key in keys(page)] == list(dict.fromkeys(asked)) != asked
+        pages.append(scan.page(size, after=pages[-1].next, where=is_within_quota, **options))
+    assert [key for page in pages for key in keys(page)] == expected != rows
+    if options:
+        assert asked == rows
 
 
 def test_undecodable_row_fails_only_its_page_or_is_skipped(client):

@@ -208,14 +208,18 @@ class Scan(LazyResult, Generic[V]):
         after: str | None = None,
         before: str | None = None,
         where: Callable[[Entry[V]], object] | None = None,
+        look_ahead: bool = True,
     ) -> CursorPage[V]:
         """Return up to `size` entries with their cursors: the first ones, or those just `after` or `before` a cursor.
         An empty cursor counts as None. One that is corrupt or from another scan raises InvalidArgumentError.
 
         With `where`, the page has only the entries for which that function returns true, and reads on until it is
-        full. The function is called once for each row, and for none beyond the page, so the last page may be empty.
-        The scan's `limit` caps the rows that one call examines; a page that reaches it may be short or empty although
-        others follow.
+        full. The scan's `limit` caps the rows that one call examines; a page that reaches it may be short or empty
+        although others follow.
+
+        A full page then looks for a further match, so that it does not link to an empty page. It does not if `where`
+        rejects the page's last entry when asked again, as a function that skips repeated keys does. With
+        `look_ahead=False`, `where` is called exactly once for each row of the page, and for none beyond it.
 
         The scan must have no `offset` or `token`. Its `page_size` and `timeout_ms` apply to each request.
         """
@@ -230,6 +234,7 @@ class Scan(LazyResult, Generic[V]):
             values=self._pager.decoder(self._request.keys_only),
             on_decode_error=self._on_decode_error,
             where=where,
+            look_ahead=arguments.flag("look_ahead", look_ahead),
         )
         if rules.size > PAGE_ROWS_MAX:
             raise InvalidArgumentError(f"size is {size}; the limit is {PAGE_ROWS_MAX}")
