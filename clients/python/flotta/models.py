@@ -87,8 +87,12 @@ class _AlwaysTrue:
     __slots__ = ()
     entries: tuple[Entry[Any], ...]
 
+    def _has_neighbour(self) -> bool:
+        """A loop that follows the links may meet an empty page, and rightly tests it only to tell it from None."""
+        return False
+
     def __bool__(self) -> bool:
-        if not self.entries:
+        if not self.entries and not self._has_neighbour():
             message = "a page is always true, even if it is empty. Test `page.entries`, or `page is None`, instead"
             warnings.warn(FlottaWarning(message, code=WarningCode.ALWAYS_TRUE), stacklevel=2)
         return True
@@ -113,7 +117,7 @@ class Page(_AlwaysTrue, Generic[V]):
 @dataclass(frozen=True, slots=True)
 class CursorPage(_AlwaysTrue, Generic[V]):
     """A page that links to its neighbours, returned by a scan's `page`. Cursors are URL-safe text. An empty page is
-    true, so testing it gives a FlottaWarning."""
+    true, so testing one that has neither `next` nor `previous` gives a FlottaWarning."""
 
     entries: tuple[Entry[V], ...]
     """In the order of the scan, also before a cursor."""
@@ -123,6 +127,9 @@ class CursorPage(_AlwaysTrue, Generic[V]):
     """Pass this as `before` to get the previous page; None on the first page."""
     next: str | None
     """Pass this as `after` to get the next page; None on the last page."""
+
+    def _has_neighbour(self) -> bool:
+        return bool(self.previous or self.next)
 
 
 @dataclass(frozen=True, slots=True)

@@ -140,6 +140,16 @@ def test_empty_page_is_true_with_a_warning(products):
     assert products.scan().page(1) and next(products.scan().pages())
 
 
+def test_loop_over_linked_pages_may_test_empty_ones(products):
+    scan = products.scan(limit=1)
+    sizes = []
+    page = scan.page(1, where=lambda entry: False)
+    while page:
+        sizes.append(len(page.entries))
+        page = scan.page(1, after=page.next, where=lambda entry: False) if page.next else None
+    assert sizes == [0] * products.count() != [0]
+
+
 def test_async_scan_warns_too(address):
     async def check():
         async with flotta.AsyncClient(address, timeout_ms=20_000) as client:
