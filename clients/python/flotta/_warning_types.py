@@ -6,6 +6,8 @@ Programs filter by the codes, so none is ever renamed or given another meaning. 
 from __future__ import annotations
 
 import enum
+import re
+import warnings
 
 
 class WarningCode(enum.StrEnum):
@@ -57,10 +59,22 @@ class FlottaWarning(UserWarning):
 
 
 def with_code(message: object, code: WarningCode) -> str:
-    """The code comes last, because Python's filters match the start of a message, and programs may filter by that."""
-    return f"{message} [{code}]"
+    """Python's filters match the start of a message, and programs may filter by its first words. So the code comes
+    last, and also first only for a filter that names it.
+
+    A category for each code would not serve `-W`, which Python reads before it can import an installed package.
+    """
+    text = f"{message} [{code}]"
+    for _, pattern, *_ in warnings.filters:
+        if isinstance(pattern, re.Pattern):
+            if pattern.match(text):
+                break
+            if pattern.fullmatch(code):
+                return f"{code}: {text}"
+    return text
 
 
 def without_code(warning: Warning | str) -> str:
     """The message for a reader who has no filters, as on the command line."""
-    return str(warning).removesuffix(f" [{getattr(warning, 'code', None)}]")
+    code = getattr(warning, "code", None)
+    return str(warning).removeprefix(f"{code}: ").removesuffix(f" [{code}]")

@@ -4,6 +4,8 @@ import ast
 import configparser
 import pickle
 import re
+import subprocess
+import sys
 import warnings
 from pathlib import Path
 
@@ -51,6 +53,30 @@ def test_filters_of_the_pages_pytest_settings_silence_only_their_code():
     ):
         client.table("")
     assert caught.value.code is WarningCode.EMPTY_TABLE_NAME
+
+
+def test_option_of_the_interpreter_silences_only_its_code():
+    options = re.search(r"`PYTHONWARNINGS=(.*?)`", PAGE)[1].split(",")
+    program = "import flotta; print(flotta.key(tag=None)); flotta.Client('localhost:1').table('')"
+    command = [sys.executable, *(f"-W{option}" for option in options), "-c", program]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
+    assert (result.returncode, result.stdout) == (1, "b''\n")
+    assert result.stderr.endswith(" [empty-table-name]\n")
+
+
+def test_last_filter_decides_between_a_code_and_the_start_of_a_message():
+    warnings.filterwarnings("ignore", "tag-is-none")
+    warnings.filterwarnings("error", r"key\(tag=None\)")
+    with pytest.raises(FlottaWarning):
+        flotta.key(tag=None)
+    warnings.filterwarnings("ignore", "tag-.*")
+    assert flotta.key(tag=None) == b""
+
+
+def test_filter_for_a_message_that_begins_like_a_code_does_not_select_it():
+    warnings.filterwarnings("ignore", "tag")
+    with pytest.raises(FlottaWarning):
+        flotta.key(tag=None)
 
 
 def test_filter_by_the_start_of_a_message_still_matches():
