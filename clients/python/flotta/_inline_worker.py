@@ -115,6 +115,8 @@ class InlineWorker:
         return consumer
 
     def _run_job(self, handler: JobHandler, job: Any) -> None:
+        suppressed: list[Exception] = []
+        job._on_suppressed = suppressed.append
         try:
             copy_context().run(self._call_handler, handler, job)
             if reason := job._find_unfinished_work():
@@ -126,6 +128,9 @@ class InlineWorker:
                 raise
         else:
             self._settle(handler, job, job.ack)
+        for failure in suppressed:
+            if _fails_test(failure, ()) and not _is_expected(failure, self._retry_on):
+                raise failure
 
     def _call_handler(self, handler: JobHandler, job: Any) -> None:
         if not handler.runs_in_tasks:

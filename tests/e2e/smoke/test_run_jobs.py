@@ -422,6 +422,24 @@ def test_retry_on_hides_a_failure_of_the_test_only_by_name(queue, failure, in_gr
     assert run_jobs(retry_on=(Exception, type(failure))) == 1
 
 
+@pytest.mark.parametrize("failure", [FlottaWarning("slip"), AssertionError("wrong")])
+def test_with_job_in_a_handler_hides_no_failure_of_the_test(queue, run, failure):
+    @queue.handler()
+    def fail(job):
+        with job:
+            raise failure if job.value else KeyError
+
+    queue.put(0)
+    assert run() == 2
+    job_id = queue.put(1)
+    for retry_on in (None, Exception):
+        with pytest.raises(type(failure)):
+            run(retry_on=retry_on)
+    assert queue.get(job_id).state == "dead"
+    queue.put(1)
+    assert run(retry_on=type(failure)) == 2
+
+
 @pytest.mark.parametrize(("overlap", "count"), [(True, 3), (False, 1)])
 def test_ticks_pile_up_only_with_overlap(queue, overlap, count):
     queue.handler()(lambda job: job.bury())

@@ -43,6 +43,7 @@ class AsyncJob(Generic[V]):
 
     value: V
     _batch: AckBatch | None = None
+    _on_suppressed: Callable[[Exception], object] | None = None  # gets what a `with` statement suppresses
     _observed_runs: tuple[AbstractContextManager[object, None], ...] = ()  # one for each open `with` statement
 
     def __init__(self, keeper: AsyncJobKeeper, hold: JobHold) -> None:
@@ -121,6 +122,8 @@ class AsyncJob(Generic[V]):
             return False
         if isinstance(error, Exception):
             _LOG.error("%r failed", self, exc_info=error)
+            if self._on_suppressed is not None:
+                self._on_suppressed(error)
             await self._retry_or_log(_describe(error), None)
             return True
         if error is not None:

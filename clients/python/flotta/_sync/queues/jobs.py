@@ -44,6 +44,7 @@ class Job(Generic[V]):
 
     value: V
     _batch: AckBatch | None = None
+    _on_suppressed: Callable[[Exception], object] | None = None  # gets what a `with` statement suppresses
     _observed_runs: tuple[AbstractContextManager[object, None], ...] = ()  # one for each open `with` statement
 
     def __init__(self, keeper: JobKeeper, hold: JobHold) -> None:
@@ -122,6 +123,8 @@ class Job(Generic[V]):
             return False
         if isinstance(error, Exception):
             _LOG.error("%r failed", self, exc_info=error)
+            if self._on_suppressed is not None:
+                self._on_suppressed(error)
             self._retry_or_log(_describe(error), None)
             return True
         if error is not None:
