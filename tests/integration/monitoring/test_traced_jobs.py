@@ -25,9 +25,9 @@ from tests.harness.queues.registrations import no_registrations
 pytestmark = pytest.mark.slow
 HOUR_MS = 3_600_000
 CELERY_PROGRAM = """
-import sys
+import os, sys
 from celery import Celery, signals
-from flotta import Client, observers
+from flotta import observers
 from opentelemetry import context, trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProcessor
@@ -35,21 +35,23 @@ from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProces
 provider = TracerProvider()
 exporter = ConsoleSpanExporter(out=open("spans", "a"), formatter=lambda span: span.to_json(indent=None) + "\\n")
 provider.add_span_processor(SimpleSpanProcessor(exporter))
-app = Celery(broker=f"flotta://{sys.argv[1]}/celery?timeout_ms=30000")
-client = Client(sys.argv[1], timeout_ms=30_000)
+app = Celery(broker=f"flotta://{sys.argv[1]}/celery_{os.getpid()}?timeout_ms=30000")
 
 @signals.worker_process_init.connect
 def start_tracing(**_):
+    if sys.argv[2] == "process celery":
+        observers.start_tracing(provider)
+    signals.task_prerun.connect(begin_own_span)
+    signals.task_postrun.connect(end_own_span)
     observers.start_tracing(provider)
 
-    @signals.task_postrun.connect(weak=False)
-    def end_own_span(task, **_):
-        trace.get_current_span().end()
-        context.detach(task.request.token)
-
-@signals.task_prerun.connect
 def begin_own_span(task, **_):
-    task.request.token = context.attach(trace.set_span_in_context(provider.get_tracer("test").start_span("own")))
+    task.request.span = provider.get_tracer("test").start_span("own")
+    task.request.token = context.attach(trace.set_span_in_context(task.request.span))
+
+def end_own_span(task, **_):
+    task.request.span.end()
+    context.detach(task.request.token)
 
 @app.task(bind=True, name="work")
 def work(self):
@@ -58,9 +60,11 @@ def work(self):
     app.control.shutdown()
     raise ValueError
 
-observers.start_tracing(provider)
-work.delay()
-observers.stop_tracing()
+if not (producer := os.fork()):  # so that the worker's receivers are connected only in the pool
+    observers.start_tracing(provider)
+    work.delay()
+    os._exit(0)
+os.waitpid(producer, 0)
 app.worker_main(["worker", "--concurrency=1", "--without-mingle", "--without-gossip", "--without-heartbeat"])
 """
 
@@ -265,6 +269,23 @@ async def test_cancelled_run_has_failed_only_if_its_job_is_dead(address):
     assert [span.status.status_code for span in spans] == [StatusCode.UNSET, StatusCode.ERROR]
 
 
+async def test_run_in_a_generator_may_end_in_another_task(address, caplog):
+    async def run(job):
+        async with job:
+            yield
+
+    async with flotta.AsyncClient(address, timeout_ms=30_000) as client:
+        queue = client.queue("generated")
+        await queue.put("job")
+        with traced() as spans:
+            async with queue.consume() as consumer:
+                steps = run(*await consumer.take())
+                await asyncio.ensure_future(anext(steps))
+                await anext(steps, None)
+    assert [span.attributes["messaging.flotta.outcome"] for span in spans] == ["done"]
+    assert [record.message for record in caplog.records if record.name.startswith("opentelemetry")] == []
+
+
 def test_callback_of_a_kombu_consumer_is_a_run(address):
     queue = kombu.Queue("plain")
     with kombu.Connection(f"flotta://{address}/kombu?timeout_ms=30000") as connection, traced() as spans:
@@ -275,13 +296,15 @@ def test_callback_of_a_kombu_consumer_is_a_run(address):
     assert links_of(spans) == [link_to(sent)]
 
 
-def test_celery_task_and_its_retry_are_runs_in_the_pools_process(address, tmp_path):
-    """The program's own span stands for that of another instrumentation."""
-    subprocess.run([sys.executable, "-c", CELERY_PROGRAM, address], cwd=tmp_path, check=True, timeout=100)
+@pytest.mark.parametrize("outer_name", ["process celery", "own"])
+def test_celery_task_and_its_retry_are_runs_in_the_pools_process(address, tmp_path, outer_name):
+    """The program's own span stands for that of another instrumentation, which is set up earlier or later."""
+    subprocess.run([sys.executable, "-c", CELERY_PROGRAM, address, outer_name], cwd=tmp_path, check=True, timeout=100)
     spans = [json.loads(line) for line in (tmp_path / "spans").read_text().splitlines()]
     sends, runs, own = ([s for s in spans if s["name"] == name] for name in ("send celery", "process celery", "own"))
     assert [run["links"][0]["context"]["span_id"] for run in runs] == [sent["context"]["span_id"] for sent in sends]
     assert [run["attributes"]["error.type"] for run in runs] == ["celery.exceptions.Retry", "ValueError"]
-    assert [run["parent_id"] for run in runs] == [None, None]
-    assert [span["parent_id"] for span in own] == [run["context"]["span_id"] for run in runs]
-    assert sends[1]["parent_id"] == own[0]["context"]["span_id"]
+    outer, inner = (own, runs) if outer_name == "own" else (runs, own)
+    assert [span["parent_id"] for span in outer] == [None, None]
+    assert [span["parent_id"] for span in inner] == [span["context"]["span_id"] for span in outer]
+    assert sends[1]["parent_id"] == inner[0]["context"]["span_id"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from asyncio import CancelledError
 from functools import lru_cache, partial
-from typing import Final
+from typing import Final, cast
 
 from flotta_cluster import trace_context
 from opentelemetry import context, trace
@@ -15,6 +15,7 @@ from flotta._observers.registry import Observer, OnEnd
 from flotta.transport.targets import target_of
 
 Attributes = dict[str, str | int]
+_OPEN_SPANS: Final = context.create_key("flotta_open_spans")
 _BATCH_SEND: Final = "queue.put_many"
 _SENDS: Final = ("queue.put", _BATCH_SEND, ENQUEUE)
 _FAILED_OUTCOMES: Final = ("retried", "dead", "lost")
@@ -33,10 +34,12 @@ def _begin(tracer: trace.Tracer, call: CallInfo, details: SpanDetails) -> OnEnd 
     span = _start_span(tracer, call, details, server)
     if call.operation in _SENDS and span.get_span_context().is_valid:
         details.traceparent = traceparent_of(span.get_span_context())
-    token = context.attach(trace.set_span_in_context(span))
+    token = context.attach(trace.set_span_in_context(span, context.set_value(_OPEN_SPANS, (*_open_spans(), span))))
 
     def end(ended: CallInfo) -> None:
-        context.detach(token)
+        # Otherwise the call ends in another task, or a span around it has ended first and must not be restored.
+        if span in _open_spans():
+            context.detach(token)
         try:
             if span.is_recording():
                 span.set_attributes(_result_attributes(ended, details))
@@ -47,6 +50,11 @@ def _begin(tracer: trace.Tracer, call: CallInfo, details: SpanDetails) -> OnEnd 
             span.end()
 
     return end
+
+
+def _open_spans() -> tuple[trace.Span, ...]:
+    """Those of the calls that the current context is derived from."""
+    return cast(tuple[trace.Span, ...], context.get_value(_OPEN_SPANS) or ())
 
 
 def _start_span(tracer: trace.Tracer, call: CallInfo, details: SpanDetails, server: str) -> trace.Span:

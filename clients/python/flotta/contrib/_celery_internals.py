@@ -32,21 +32,6 @@ def context_of(request: Any) -> Any:
     return request._context
 
 
-def call_first(signal: Any, receiver: object) -> None:
-    """A signal calls its receivers in the order of its list, and has no priorities. `receiver` is not weak."""
-    _sort_receivers(signal, lambda other: other is not receiver)
-
-
-def call_last(signal: Any, receiver: object) -> None:
-    _sort_receivers(signal, lambda other: other is receiver)
-
-
-def _sort_receivers(signal: Any, is_later: Callable[[object], bool]) -> None:
-    """In one step and in place, because running tasks look at that list."""
-    with signal.lock:
-        signal.receivers[:] = sorted(signal.receivers, key=lambda entry: is_later(entry[1]))
-
-
 def guard_dispatch(request: Any, may_start: MayStart) -> None:
     """Ask `may_start` before the task is passed to the pool."""
     _guard(request, "execute_using_pool", TaskRevokedError, may_start)

@@ -11,10 +11,8 @@ from typing import Any, Final
 from celery import signals, states
 
 from flotta._observers.observed_jobs import RunTicket, ticket_of
-from flotta.contrib._celery_internals import call_first, call_last
 
 _TICKET: Final = "flotta_job"
-_RUN: Final = "_flotta_run"
 _FAILED_STATES: Final = (states.FAILURE, states.RETRY, states.REJECTED)  # the result is then the exception
 
 
@@ -24,25 +22,28 @@ def attach_ticket(request: Any, job: object) -> None:
 
 
 def connect_task_signals() -> None:
-    """Idempotent. The span encloses those of other receivers, because spans must end in reverse order."""
+    """Idempotent."""
     signals.task_prerun.connect(_begin_run, weak=False)
-    signals.task_postrun.connect(_end_run, weak=False)
-    call_first(signals.task_prerun, _begin_run)
 
 
 def _begin_run(task: Any, **_: Any) -> None:
-    if ticket := (task.request.properties or {}).get(_TICKET):
-        call_last(signals.task_postrun, _end_run)
-        setattr(task.request, _RUN, RunTicket(*ticket).trace_run().__enter__())
-
-
-def _end_run(task: Any, state: str | None, retval: Any, **_: Any) -> None:
-    run = vars(task.request).pop(_RUN, None)
-    if run is None:
+    """Celery calls receivers in the order in which they were connected. So one that is connected for this run alone
+    comes last, and another instrumentation cannot make the span current again after its end."""
+    request = task.request
+    ticket = (request.properties or {}).get(_TICKET)
+    if not ticket:
         return
-    error = None
+    run = RunTicket(*ticket).trace_run().__enter__()
+
+    def end_run(state: str | None, retval: Any, **_: Any) -> None:
+        if task.request is request:  # other threads and greenlets run the same task
+            signals.task_postrun.disconnect(end_run, sender=task)
+            run.__exit__(_error_of(state, retval))
+
+    signals.task_postrun.connect(end_run, sender=task, weak=False)
+
+
+def _error_of(state: str | None, result: Any) -> type[BaseException] | None:
     if state is None:  # a BaseException is on its way through Celery
-        error = sys.exc_info()[0]
-    elif state in _FAILED_STATES:
-        error = type(retval)
-    run.__exit__(error)
+        return sys.exc_info()[0]
+    return type(result) if state in _FAILED_STATES else None
