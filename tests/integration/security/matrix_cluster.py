@@ -370,9 +370,8 @@ class MatrixCluster:
 
     async def new_kept_table(self) -> Any:
         _, table_id = await self.new_mirror()
-        return self.state.tables[
-            (await self.call("Mirrors/KeepRows", table_id=table_id, copy=1, keep_ms=3_600_000)).table_id
-        ]
+        kept = await self.call("Mirrors/KeepRows", table_id=table_id, copy=1, keep_ms=3_600_000)
+        return self.state.tables[kept.table_id]
 
     async def table_that_may_rejoin(self) -> str:
         """A new table, for which a gateway reports a source."""

@@ -7,7 +7,7 @@ import asyncio
 
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.mirror_pb2 import Progress, Step, Witness
+from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_proto.flotta.watch_pb2 import Range, Row
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf, TableOptions
 
@@ -91,8 +91,7 @@ async def test_a_mirror_is_copied_split_promoted_and_written_to(cluster: Cluster
 
     await cluster.split(2)
     await cluster.split_done(2)
-    only_witness = Progress(copy=1, witnesses=[Witness(revision=3, shard_count=1, observed=True)])
-    assert [await ask(cluster, f"shard-{index}") for index in range(2)] == [only_witness] * 2
+    assert [await ask(cluster, f"shard-{index}") for index in range(2)] == [Progress(copy=1)] * 2
     await check_rows(cluster, 2)
     await follow(cluster, 2)
     await copy_rows(cluster, 2, 2)
@@ -133,8 +132,7 @@ async def test_a_mirror_merges_with_its_source(cluster: Cluster) -> None:
     await copy_rows(cluster, 1, 2)
     await cluster.merge(1)
     await cluster.merge_done(1)
-    witnesses = [Witness(revision=3, shard_index=index, shard_count=2, observed=True) for index in (1, 0)]
-    assert await ask(cluster, "shard-0") == Progress(copy=1, witnesses=witnesses)
+    assert await ask(cluster, "shard-0") == Progress(copy=1)
     await check_rows(cluster, 1)
     await follow(cluster, 2)
     await copy_rows(cluster, 2, 1)

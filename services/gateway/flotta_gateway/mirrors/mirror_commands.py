@@ -169,14 +169,14 @@ class MirrorCommands:
             return await self._handle_gone_source(table, there)
         if there is not None:
             table.gone = None  # it has older disks: what it said does not count any more
-            source = there.source_of(mirror)
-            is_verified = source is not None and table.is_current and source.num_shards == mirror.num_shards
-            if source is not None and is_verified and await self._note_source(table, rolled_back=False, uid=source.uid):
-                return True
         if await self.renew(table, there):
             return True
         if mirror.is_hidden and table.is_whole:
             return await self._run_command("Show", MirrorRequest(table_id=mirror.table.table_id))
+        source = None if there is None else there.source_of(mirror)
+        is_verified = source is not None and table.is_current and source.num_shards == mirror.num_shards
+        if source is not None and is_verified and await self._note_source(table, rolled_back=False, uid=source.uid):
+            return True
         if there is not None and (indexes := new_indexes(mirror, there)) is not None:
             request = SetMirrorIndexesRequest(table_id=mirror.table.table_id, indexes=indexes)
             return await self._run_command(method_to_set(indexes), request)
