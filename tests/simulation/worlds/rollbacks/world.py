@@ -58,11 +58,13 @@ class RollbackWorld:
         self._change_some_rows(self._rng.choice((self._source.put, self._source.delete)))
         self._until_equal()
         before = self._values(DEFAULT_TABLE)
+        copy = self._sites.table(DEFAULT_TABLE).mirror.copy
         self._sites.cut()
         self._source.has_restarted = False
         self._change_source(self._rng.randint(2, 4))
         self._until_equal()
-        self._check_readable(DEFAULT_TABLE, before)
+        if self._sites.table(DEFAULT_TABLE).mirror.copy > copy:  # otherwise it has applied the source's own changes
+            self._check_readable(DEFAULT_TABLE, before)
         self._count("outages_survived")
 
     def _drop_a_table(self) -> None:
