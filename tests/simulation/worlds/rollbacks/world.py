@@ -11,11 +11,15 @@ It also forgets its changes, so only the ids of its terms and tables can show wh
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_gateway.mirrors.replication.local_shard import Landed, LocalShard
+from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_sim.checkers import LivenessViolation, SafetyViolation
 from flotta_sim.clock import US_PER_MS, stream
 from flotta_sim.muted_logs import muted_logs
@@ -31,6 +35,22 @@ WATCH_MS = 5_000  # how long a mirror that has stopped must keep its rows; more 
 YOUNG, SCRATCH, DROPPED = "young", "scratch", "dropped"
 
 Values = dict[bytes, bytes]
+
+
+@contextmanager
+def _keys_of_applied_changes() -> Iterator[set[bytes]]:
+    """The keys that mirrors change as their source did, and not by a copy. An answer may be under way when the link is
+    cut, and a new shard may still have its changes when it returns."""
+    keys: set[bytes] = set()
+    take = LocalShard.take
+
+    async def note_and_take(shard: LocalShard, step: Step) -> Landed:
+        if step.before.whole:
+            keys.update(row.key for row in step.rows)
+        return await take(shard, step)
+
+    with mock.patch.object(LocalShard, "take", note_and_take):
+        yield keys
 
 
 class RollbackWorld:
@@ -58,13 +78,12 @@ class RollbackWorld:
         self._change_some_rows(self._rng.choice((self._source.put, self._source.delete)))
         self._until_equal()
         before = self._values(DEFAULT_TABLE)
-        copy = self._sites.table(DEFAULT_TABLE).mirror.copy
         self._sites.cut()
         self._source.has_restarted = False
-        self._change_source(self._rng.randint(2, 4))
-        self._until_equal()
-        if self._sites.table(DEFAULT_TABLE).mirror.copy > copy:  # otherwise it has applied the source's own changes
-            self._check_readable(DEFAULT_TABLE, before)
+        with _keys_of_applied_changes() as changed:
+            self._change_source(self._rng.randint(2, 4))
+            self._until_equal()
+        self._check_readable(DEFAULT_TABLE, {key: value for key, value in before.items() if key not in changed})
         self._count("outages_survived")
 
     def _drop_a_table(self) -> None:
