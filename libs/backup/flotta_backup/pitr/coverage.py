@@ -193,7 +193,7 @@ class Coverage:
         return self._chains[key][-1] if key in self._chains else None
 
     def last_spans(self, table_id: str) -> list[Span]:
-        """Of each shard that the table has had."""
+        """The last span of each shard that the table has had."""
         return [self._chains[key][-1] for key in self._keys.get(table_id, ()) if key in self._chains]
 
     @property

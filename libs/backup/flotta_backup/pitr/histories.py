@@ -36,7 +36,7 @@ class Histories:
         return self.coverages[-1].history
 
     def numbered(self, history: int) -> Coverage:
-        """It is empty if there is no file of it."""
+        """The history with this number; an empty one if it has no file."""
         matches = [coverage for coverage in self.coverages if coverage.history == history]
         return matches[0] if matches else Coverage("", {}, {}, [], {}, history=history)
 

@@ -75,7 +75,7 @@ class ArchiveReader:
         return self.histories().at(at_ms)
 
     def histories(self, cluster_id: str = "", *, near_ms: int | None = None) -> Histories:
-        """What the store holds now. Raises ForeignArchive for files of two clusters, or of another cluster.
+        """Read the histories in the store. Raises ForeignArchive for files of two clusters, or of another cluster.
 
         A file of an earlier release has no summary, and is read to its end. With `near_ms`, only those around that
         time are, or the newest ones; `has_skipped` then says whether there are others."""

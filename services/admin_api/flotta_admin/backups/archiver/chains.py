@@ -123,7 +123,7 @@ class Chains:
         self.followed += 1
 
     def seal(self, key: ShardKey) -> None:
-        """This chain has the last change of its shard. A merge never seals the first shard, so that shows a drop, which
+        """Note that a chain has its shard's last change. A merge never seals the first shard, so that shows a drop, which
         the map may not show yet."""
         self.shards[key].sealed = True
         self.lineage.forget(key.shard_id)
