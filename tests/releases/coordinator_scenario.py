@@ -389,7 +389,7 @@ def identify_tables(cluster: Cluster) -> Fields:
 
 def note_source(cluster: Cluster) -> Fields:
     found = mirror(cluster)
-    learnt = {"source_uid": cluster.random.choice((0, 77)), "rolled_back": cluster.random.random() < 0.3}
+    learnt = {"saved": True, "source_uid": cluster.random.choice((0, 77)), "rolled_back": cluster.random.random() < 0.3}
     return {
         "table_id": id_of(found),
         "copy": found["mirror"]["copy"],

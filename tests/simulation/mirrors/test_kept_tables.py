@@ -20,6 +20,8 @@ from flotta_proto.flotta import kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.mirror_pb2 import DescribeRequest, RestoreKeptRequest
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
+from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_storage.mirrors import mirror_requests, term_requests
@@ -27,6 +29,7 @@ from flotta_storage.requests.hints import Hints
 
 from tests.harness.cluster.features import withhold_feature
 from tests.simulation.calm_cluster import small_cluster
+from tests.simulation.cluster.coordinator_requests import order
 from tests.simulation.mirrors.mirrored_sites import KEYS, Sites
 from tests.simulation.worlds.cluster import site
 from tests.simulation.worlds.rollbacks.source import Source
@@ -163,8 +166,9 @@ def test_copy_stalls_until_its_rows_can_be_kept(sites: Pair, obstacle: str, monk
     assert sites.values_of(sites.kept("default")[0]) == dict.fromkeys(KEYS[:2], b"monday")
 
 
-def test_replacement_that_another_copy_interrupts_goes_on_and_keeps_the_old_table_whole(
-    sites: Pair, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("merges", [False, True])
+def test_replacement_that_another_copy_interrupts_goes_on_and_keeps_the_old_rows(
+    sites: Pair, merges: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fill_new_orders(value: bytes) -> None:
         request = tables_pb2.CreateTableRequest(name="orders", num_shards=2, replication_factor=1, token=value.hex())
@@ -191,12 +195,18 @@ def test_replacement_that_another_copy_interrupts_goes_on_and_keeps_the_old_tabl
         sites.until(lambda: b"tuesday" in sites.values_of(sites.table("orders")).values())
         sites.cut()
         fill_orders(b"friday")
+        if merges:
+            merge = SetShardCountRequest(table="orders", num_shards=1)
+            assert order(sites.rome, OperatorStub, "SetShardCount", merge).success
         sites.heal()
         sites.until(lambda: sites.table("orders").mirror.copy == 3)
         assert not any(table.kept.whole for table in sites.kept("orders"))
     sites.until(lambda: sites.values_of(sites.table("orders")) == dict.fromkeys(KEYS, b"friday"))
-    sites.until(lambda: any(table.kept.whole for table in sites.kept("orders")))
-    assert [sites.values_of(table) for table in sites.kept("orders") if table.kept.whole] == [MONDAY]
+    sites.until(lambda: not sites.table("orders").mirror.replacing_copy)
+    assert {row for table in sites.kept("orders") for row in sites.values_of(table).items()} >= MONDAY.items()
+    assert [sites.values_of(table) for table in sites.kept("orders") if table.kept.whole] == (
+        [] if merges else [MONDAY]
+    )
     assert not sites.table("orders").mirror.rolled_back
 
 

@@ -209,17 +209,20 @@ def test_gateway_learns_the_uid_of_a_dropped_table_that_it_never_saw():
     assert before.with_delta(delta).dropped_uids == (table.uid,)
 
 
-@pytest.mark.parametrize("is_restored_meanwhile", [False, True])
-def test_replaced_table_is_whole_only_if_one_kept_table_got_all_its_rows(is_restored_meanwhile):
+@pytest.mark.parametrize("flaw", [None, "restored meanwhile", "replaced twice", "unsaved shard"])
+def test_replaced_table_is_whole_only_if_one_kept_table_got_all_its_rows(flaw):
     world = world_of()
     table_id = shown(world).table_id
     world.do(CopyMirror(table_id, "t10099", 0, 1, replaces=True))
-    keep = KeepRows(table_id, 2, WEEK_MS, replaced=True)
+    if flaw == "replaced twice":
+        world.do(CopyMirror(table_id, "t10100", 0, 2, replaces=True))
+    copy = world.state.tables[table_id].mirror.copy
+    keep = KeepRows(table_id, copy, WEEK_MS, replaced=True)
     world.do(keep)
-    first = kept_for_copy(world.state, table_id, 2, replaced=True)
+    first = kept_for_copy(world.state, table_id, copy, replaced=True)
     assert not first.kept.whole
-    if is_restored_meanwhile:
+    if flaw == "restored meanwhile":
         world.do(RestoreKept(first.table_id, "some-orders"))
         world.do(keep)
-    world.do(NoteSource(table_id, 2, 0, rolled_back=False, replaced=True))
-    assert kept_for_copy(world.state, table_id, 2, replaced=True).kept.whole != is_restored_meanwhile
+    world.do(NoteSource(table_id, copy, 0, rolled_back=False, replaced=True, saved=flaw != "unsaved shard"))
+    assert kept_for_copy(world.state, table_id, copy, replaced=True).kept.whole == (flaw is None)

@@ -74,9 +74,7 @@ class KeptTable(Answer):
         description="`dropped`: the source dropped the table. `replaced`: another table took its name there. "
         "`copied`: the mirror was copied again, and only rows that differed were kept."
     )
-    whole: bool = Field(
-        description="It has all rows that the source's table had. A replaced one is not whole while it is filled."
-    )
+    whole: bool = Field(description="It is known to have all rows that the source's table had.")
     since_ms: int = Field(description="When it was first kept, in Unix ms.")
     until_ms: int = Field(description="When it will be dropped, in Unix ms.")
 

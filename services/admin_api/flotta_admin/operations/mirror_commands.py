@@ -78,7 +78,7 @@ async def restore(coordinators: CoordinatorClient, name: str, new_name: str | No
         raise NotFound(f"name: there is no kept table {name!r:.100}")
     if new_name is None:
         if not table.options.kept.whole:
-            text = f"{name} has only some rows of {table.options.kept.name}, so it needs a name of its own"
+            text = f"{name} may lack rows of {table.options.kept.name}, so it needs a name of its own"
             raise PreconditionFailed(f"new_name: {text}")
         new_name = table.options.kept.name
     done = await coordinators.change_mirror("Restore", pb.RestoreKeptRequest(table_id=table.table_id, name=new_name))

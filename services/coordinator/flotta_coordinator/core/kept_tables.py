@@ -105,7 +105,7 @@ def restore_kept(draft: Draft, command: RestoreKept) -> Applied:
     check_stays(draft.base, table)
     draft.put_table(apply_limits_of_name(draft, replace(table, name=name, kept=None)))
     draft.decide("table-kept/restored", table.table_id, table=table.name, name=name)
-    remark = "" if table.kept.whole else f"; it has only some rows of {table.kept.name}"
+    remark = "" if table.kept.whole else f"; it may lack rows of {table.kept.name}"
     return draft.finish(f"{table.name} is restored as {name}{remark}")
 
 

@@ -158,7 +158,8 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     if command.notes_unguarded and not mirror.guarded:
         mirror = replace(mirror, unguarded_copy=mirror.copy)
     if command.replaces:
-        mirror = replace(mirror, replacing_copy=mirror.copy + 1, old_table_id="")
+        is_whole = not mirror.replacing_copy and not table.stands_for
+        mirror = replace(mirror, replacing_copy=mirror.copy + 1, replaces_whole=is_whole, old_table_id="")
     mirror = replace(
         mirror, table_id=source_id, copy=mirror.copy + 1, guarded=guarded, copied_before=command.copied_before
     )
@@ -208,9 +209,9 @@ def note_source(draft: Draft, command: NoteSource) -> Applied:
         return draft.finish(f"copy {mirror.copy} of {table.name} is in progress")
     noted = replace(mirror, source_uid=mirror.source_uid or command.source_uid, rolled_back=command.rolled_back)
     if command.replaced:
-        noted = replace(noted, replacing_copy=0, old_table_id="")
+        noted = replace(noted, replacing_copy=0, replaces_whole=False, old_table_id="")
         old = draft.base.tables.get(mirror.old_table_id)
-        if old is not None and old.kept is not None:
+        if command.saved and mirror.replaces_whole and old is not None and old.kept is not None:
             draft.put_table(replace(old, kept=replace(old.kept, whole=True)))
     if noted != mirror:
         draft.put_table(replace(table, mirror=noted))

@@ -211,6 +211,7 @@ class MirrorRecord:
     rolled_back: bool = later(False)  # the source may have lost rows that are here, so an operator has to decide
     unguarded_copy: int = later(0)  # these two are as in kvdb.coordinator.MirrorOf
     replacing_copy: int = later(0)
+    replaces_whole: bool = later(False)  # the mirror had all rows of one table when `replacing_copy` was requested
     old_table_id: str = later("")  # of the first kept table of `replacing_copy`; a later one lacks its rows
 
 

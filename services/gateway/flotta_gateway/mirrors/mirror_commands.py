@@ -218,6 +218,9 @@ class MirrorCommands:
             if follows and (count := await record_split(table)):
                 self._log.info("splitting a mirror as its source has split", table=mirror.name, shards=count)
                 return await self._copy(table, Renewal("", count), follows_split=True)
+            if renewal.num_shards % mirror.num_shards and _is_half_replaced(mirror, landed):
+                # A merged shard would have rows of both tables, which no source can prove. So all are replaced again.
+                renewal = Renewal(mirror.of.table_id, renewal.num_shards, mirror.of.source_uid)
             return await self._renew(table, renewal, by_operator=is_ordered and not mirror.of.promotion)
         return False
 
@@ -234,13 +237,14 @@ class MirrorCommands:
         return await self._run_command("NoteSource", request)
 
     async def _end_replacement(self, table: TableMirror) -> bool:
-        """Once no shard has rows that it has not saved, the kept table of the old source is whole."""
+        """Record that no shard has rows of the old table. Another gateway may not have saved those it replaced."""
         of = table.mirror.of
         landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
         if any(shard.progress.copy < of.replacing_copy for shard in landed):
             return False
         request = NoteSourceRequest(table_id=table.mirror.table.table_id, copy=of.copy, replaced=True)
         request.rolled_back = of.rolled_back
+        request.saved = all(shard.saved_for == of.replacing_copy for shard in table.shards)
         return await self._run_command("NoteSource", request)
 
     async def _handle_gone_source(self, table: TableMirror, there: SourceTables) -> bool:
@@ -328,3 +332,9 @@ class MirrorCommands:
 def _is_ordered(mirror: LocalMirror, landed: Sequence[Landed]) -> bool:
     """Whether an operator has requested a copy that no shard has begun."""
     return not mirror.of.guarded and all(0 < shard.progress.copy < mirror.of.copy for shard in landed)
+
+
+def _is_half_replaced(mirror: LocalMirror, landed: Sequence[Landed]) -> bool:
+    """Whether some shards have rows of the table that the source has replaced, and others those of its successor."""
+    copies = [shard.progress.copy for shard in landed]
+    return min(copies) < mirror.of.replacing_copy <= max(copies)

@@ -284,7 +284,7 @@ def kept(service: Service) -> None:
     for entry in tables:
         contents = CONTENTS.get(entry["reason"], entry["reason"])
         if entry["reason"] != "copied" and not entry["whole"]:
-            contents = f"some rows of {contents}"
+            contents = f"{contents}, perhaps incomplete"
         shown.add_row(
             entry["name"], entry["mirror"], contents, local_time(entry["since_ms"]), local_time(entry["until_ms"])
         )

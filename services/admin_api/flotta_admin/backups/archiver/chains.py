@@ -123,8 +123,8 @@ class Chains:
         self.followed += 1
 
     def seal(self, key: ShardKey) -> None:
-        """Note that a chain has its shard's last change. A merge never seals the first shard, so that shows a drop, which
-        the map may not show yet."""
+        """Note that a chain has its shard's last change. A merge never seals the first shard, so that shows a drop,
+        which the map may not show yet."""
         self.shards[key].sealed = True
         self.lineage.forget(key.shard_id)
         if key.shard_index == 0 and key.table_id != DEFAULT_TABLE:  # a restore replaces the shards of `default`

@@ -130,6 +130,7 @@ class NoteSource(ClusterCommand):
     source_uid: int  # for a mirror that has none; 0: unknown
     rolled_back: bool  # as in `MirrorRecord`
     replaced: bool = False  # no shard has the rows of the table that the mirror followed before
+    saved: bool = False  # with `replaced`: a gateway has saved the rows of every shard
 
 
 @dataclass(frozen=True, slots=True)

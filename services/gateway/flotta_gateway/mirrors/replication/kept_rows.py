@@ -46,9 +46,11 @@ class Keeping:
 
 
 class RowKeeper:
-    """The keeper for one copy of a mirror's shard. Its methods raise a MirrorFailure or RequestFailed."""
+    """The keeper for one copy of a mirror's shard. Its methods raise a MirrorFailure or RequestFailed.
+    `saved_for`: the last `replacing_copy` for which this gateway has saved all rows of the shard; 0: none."""
 
-    def __init__(self, keeping: Keeping, local: LocalShard, of: MirrorOf) -> None:
+    def __init__(self, keeping: Keeping, local: LocalShard, of: MirrorOf, saved_for: int) -> None:
+        self.saved_for = saved_for
         self._local = local
         self._of = of
         self._differences = _KeptTable(keeping, local.table_id, of.copy, replaced=False)
@@ -60,12 +62,12 @@ class RowKeeper:
         if at.copy >= self._of.replacing_copy:
             return
         async for rows in self._local.pages(self._saved_upto, b""):
-            if not rows:
-                continue
             if (await self._local.progress()).progress.copy >= self._of.replacing_copy:
                 raise MovedOn(_REPLACED)
-            await self._old_table.save(rows)
-            self._saved_upto = rows[-1].key
+            if rows:
+                await self._old_table.save(rows)
+                self._saved_upto = rows[-1].key
+        self.saved_for = self._of.replacing_copy
 
     async def save_before(self, step: Step) -> None:
         """Save the rows of an earlier copy that the step overwrites or deletes."""

@@ -48,6 +48,7 @@ class MirrorShard:
         self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock, of.first_copy)
         self.reached = ReachedRevisions(parts.clock)
         self.following: ShardCopier | None = None
+        self._keeper: RowKeeper | None = None
         self._task: asyncio.Task[None] | None = None
         self._helper: asyncio.Task[None] | None = None
         self._only_helps = False  # this gateway follows the source only because writes wait
@@ -55,15 +56,27 @@ class MirrorShard:
         self._looked_ms = -CHECK_AFTER_MS  # when that was
         self._looking: asyncio.Task[None] | None = None
 
+    @property
+    def saved_for(self) -> int:
+        """As in `RowKeeper`."""
+        return 0 if self._keeper is None else self._keeper.saved_for
+
     def follow(self) -> None:
         """Copy and follow the source from now on."""
         self._only_helps = False
         if self.following is None:
             parts = self._parts
             of = self._of
-            keeper = None if parts.keeping is None else RowKeeper(parts.keeping, self.local, of)
+            if parts.keeping is not None:
+                self._keeper = RowKeeper(parts.keeping, self.local, of, self.saved_for)
             self.following = ShardCopier(
-                parts, of.copy, self.source, self.local, self.reached, guarded_from=guarded_from(of), keeper=keeper
+                parts,
+                of.copy,
+                self.source,
+                self.local,
+                self.reached,
+                guarded_from=guarded_from(of),
+                keeper=self._keeper,
             )
             parts.waits.shards += 1
             self._task = parts.spawn(self._name, self.following.run_through_rollbacks())
