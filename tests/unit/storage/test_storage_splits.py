@@ -11,6 +11,7 @@ import pytest
 from flotta_cluster.hashing import key_hash
 from flotta_consensus.api import Members, replica_id
 from flotta_embedded.testing import SimEngine
+from flotta_proto.flotta.storage_pb2 import TermPoint
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, ROWS, row_key
 from flotta_replica.machine import Machine
 from flotta_storage.backups.dump import dump
@@ -313,5 +314,5 @@ async def test_sealed_parent_keeps_its_rows_for_a_backup() -> None:
     assert shard.prune().rows == 0
     rows = list(shard.rows.items())
     machine = Machine.create(SimEngine(), "parent", new_registry(), members=Members(VOTERS), rows=rows)
-    parts = [part async for part in dump(Replica("shard-0", 1, VOTERS[0], machine))]
+    parts = [part async for part in dump(Replica("shard-0", 1, VOTERS[0], machine), TermPoint())]
     assert parts[-1].end.rows == 4

@@ -74,7 +74,7 @@ class EntryObserver:
         self._seen[group] = entries[-1].index
         shard_id = read_state(before).shard_id
         for number, entry in enumerate(entries, 1):
-            after, results, header, _ = machine._execute(entries[:number])
+            after, results, header = machine._execute(entries[:number])
             revision = header.revision_base + entry.index
             if entry.index > seen and isinstance(results[-1], TxnOutcome):
                 self._answers.compare(shard_id, results[-1], revision)
