@@ -22,7 +22,7 @@ from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_cluster.hashing import shard_index, table_of
-from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_proto.flotta.storage_pb2 import ShardChanges, TermPoint
 from flotta_runtime.clock import SYSTEM_CLOCK, SystemClock
 from flotta_runtime.rpc.server import dialer
 
@@ -48,7 +48,15 @@ def total_at(archive, time_ms, tables=None):
 
 async def full_backup(cluster, folder, table_id, clock):
     shards = ShardClient(cluster.admin._coordinators, dialer(SHARED["internal_token"], None))
-    backup = FullBackup(cluster.admin._coordinators, shards, FolderStore(folder), clock, AsyncMock(), lambda _: None)
+    backup = FullBackup(
+        cluster.admin._coordinators,
+        shards,
+        FolderStore(folder),
+        clock,
+        AsyncMock(),
+        lambda _: None,
+        lambda _: TermPoint(),
+    )
     try:
         return await backup.save(FullBackupName(0, uuid4().hex), [table_id])
     finally:

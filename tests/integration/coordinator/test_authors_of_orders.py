@@ -44,7 +44,7 @@ async def test_author_of_a_forwarded_request_reaches_all_coordinators(three: Coo
 
 async def test_author_is_omitted_while_a_coordinator_runs_an_earlier_release(one: Coordinators) -> None:
     level = Feature.AUTHORS.level - 1
-    one.apps["c1"]._leadership._level = lambda: level
+    one.apps["c1"]._leadership.level = lambda: level
     client = one.client("c1")
     await register(client, "node-1")
     level += 1

@@ -109,6 +109,9 @@ class CoordinatorNode(ClusterNode):
         super().dropped()
         self.parts = None
 
+    def skips_groups(self) -> bool:
+        return self.cluster.profile.skips_groups
+
     def first_voters(self) -> tuple[int, ...]:
         return self.members.replicas
 
@@ -158,7 +161,7 @@ class CoordinatorNode(ClusterNode):
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.cluster.cluster_id,
             level=lambda: LEVEL,
-            group_skip=GroupSkip(draw_skip(self.rng.randrange) if self.cluster.profile.skips_groups else 0),
+            group_skip=GroupSkip(draw_skip(self.rng.randrange) if self.skips_groups() else 0),
             auto_grow=settings.auto_grow,
             random_id=lambda: self._ids.getrandbits(63),
         )

@@ -57,6 +57,9 @@ class RosterNode(CoordinatorNode):
     def takes(self, node_num: int) -> bool:
         return super().takes(node_num) and node_num == self.node_num
 
+    def skips_groups(self) -> bool:
+        return False
+
     def first_voters(self) -> tuple[int, ...]:
         return super().first_voters() if is_founder(self.node_num) else ()
 
