@@ -164,7 +164,7 @@ class Mirrors:
         source = self.source_name
         silent_ms = self._poller.silent_ms
         rejoins = self._commands.rejoins
-        found = [table.status(source, silent_ms) for table in self._tables.values() if table.is_followed]
+        found = [table.status(source, silent_ms) for table in self._followed()]
         for name, problem in self._commands.refused.items():
             found.append(
                 MirrorStatus(name=name, source=source, problem=problem[:TEXT_CHARS_MAX], rejoin=rejoins.get(name))
@@ -179,14 +179,19 @@ class Mirrors:
         """A few sentences, as the coordinators take few from each gateway. A table that is not mirrored is no
         problem."""
         own = [f"mirrors: {self._poller.problem[:TEXT_CHARS_MAX]}"] if self._poller.problem else []
-        mirrors = [(table.mirror.name, table.trouble) for table in self._tables.values() if table.is_followed]
+        mirrors = [(table.mirror.name, table.trouble) for table in self._followed()]
         return [*own, *problems_in(sorted(mirrors))]
 
     def open_problem(self) -> str:
         """The problem of the mirrors that this gateway copies and that are more open than their sources, if any."""
-        mirrors = (table.mirror for table in self._tables.values() if table.is_followed)
+        mirrors = (table.mirror for table in self._followed())
         local = self._parts.dispatcher.permissions.anonymous().permission_on
         return open_mirrors_problem(mirrors, lambda mirror: self._source_permission(mirror, self._described), local)
+
+    def _followed(self) -> list[TableMirror]:
+        """The mirrors that this gateway copies. Another may have replaced or removed one since the last round."""
+        self._sync_with_map()
+        return [table for table in self._tables.values() if table.is_followed]
 
     def _source_permission(self, mirror: LocalMirror, there: SourceTables | None) -> Right | None:
         if locks_out_anonymous(self._poller.refusal, has_token=self._has_token):
@@ -277,8 +282,7 @@ class Mirrors:
         is_of_source = there is None or there.cluster_id == mirror.of.cluster_id
         if mirror.of.promotion != MirrorOf.NONE:  # its last problem is reported until it ends or has another one
             return await self._promote(table, there if is_of_source else None)
-        table.problem = ""
-        table.is_source_gone = False
+        table.clear_problem()
         table.rejoin = None
         if there is not None and not is_of_source:
             self._note_other_cluster(table, there)
@@ -329,8 +333,7 @@ class Mirrors:
             running.cancel()  # an operator has given the source up meanwhile
             running = None
         if running is None:
-            table.problem = ""
-            table.is_source_gone = False
+            table.clear_problem()
         if mirror.is_changing or (running is not None and not running.done()):
             return False
         if mirror.of.promotion == MirrorOf.PLANNED and await self._run_command(self._commands.renew, table, there):
@@ -380,6 +383,8 @@ class Mirrors:
             return
         self._has_news = True
         for table_id, mirror in self._mirrors.items():
+            if table_id in self._tables and not self._tables[table_id].has_source_of(mirror):
+                self._tables[table_id].clear_problem()
             if mirror.of.promotion == MirrorOf.NONE and table_id in self._promotions:
                 self._promotions.pop(table_id)[1].cancel()  # as an operator has cancelled it
                 self._tables[table_id].promotion = ""

@@ -46,12 +46,14 @@ class TableMirror:
 
     def is_same(self, mirror: LocalMirror) -> bool:
         """Whether the mirror still has the same shards and the same source."""
+        return self.has_source_of(mirror) and mirror.num_shards == self.mirror.num_shards
+
+    def has_source_of(self, mirror: LocalMirror) -> bool:
         known = self.mirror
         source = SourceId.of(mirror.of)
         if not known.of.source_uid and mirror.of.copy == known.of.copy:
             source = source._replace(uid=0)  # the mirror has only learnt it
-        is_same_source = source == SourceId.of(known.of) and mirror.of.first_copy == known.of.first_copy
-        return is_same_source and mirror.num_shards == known.num_shards
+        return source == SourceId.of(known.of) and mirror.of.first_copy == known.of.first_copy
 
     def take_over(self, earlier: TableMirror) -> None:
         """Replace the same mirror with other shards or another source. After a split within one copy, following and
@@ -76,6 +78,10 @@ class TableMirror:
         """Record why a command or a promotion has failed."""
         self.problem = str(failure)
         self.is_source_gone |= isinstance(failure, SourceDoubtful)
+
+    def clear_problem(self) -> None:
+        self.problem = ""
+        self.is_source_gone = False
 
     def follow(self) -> None:
         self.is_followed = True
