@@ -49,7 +49,7 @@ class CallInfo:
 
 @dataclass(slots=True)
 class SpanDetails:
-    """What a call and the observer that creates its span tell each other."""
+    """State that a call shares with the observer that creates its span."""
 
     find_server: Callable[[], str]  # the address to which its client sends requests now
     link: str = ""  # of a run: the `traceparent` that its job carries

@@ -70,7 +70,7 @@ def observe_job(job: Any) -> Block:
 
 
 class RunTicket(NamedTuple):
-    """What an adapter needs to trace a job that its framework runs, perhaps in another process."""
+    """The context with which an adapter traces a job that its framework runs, perhaps in another process."""
 
     queue: str
     job_id: str

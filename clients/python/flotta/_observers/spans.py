@@ -53,7 +53,7 @@ def _begin(tracer: trace.Tracer, call: CallInfo, details: SpanDetails) -> OnEnd 
 
 
 def _open_spans() -> tuple[trace.Span, ...]:
-    """Those of the calls that the current context is derived from."""
+    """The spans of the calls that the current context is derived from."""
     return cast(tuple[trace.Span, ...], context.get_value(_OPEN_SPANS) or ())
 
 

@@ -32,7 +32,7 @@ class Verdict(NamedTuple):
 
 
 class Absence(NamedTuple):
-    """What a gateway knows about a mirror whose table is gone."""
+    """A gateway's observations of a mirror whose table is gone."""
 
     gone_ms: int  # for how long
     is_overruled: bool  # an operator has requested a new copy, which has not begun

@@ -126,7 +126,7 @@ def with_merged(row: bytes | None, source_row: bytes) -> bytes:
 
 @lru_cache(maxsize=1024)
 def decode_terms(row: bytes | None) -> tuple[NamedTerm, ...]:
-    """Those of merged shards, and then the shard's own, oldest first."""
+    """The terms of merged shards, and then the shard's own, oldest first."""
     return tuple(NamedTerm(*fields) for fields in _RECORD.iter_unpack(row or b""))
 
 

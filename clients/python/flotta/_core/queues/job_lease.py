@@ -68,7 +68,7 @@ def extended_lease_ms(lease_ms: int, marker: Marker) -> int:
 
 
 def outcome_of(keys: QueueKeys, hold: JobHold, decision: NextMarker) -> JobOutcome:
-    """What becomes of a delivery. A snoozed job counts as released, because it spends no attempt either."""
+    """The outcome of a delivery. A snoozed job counts as released, because it spends no attempt either."""
     if hold.is_lost:
         return "lost"
     if decision == FINISHED:

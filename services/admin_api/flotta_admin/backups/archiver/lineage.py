@@ -1,4 +1,4 @@
-"""What an archiver has seen of the cluster's history, so that it notices a rollback. Pure.
+"""An archiver's record of the cluster's history, with which it detects a rollback. Pure.
 
 Each of these shows that the cluster has forgotten something that the archive has:
 - A shard does not show its *witness*, the newest point of its history that was read, or it is at an earlier revision.

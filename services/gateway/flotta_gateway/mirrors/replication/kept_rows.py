@@ -36,7 +36,7 @@ _REPLACED: Final = "another gateway has replaced the rows that were read, so the
 
 @dataclass(frozen=True, slots=True)
 class Keeping:
-    """What the keepers of a gateway share."""
+    """The setting and the connections that the keepers of a gateway share."""
 
     keep_ms: int
     calls: CoordinatorCalls

@@ -36,7 +36,7 @@ def has_restarted_before(log: TermLog, revision: int, time_ms: int) -> bool:
 
 
 def has_lost_change(log: TermLog, at: Progress) -> bool:
-    """The same for the newest change that a mirror's shard has."""
+    """Whether the source's terms show that it has lost the newest change of a mirror's shard."""
     return bool(newest_change(at)) and has_restarted_before(log, at.changed, at.changed_ms)
 
 
@@ -65,7 +65,7 @@ def newest_change(at: Progress) -> int:
 
 
 def why_other_history(at: Progress, changes: Sequence[Change]) -> str:
-    """The same as `why_doubtful`, for the changes that the source returns from `newest_change` on."""
+    """Why the changes that the source returns from `newest_change` on are of another history; empty if they fit."""
     if changes and (changes[0].revision, changes[0].time_ms) == (at.changed, at.changed_ms):
         return ""
     return f"the source now has a different change at revision {at.changed}, as if its disks were a copy: {_ADVICE}"

@@ -50,7 +50,7 @@ def replaced_range(step: Step) -> Bounds | None:
 
 
 def rows_lost_to(step: Step, rows: Iterable[Row]) -> list[Row]:
-    """Those of these rows in `replaced_range` that the step deletes, or whose value or expiry it changes."""
+    """The rows in `replaced_range` that the step deletes, or whose value or expiry it changes."""
     written = {row.key: row for row in step.rows if not row.deleted}
 
     def survives(row: Row) -> bool:

@@ -129,14 +129,14 @@ def mirrored_tables(current: ShardMap, cluster_id: str) -> list[str]:
 
 
 def dropped_uids(current: ShardMap, uids: Iterable[int]) -> list[int]:
-    """Those of these tables that are certainly dropped, or are being dropped. A map without a table is no proof,
+    """The uids of the tables that are certainly dropped, or are being dropped. A map without a table is no proof,
     because another cluster, or one with older disks, lacks it too."""
     dropped = {*current.dropped_uids, *(record.uid for record in current.tables.values() if record.dropping)}
     return [uid for uid in uids if uid and uid in dropped]
 
 
 def dropped_tables(current: ShardMap, table_ids: Iterable[str]) -> list[str]:
-    """The same for mirrors that know no uid. After a rollback, the dropped table may be another one with this id."""
+    """The ids of the dropped tables, for mirrors that know no uid. After a rollback, an id may be reused."""
     return [table_id for table_id in table_ids if _is_dropped(current, table_id)]
 
 
