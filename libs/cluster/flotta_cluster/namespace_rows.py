@@ -6,6 +6,7 @@ Example: token 7 of the lock `jobs` is valid as long as the row `held_key("jobs"
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Final
 
 HIDDEN_START: Final = b"\xff"
@@ -29,8 +30,12 @@ _HELD: Final = HIDDEN_START + b"h"
 _TOKEN_BYTES: Final = 8
 HELD_BOUNDS: Final = (_HELD, HIDDEN_START + b"i")
 """Range of the rows of all valid tokens."""
+_RELEASED: Final = HIDDEN_START + b"i"
+_DIGEST_BYTES: Final = 16
+RELEASED_BOUNDS: Final = (_RELEASED, RETIRED_KEY)
+"""Range of the rows of recently released claims, which have a TTL."""
 LOCK_BOUNDS: Final = (_HELD, HIDDEN_START + b"m")
-"""Range of all rows about locks: the valid tokens, the retired locks, the counter, and the locks themselves."""
+"""Range of all rows about locks: valid tokens, released claims, retired locks, the counter, and the locks."""
 
 
 def lock_key(name: str, *, read_write: bool) -> bytes:
@@ -47,6 +52,13 @@ def parse_held_key(key: bytes) -> tuple[str, bool, int]:
     name = key[3:-_TOKEN_BYTES]
     token = key[-_TOKEN_BYTES:]
     return name.decode(), bool(key[2]), int.from_bytes(token, "big")
+
+
+def released_key(name: str, session: str, claim_id: str, *, read_write: bool) -> bytes:
+    """The key of the row that records the release of a claim."""
+    parts = (lock_key(name, read_write=read_write), session.encode(), claim_id.encode())
+    whole = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
+    return _RELEASED + blake2b(whole, digest_size=_DIGEST_BYTES).digest()
 
 
 def lock_name_fault(name: str) -> str:

@@ -15,13 +15,14 @@ from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest, DropTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import NamespacesStub, TablesStub
-from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest
-from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub
+from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest, ReleaseLockRequest
+from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServiceStub
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 from flotta_storage.core import keys
-from flotta_storage.locks.lock_table import LockTable
+from flotta_storage.locks import released_claims
+from flotta_storage.locks.lock_table import RELEASES_STORED_MAX, LockTable
 
 from tests.harness.cluster.features import withhold_feature
 from tests.simulation.calm_cluster import CalmCluster, small_cluster
@@ -72,7 +73,10 @@ def restart(cluster: CalmCluster) -> None:
     cluster.wait(3_000)
 
 
-def test_released_or_abandoned_lock_leaves_nothing_behind(cluster: CalmCluster) -> None:
+def test_released_or_abandoned_lock_leaves_nothing_behind(
+    cluster: CalmCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(released_claims, "RELEASED_TTL_MS", 5_000)
     first, second = Holder(cluster, "first"), Holder(cluster, "second")
     racing = [first.begin(), Holder(cluster, "crashes").begin("order:7")]  # both find no namespace
     cluster.wait(3_000)
@@ -82,12 +86,38 @@ def test_released_or_abandoned_lock_leaves_nothing_behind(cluster: CalmCluster) 
     assert first.release() is True
     cluster.wait(1_500)
     assert waiting.result() > racing[0].result() and second.release() is True
-    assert len(rows(cluster)) == len(SHARED_ROWS) + 2, "the abandoned lock and its holder"
+    assert len(rows(cluster)) == len(SHARED_ROWS) + 4, "the abandoned lock, its holder, and two releases"
     cluster.wait(12_000)
     assert rows(cluster) == SHARED_ROWS
     restart(cluster)
     assert second.release() is True, "a retry is recognised, though the lock is gone and the leader is new"
     assert Holder(cluster, "never held it").release() == "NOT_FOUND"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("stage", ["held", "waiting", "not arrived"])
+def test_late_acquisition_does_not_take_a_released_lock(cluster: CalmCluster, stage: str, restarts: bool) -> None:
+    late, first = Holder(cluster, "late"), Holder(cluster, "first")
+    assert first.acquire("jobs" if stage == "waiting" else "other") > 0
+    if stage != "not arrived":
+        assert bool(late.acquire(timeout_ms=50)) == (stage == "held")
+    late.release()
+    first.release()
+    if restarts:
+        for number in range(RELEASES_STORED_MAX + 1):  # the lock's row forgets the release
+            other = Holder(cluster, f"other-{number}")
+            assert other.acquire() > 0 and other.release() is True
+        restart(cluster)
+    assert late.acquire().startswith("FAILED_PRECONDITION: this claim on the lock 'jobs' was released")
+    assert Holder(cluster, "next").acquire(timeout_ms=0) > 0
+
+
+def test_acquisition_right_behind_its_release_is_refused(cluster: CalmCluster) -> None:
+    """The release is still in the log."""
+    late = Holder(cluster, "late")
+    assert late.acquire() > 0
+    cluster.begin(late.ask(LockServiceStub, "ReleaseLock", ReleaseLockRequest(namespace=LOCK_NAMESPACE, key="jobs")))
+    assert "was released" in late.acquire()
 
 
 def test_closed_cluster_needs_only_the_grant_named_in_the_error(cluster: CalmCluster) -> None:

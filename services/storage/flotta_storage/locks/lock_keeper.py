@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -34,6 +34,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.rows import value_of
 from flotta_storage.locks.lock_gateways import LOADED, LockGateway, LockGateways
 from flotta_storage.locks.lock_table import Claim, Lock, LockTable, Name, in_chunks
+from flotta_storage.locks.released_claims import ReleasedClaims, ttl_ms_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import Answer
@@ -71,6 +72,7 @@ class _Batch:
     batch's last entry. A batch without changes has the number of the last entry before it."""
 
     entry: int = 0
+    keys: Collection[bytes] = ()  # of the rows that it changes
     answers: list[tuple[OpenLockRequest, LockAnswer]] = field(default_factory=list)
     granted: list[Claim] = field(default_factory=list)
     refused: list[tuple[LockGateway, str]] = field(default_factory=list)  # claims that get no lock
@@ -89,6 +91,7 @@ class LockKeeper:
         self._promoted_ms = replica.promoted_ms()
         self._entries = 0
         self._table = LockTable(self._row)
+        self._released = ReleasedClaims(self._row)
         self._gateways = LockGateways()
         # By gateway: when its request is answered at the latest, and the request.
         self._listening: dict[LockGateway, tuple[int, OpenLockRequest]] = {}
@@ -197,12 +200,14 @@ class LockKeeper:
             if self._gateways.given_up(gateway, claim_id):
                 self._drop([claim_id], now_ms, time_ms)
             return LockAnswer()
-        lock = self._lock_of(request)
+        if what == "acquire":
+            return self._acquire(request, gateway, now_ms, time_ms)
+        if what == "release" and claim_id:
+            table.changes.update(self._released.add(request))
+        lock = table.find(name)
         if lock is None:
             is_retry = what == "release" and table.was_released(name, request.release.id)  # of a retired lock
             return LockAnswer(code=LockAnswer.DONE if is_retry else LockAnswer.NO_LOCK)
-        if what == "acquire":
-            return self._acquire(lock, request, gateway, now_ms, time_ms)
         if what == "release":
             return LockAnswer(code=table.release(lock, claim_id, request.session, request.release.id, now_ms, time_ms))
         if what == "force":
@@ -215,12 +220,14 @@ class LockKeeper:
             sessions=[claim.session for claim in islice(lock.holders.values(), SHOWN_MAX)],
         )
 
-    def _lock_of(self, request: LockRequest) -> Lock | None:
-        name = Name(request.lock, request.read_write)
-        return self._table.find_or_open(name) if request.acquire.transient else self._table.find(name)
-
-    def _acquire(self, lock: Lock, request: LockRequest, gateway: LockGateway, now_ms: int, time_ms: int) -> LockAnswer:
+    def _acquire(self, request: LockRequest, gateway: LockGateway, now_ms: int, time_ms: int) -> LockAnswer:
+        if self._released.has(request):
+            return LockAnswer(code=LockAnswer.RELEASED)
         wanted = request.acquire
+        name = Name(request.lock, request.read_write)
+        lock = self._table.find_or_open(name) if wanted.transient else self._table.find(name)
+        if lock is None:
+            return LockAnswer(code=LockAnswer.NO_LOCK)
         code, claim = self._table.acquire(
             *(lock, request.claim, request.session, now_ms, time_ms),
             reads=wanted.reads,
@@ -275,10 +282,7 @@ class LockKeeper:
 
     def _wait_again(self, request: LockRequest, gateway: LockGateway, batch: _Batch, now_ms: int, time_ms: int) -> None:
         """Renew a claim that has waited at another leader, or that has its lock and was not notified."""
-        lock = self._lock_of(request)
-        code = LockAnswer.NO_LOCK
-        if lock is not None:
-            code = self._acquire(lock, request, gateway, now_ms, time_ms).code
+        code = self._acquire(request, gateway, now_ms, time_ms).code
         if code == LockAnswer.DONE:
             batch.granted.append(self._table.claims[request.claim])
         elif code != LockAnswer.WAITS:
@@ -300,6 +304,7 @@ class LockKeeper:
             self._gateways.forget(table.ended)
             table.ended = []
         if changes:
+            batch.keys = changes.keys()
             self._batches.append(batch)
             txns = [self._txn(rows) for rows in in_chunks(changes, ROWS_A_TXN)]
             batch.entry = self._entries
@@ -314,10 +319,7 @@ class LockKeeper:
 
     def _txn(self, rows: Sequence[tuple[bytes, bytes | None]]) -> Txn:
         before = Compare(key=namespace_rows.LOCK_COUNTER_KEY, target=Compare.VALUE, value=self._mark())
-        steps = [
-            Step(delete=DeleteStep(key=key)) if value is None else Step(put=PutStep(key=key, value=value))
-            for key, value in rows
-        ]
+        steps = [_step_of(key, value) for key, value in rows]
         return Txn(compares=[before], success=[self._next_mark(), *steps])
 
     def _next_mark(self) -> Step:
@@ -358,6 +360,7 @@ class LockKeeper:
                 self._give_up(batch, ())
                 continue
             self._batches.popleft()
+            self._released.note_stored(batch.keys)
             for caller, answer in batch.answers:
                 caller.answer(replies.done(caller.request, answer.SerializeToString()))
             self._deliver_outcomes(batch)
@@ -434,6 +437,12 @@ class LockKeeper:
             self._cannot_read()
             return
         self._log(_Batch())
+
+
+def _step_of(key: bytes, value: bytes | None) -> Step:
+    if value is None:
+        return Step(delete=DeleteStep(key=key))
+    return Step(put=PutStep(key=key, value=value, ttl_ms=ttl_ms_of(key)))
 
 
 def _all_succeeded(outcomes: Sequence[Outcome | ReadOutcome]) -> bool:

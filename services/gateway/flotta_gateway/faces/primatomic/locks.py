@@ -246,6 +246,8 @@ def _check_code(code: LockAnswer.Code.ValueType, key: str, namespace: str) -> No
         raise PreconditionFailed(f"this client does not hold the lock {key!r}")
     if code == LockAnswer.CLAIMED:
         raise PreconditionFailed(f"this client already holds or is waiting for the lock {key!r}")
+    if code == LockAnswer.RELEASED:
+        raise PreconditionFailed(f"this claim on the lock {key!r} was released: send a new primatomic-claim")
     if code == LockAnswer.TOO_MANY:
         text = f"too many clients hold or are waiting for locks in namespace {namespace!r}"
         raise RateLimited(text, retry_after_ms=FULL_RETRY_AFTER_MS)
