@@ -22,7 +22,7 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_storage.calls import functions
 from flotta_storage.core import dedup, txn_limits
 from flotta_storage.settings import StorageSettings
-from flotta_storage.views import view_requests as views
+from flotta_storage.views import view_leases as views
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/reference/limits.md"
 HOUR_MS, MINUTE_MS, YEAR_MS = 3_600_000, 60_000, 365.25 * 24 * 3_600_000

@@ -229,6 +229,8 @@ class _Commit:
                 return await self._conclude(verdict, parts)
             self.reservations.release()
             self._check_retry(verdict)
+            if verdict.is_held:
+                self._sender.note_held()
             if verdict.is_locked:
                 has_met_lock = True
                 attempt_ms = int(self._routing.clock.monotonic_ms() - began_ms)
@@ -433,7 +435,7 @@ class _Commit:
             verdicts = await self._prepare(attempt, others)
             if stale := [verdict for verdict in verdicts if verdict.kind == Verdict.STALE]:
                 others = self._abort_prepared(attempt_id, others, verdicts)
-                return max(stale, key=lambda verdict: (verdict.HasField("refusal"), verdict.is_locked))
+                return max(stale, key=lambda verdict: (verdict.HasField("refusal"), verdict.is_locked, verdict.is_held))
             finish = pb.Finish(attempt_id=attempt_id)
             others = [part for part, verdict in zip(others, verdicts, strict=True) if verdict.HasField("vote")]
             has_conflict = is_outdated or len(others) < len(verdicts)

@@ -44,6 +44,12 @@ class PartSender:
         self._extra_ms = EXTRA_MS_PER_ITEM * (items + request.ByteSize() // 1024)
         self.grace_ms = self._extra_ms // 10  # large transactions also stall this gateway, and so its renewals
         self.last_calls: list[PartCall] = []  # of `ask`
+        self._first_held_ms: int | None = None
+
+    def note_held(self) -> None:
+        """A hold has declined an attempt. The next ones go before the snapshots that begin later."""
+        if self._first_held_ms is None:
+            self._first_held_ms = self._routing.clock.monotonic_ms()
 
     def has_time(self) -> bool:
         return self._routing.clock.monotonic_ms() < self._deadline_ms
@@ -69,6 +75,8 @@ class PartSender:
         def make(part: ShardPart, message: Message, done: Callable[[Any], None]) -> PartCall:
             request = operation_of(kind, part, message)
             request.ticket = ticket
+            if self._first_held_ms is not None:
+                request.waited_ms = self._routing.clock.monotonic_ms() - self._first_held_ms
             if kind == RESERVE:
                 request.hold_ms = hold_ms
                 request.queries.extend(part.queries)

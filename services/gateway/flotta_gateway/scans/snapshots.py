@@ -9,18 +9,16 @@ views of one long request while its client pauses.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from copy import copy
 from dataclasses import dataclass
 from functools import partial
-from itertools import count
 from typing import Any, Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, KvCode, PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS
 from flotta_cluster.retry import Failure, failure_of_error
-from flotta_cluster.shard_map import Route, ShardMap
+from flotta_cluster.shard_map import Route
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_runtime.security.credentials import ALL_ALLOWED
@@ -30,47 +28,20 @@ from flotta_gateway.dispatch.admission import Flow
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed, Submit, answers_to
-from flotta_gateway.dispatch.shard_calls import NO_ROWS, ShardCall
+from flotta_gateway.dispatch.shard_calls import NO_ROWS
 from flotta_gateway.routing import Routing
 from flotta_gateway.scans.scanner import Scanner
+from flotta_gateway.scans.view_calls import OpenedView, ViewCall, ViewOpening, close_leases, route_of
 
 READ_EVERY_S: Final = SNAPSHOT_IDLE_MS / 4_000
-CLOSE_MS: Final = 1_000
-_NO_CUT: Final = "the shards of this table kept changing while the snapshot was opened: try again"
 
 
-class _OpenView(ShardCall):
-    """Opens the view of one shard. The answer is the address of the node that keeps the view, and its reply."""
-
-    def __init__(
-        self, table: str, index: int, request: pb.Operation, deadline_ms: float, done: Callable[[Any], None]
-    ) -> None:
-        super().__init__(table, index, copy(request), deadline_ms, done, self.with_address)
-        self._is_strict = request.pause_ms > 0
-
-    def accepts_backoff(self, failure: Failure) -> bool:
-        """The writers of other shards do not wait for one that is down. Following a leader hint takes one backoff."""
-        return self.history.pauses == 1 if self._is_strict else super().accepts_backoff(failure)
-
-
-class _ViewCall(ShardCall):
-    """A request to the one node that keeps a view. The node refuses to read a view of another shard than the request
-    names, so checking the permissions on the named shard is enough."""
-
-    def __init__(
-        self, route: Route, node_request: pb.Operation, deadline_ms: float, done: Callable[[Any], None]
-    ) -> None:
-        super().__init__("", 0, node_request, deadline_ms, done)
-        self._route = route
-
-    def route_in(self, current: ShardMap) -> Route | None:
-        return self._route
-
-
-class _TableViews(NamedTuple):
-    snapshot: Snapshot
-    views: list[pb.ViewOpened]
+class TableViews(NamedTuple):
+    views: list[OpenedView]
     failures: list[Failure]
+
+    def snapshot(self) -> Snapshot:
+        return Snapshot(parts=[view.part for view in self.views])
 
 
 class TableSnapshots:
@@ -85,26 +56,10 @@ class TableSnapshots:
         RequestFailed is raised."""
         return (await self.open_at(table, deadline_ms))[0]
 
-    async def open_cut(self, tables: Sequence[str], deadline_ms: float, client: str) -> list[Snapshot]:
-        """Like `open` for each table, but the views have each transaction across shards whole or not at all. Those
-        pause until all views are open, and each shard then confirms that it has had none since its view."""
-        request = pb.Operation(kind=pb.OPEN_VIEW, cut=True, cut_spans_tables=len(tables) > 1)
-        for pauses in count():
-            opened = await self._open_tables(tables, request, deadline_ms, client)
-            snapshots = [table.snapshot for table in opened]
-            # An older node does not hold a table with one shard, but it can confirm the view.
-            held = {view.view for table in opened for view in table.views if view.is_held or len(tables) > 1}
-            parts = [part for snapshot in snapshots for part in snapshot.parts if part.view in held]
-            if None not in await self._confirm(parts, deadline_ms):
-                break
-            self._discard(snapshots)
-            await self._routing.pause(pauses, deadline_ms, _NO_CUT)
-        return snapshots
-
     async def _confirm(self, parts: Sequence[Snapshot.Part], deadline_ms: float) -> list[bytes | None]:
         """The confirmation of each view, or None."""
         make = {
-            part.view: partial(_ViewCall, route, pb.Operation(kind=pb.CONFIRM_VIEW, view=part.view), deadline_ms)
+            part.view: partial(ViewCall, route, pb.Operation(kind=pb.CONFIRM_VIEW, view=part.view), deadline_ms)
             for part in parts
             if (route := self._route(part)) is not None
         }
@@ -119,23 +74,31 @@ class TableSnapshots:
 
     async def open_at(self, table: str, deadline_ms: float) -> tuple[Snapshot, dict[Residue, int]]:
         """Like `open`, with the revision of each view."""
-        (opened,) = await self._open_tables([table], pb.Operation(kind=pb.OPEN_VIEW), deadline_ms)
-        revisions = {(view.shard_index, view.shard_count): view.revision for view in opened.views}
-        return opened.snapshot, revisions
+        with ViewOpening(self._routing) as opening:
+            (opened,) = await self._open_tables(opening, [table], pb.Operation(kind=pb.OPEN_VIEW), deadline_ms)
+        revisions = {(reply.shard_index, reply.shard_count): reply.revision for _, reply in opened.views}
+        return opened.snapshot(), revisions
 
     async def _open_tables(
-        self, tables: Sequence[str], request: pb.Operation, deadline_ms: float, client: str = ""
-    ) -> list[_TableViews]:
-        """Open all views. A request that times out halfway leaves its views to expire, so it waits for a permit."""
+        self, opening: ViewOpening, tables: Sequence[str], request: pb.Operation, deadline_ms: float
+    ) -> list[TableViews]:
+        """Open all views, with a permit. If one is missing, close the others and raise the reason."""
         permit = self._scanner.permit(deadline_ms)
+        if request.view_owners:  # each of them was counted against the limits of its credential
+            permit.counted_submits = len(tables)
 
-        async def open_all() -> list[_TableViews]:
-            await permit.acquire(Flow(client, tuple(tables)))
+        async def open_all() -> list[TableViews]:
+            await permit.acquire(Flow("", tuple(tables)))
             opened = await asyncio.gather(
-                *(self._open_views(name, request, deadline_ms, permit.submit) for name in tables)
+                *(self._open_views(opening, name, request, deadline_ms, permit.submit) for name in tables)
             )
-            self._check_whole(opened)
-            return opened
+            failures = [failure for table in opened for failure in table.failures]
+            if not failures and all(_is_whole(table.snapshot()) for table in opened):
+                return opened
+            opening.discard()
+            if failures:
+                raise RequestFailed(failures[0])
+            raise Unavailable("the number of shards is being changed: try again")
 
         try:
             return await permit.run(open_all)
@@ -143,50 +106,30 @@ class TableSnapshots:
             permit.release()
 
     async def _open_views(
-        self, table: str, request: pb.Operation, deadline_ms: float, submit: Submit | None = None
-    ) -> _TableViews:
+        self, opening: ViewOpening, table: str, request: pb.Operation, deadline_ms: float, submit: Submit
+    ) -> TableViews:
         """While a table splits, the map's number of shards leaves out the children, so they are found by the keys that
         their parents no longer have."""
         try:
             wanted = list(range(await self._routing.shards(table, deadline_ms)))
-            asked = set[int]()
         except ServiceError as error:  # the caller has to close the views of its other tables
-            return _TableViews(Snapshot(), [], [failure_of_error(error)])
-        snapshot, views, failures = opened = _TableViews(Snapshot(), [], [])
+            return TableViews([], [failure_of_error(error)])
+        asked = set[int]()
+        opened = TableViews([], [])
         while wanted and asked.isdisjoint(wanted):
-            make = [partial(_OpenView, table, index, request, deadline_ms) for index in wanted]
-            names = {node.address: name for name, node in self._routing.maps.current.nodes.items()}
-            for answer in await answers_to(self._dispatcher, make, submit, failures=True):
+            for answer in await opening.open(table, wanted, request, deadline_ms, submit):
                 if isinstance(answer, Failure):
-                    failures.append(answer)
-                    continue
-                address, reply = answer
-                views.append(view := pb.ViewOpened.FromString(reply.value))
-                snapshot.parts.add(
-                    node_id=names.get(address, ""),
-                    shard_id=reply.shard_id,
-                    view=view.view,
-                    shard_index=view.shard_index,
-                    shard_count=view.shard_count,
-                )
+                    opened.failures.append(answer)
+                else:
+                    opened.views.append(answer)
+            if opened.failures:
+                break
             asked.update(wanted)
-            wanted = [] if failures else [index for index, _ in missing_residues(_parts_of(snapshot)) or ()]
+            wanted = [index for index, _ in missing_residues(_parts_of(opened.snapshot())) or ()]
         return opened
 
-    def _check_whole(self, opened: Sequence[_TableViews]) -> None:
-        """If a view is missing, close the others and raise the reason."""
-        snapshots = [table.snapshot for table in opened]
-        failures = [f for table in opened for f in table.failures]
-        if not failures and all(map(_is_whole, snapshots)):
-            return
-        self._discard(snapshots)
-        if failures:
-            raise RequestFailed(failures[0])
-        raise Unavailable("the number of shards is being changed: try again")
-
-    def _discard(self, snapshots: Sequence[Snapshot]) -> None:
-        for snapshot in snapshots:
-            self._close(snapshot, self._clock.monotonic_ms() + CLOSE_MS)
+    def _discard(self, parts: Iterable[Snapshot.Part]) -> None:
+        close_leases(self._routing, ((part, [part.view]) for part in parts))
 
     @asynccontextmanager
     async def keep_open(self, snapshot: Snapshot) -> AsyncIterator[SnapshotShards]:
@@ -204,7 +147,7 @@ class TableSnapshots:
 
         def close() -> None:
             reading.cancel()
-            self._close(snapshot, self._clock.monotonic_ms() + CLOSE_MS)
+            self._discard(snapshot.parts)
 
         return SnapshotShards(_parts_of(snapshot), self._dispatcher, self._route, is_own=True), close
 
@@ -218,7 +161,7 @@ class TableSnapshots:
         """Ask the nodes to close the views, without waiting for that: nodes close unread views by themselves. Raises
         InvalidArgument for a snapshot that `open` cannot have made."""
         self.shards_of(snapshot)
-        self._close(snapshot, deadline_ms)
+        self._submit(snapshot, pb.Operation(kind=pb.CLOSE_VIEW), deadline_ms)
 
     def shards_of(self, snapshot: Snapshot) -> SnapshotShards:
         """The views, for `Scanner.page`. Raises InvalidArgument for a snapshot that `open` cannot have made."""
@@ -226,27 +169,22 @@ class TableSnapshots:
             raise InvalidArgument("snapshot is corrupt: send it exactly as Open returned it")
         return SnapshotShards(_parts_of(snapshot), self._dispatcher, self._route)
 
-    def _close(self, snapshot: Snapshot, deadline_ms: float) -> None:
-        self._submit(snapshot, pb.Operation(kind=pb.CLOSE_VIEW), deadline_ms)
-
     def _submit(self, snapshot: Snapshot, request: pb.Operation, deadline_ms: float) -> None:
-        """Send a request to each view, and ignore the answers."""
+        """Send a request to each view, and ignore the answers. A throttled client must still be able to close."""
         calls: list[GatewayCall] = []
         for part in snapshot.parts:
             route = self._route(part)
             if route is not None:
                 node_request = pb.Operation(view=part.view)
                 node_request.MergeFrom(request)
-                calls.append(_ViewCall(route, node_request, deadline_ms, lambda _: None))
+                call = ViewCall(route, node_request, deadline_ms, lambda _: None)
+                call.is_counted = False
+                calls.append(call)
         if calls:
             self._dispatcher.submit_to_shards(calls)
 
     def _route(self, part: Snapshot.Part) -> Route | None:
-        node = self._routing.maps.current.nodes.get(part.node_id)
-        # The client names the node. The address of one that was only registered must not get the internal token.
-        if node is None or not node.detail.node_num:
-            return None
-        return Route(part.shard_id[:128], 0, node.address, (node.address,), part.shard_count)
+        return route_of(self._routing.maps.current, part)
 
 
 def _is_whole(snapshot: Snapshot) -> bool:
@@ -289,7 +227,7 @@ class SnapshotShards:
                 raise Unavailable(text) if self.is_own else PreconditionFailed(text)
             request.kind = _view_kind(request)
             request.view = part.view
-            make.append(partial(_ViewCall, route, request, deadline_ms))
+            make.append(partial(ViewCall, route, request, deadline_ms))
         try:
             return [pb.ScanPart.FromString(answer) for answer in await answers_to(self.dispatcher, make, submit)]
         except RequestFailed as failed:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from flotta_cluster.errors import KvCode, PreconditionFailed
@@ -21,6 +20,7 @@ from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.node_call import RequestFailed, Submit
 from flotta_gateway.scans.snapshots import SnapshotShards, TableSnapshots
+from flotta_gateway.scans.view_calls import ViewOpening, owner_of, too_many_views
 
 PAUSE_MS: Final = 500
 PAUSE_MS_PER_SHARD: Final = 2
@@ -32,17 +32,13 @@ class StrictSnapshots(TableSnapshots):
     _round_ms = 0.0  # when the latest round begins
     _took_ms = 0.0  # how long the latest snapshot took
 
-    async def open_strict(self, tables: Sequence[str], shard_count: int, retries: int) -> list[Snapshot]:
+    async def open_strict(self, tables: Sequence[str], shard_count: int, retries: int, client: str) -> list[Snapshot]:
         """A snapshot of each table. `retries`: how many did not suffice for this caller; any doubles the limit."""
         await self._wait_for_round()
         pause_ms = min((PAUSE_MS + PAUSE_MS_PER_SHARD * shard_count) << min(retries, 1), WRITE_PAUSE_MS_MAX)
-        opening = asyncio.create_task(self._open_paused(tables, pause_ms))
-        try:
-            return await asyncio.shield(opening)
-        except asyncio.CancelledError:  # writers must not wait out the limit
-            with suppress(RequestFailed, PreconditionFailed):
-                self._discard(await opening)
-            raise
+        request = pb.Operation(kind=pb.OPEN_VIEW, pause_ms=pause_ms, view_owners=[owner_of(client)])
+        with ViewOpening(self._routing) as opening:
+            return await self._open_paused(opening, tables, request)
 
     async def _wait_for_round(self) -> None:
         """Concurrent readers share a pause, and writers get as much time between two pauses as one takes. Rounds begin
@@ -53,20 +49,23 @@ class StrictSnapshots(TableSnapshots):
             self._round_ms = now_ms + wait_ms + -(self._clock.wall_ms() + wait_ms) % TICK_MS
         await asyncio.sleep((self._round_ms - now_ms) / 1000)
 
-    async def _open_paused(self, tables: Sequence[str], pause_ms: int) -> list[Snapshot]:
+    async def _open_paused(self, opening: ViewOpening, tables: Sequence[str], request: pb.Operation) -> list[Snapshot]:
         began_ms = self._clock.monotonic_ms()
-        request = pb.Operation(kind=pb.OPEN_VIEW, pause_ms=pause_ms)
-        opened = await asyncio.gather(*(self._open_views(name, request, began_ms + pause_ms * 0.6) for name in tables))
-        snapshots = [table.snapshot for table in opened]
+        pause_ms = request.pause_ms
+        until_ms = began_ms + pause_ms * 0.6
+        submit = self._dispatcher.submit_to_shards
+        opened = await asyncio.gather(*(self._open_views(opening, name, request, until_ms, submit) for name in tables))
+        snapshots = [table.snapshot() for table in opened]
+        if not all(part.view for snapshot in snapshots for part in snapshot.parts):
+            raise too_many_views()
         refusals = [failure for table in opened for failure in table.failures if failure.code in _REFUSALS]
-        if refusals or not all(view.is_held for table in opened for view in table.views):
-            self._discard(snapshots)
+        if refusals or not all(view.reply.is_held for table in opened for view in table.views):
             text = "a storage node runs a release without strict snapshots"
             raise RequestFailed(refusals[0]) if refusals else PreconditionFailed(text)
         parts = [part for snapshot in snapshots for part in snapshot.parts]
         for part, answer in zip(parts, await self._confirm(parts, self._clock.monotonic_ms() + pause_ms), strict=True):
             if answer is None:
-                self._discard([Snapshot(parts=[part])])
+                self._discard([part])
                 part.view = 0
             else:
                 part.expired_ms = int.from_bytes(answer)

@@ -115,6 +115,8 @@ class PartRequests:
         if refusal := _malformed(request, asked):
             return replies.refused(request, refusal)
         declined = _declined(request, gate, asked)
+        if declined is None and gate.is_held and not self._passes_holds(request, replica):
+            declined = Verdict(kind=Verdict.STALE, is_held=True)
         version = _version_of(asked, gate)
         state = replica.state()
         if version == 1 and state and state.admits(asked.epoch, b"") and not owns_all(state, asked.txn):
@@ -143,6 +145,11 @@ class PartRequests:
             return replies.done(request, declined.SerializeToString())
         stamp_ms = stamps.of(replica) if writes_rows(asked.txn) else upkeep_stamp_ms(stamps.of, replica)
         return _Entry(request, prepare_payloads[version](stamp_ms, asked.SerializeToString()))
+
+    def _passes_holds(self, request: Operation, replica: Replica) -> bool:
+        if not request.waited_ms or self._shards.hints.is_sealing(replica.group):
+            return False
+        return replica.holds.yields_to(request.waited_ms, self._shards.groups.now_ms())
 
     def _renew(self, request: Operation, replica: Replica) -> Reply:
         """Postpone the recovery of a part, whose prepare may not be applied yet."""
@@ -207,8 +214,6 @@ def _declined(request: Operation, gate: WriteGate, asked: Prepare | Decide) -> V
         return _refusal(replies.refused(request, gate.read_only))
     if gate.no_space is not None and effects.makes_rows:
         return _refusal(replies.refused(request, gate.no_space))
-    if gate.is_held:
-        return Verdict(kind=Verdict.STALE, is_held=True)
     return None
 
 

@@ -181,9 +181,9 @@ class ReplicaTable:
         for watcher in self.gate_watchers:
             watcher(replica)
 
-    def hold(self, replica: Replica, holder: int, now_ms: int) -> None:
-        """Begin or renew a hold (`replicas/holds.py`)."""
-        replica.holds.renew(holder, now_ms)
+    def hold(self, replica: Replica, holder: int, now_ms: int, waited_ms: int | None = None) -> None:
+        """Begin or renew a hold (`replicas/holds.py`). Attempts that are older than `waited_ms` pass it."""
+        replica.holds.renew(holder, now_ms, waited_ms)
         self.gate_changed(replica)
 
     def remove(self, group: int) -> None:

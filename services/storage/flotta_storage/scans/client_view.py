@@ -18,8 +18,6 @@ from flotta_storage.replicas.replica_table import Replica
 class ClientView:
     frozen: FrozenView
     shard: ShardView  # of `frozen`
-    opened_ms: int
-    read_ms: int
     is_strict: bool  # locked rows cannot be read
     readers: int = 0
     is_closing: bool = False
@@ -28,9 +26,8 @@ class ClientView:
     def replica(self) -> Replica:
         return self.shard.replica
 
-    def take(self, now_ms: int) -> None:
+    def take(self) -> None:
         self.readers += 1
-        self.read_ms = now_ms
 
     def give_back(self) -> None:
         self.readers -= 1

@@ -12,8 +12,8 @@ new epoch between its view and its confirmation, the views have each such transa
 For a *strict* view all writes pause, and the confirmation also proves that no row has changed. It waits only briefly
 for open parts, and refuses to read the rows that they have locked.
 
-Invariants: the number and the age of views are bounded, because each keeps deleted and replaced rows on disk. A view is
-closed only after its last reader.
+A view that cannot have reached its client ends early: at once if the gateway's connection is lost, and after
+`CONFIRM_MS` without its confirmation. `view_leases.py` bounds all others.
 """
 
 from __future__ import annotations
@@ -21,13 +21,9 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
-from flotta_cluster.requests.request_limits import (
-    SNAPSHOT_IDLE_MS,
-    SNAPSHOT_KEYS_MAX,
-    WRITE_PAUSE_MS_MAX,
-)
+from flotta_cluster.requests.request_limits import SNAPSHOT_KEYS_MAX, WRITE_PAUSE_MS_MAX
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, CONFIRM_VIEW, OPEN_VIEW, Operation, Reply, ViewOpened
 
@@ -39,17 +35,16 @@ from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, scan_bytes
-from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.connection import Answer, is_disconnected
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import check_scan
 from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.views.view_leases import AGE_MS, GATEWAYS, IDLE_MS, LeasedView, ViewLeases
 from flotta_storage.views.write_pauses import WritePauses
 from flotta_storage.waiting.waiters import Blocked
 
-VIEWS_MAX: Final = 4_096  # on one node; a snapshot of a table has one for each of its shards
-IDLE_MS: Final = SNAPSHOT_IDLE_MS
-AGE_MS: Final = 3_600_000  # longest life of a view; a backup reads one from beginning to end
+CONFIRM_MS: Final = 10_000
 LOOK_EVERY_MS: Final = 5_000
 GONE: Final = (
     f"the snapshot no longer exists: it expires after {AGE_MS // 60_000} minutes, "
@@ -61,6 +56,15 @@ class Timer(Protocol):
     def __call__(self, delay_s: float, callback: Callable[[], None], /) -> object: ...
 
 
+class _Opening(NamedTuple):
+    """A view that is being opened."""
+
+    request: Operation
+    replica: Replica
+    answer: Answer
+    leases: list[int]  # one for each owner; 0: it has too many
+
+
 class Views:
     """`later` calls a function after some seconds."""
 
@@ -70,8 +74,8 @@ class Views:
         self._scans = scans
         self._pauses = pauses
         self._later = later
-        self._open: dict[int, ClientView] = {}
-        self._opening = 0
+        self._leases = ViewLeases(lambda: secrets.randbits(63) | 1)
+        self._open = self._leases.open
         self._scheduled = self._closed = False
 
     def __len__(self) -> int:
@@ -84,32 +88,39 @@ class Views:
             elif request.kind == CONFIRM_VIEW:
                 self._confirm(request, answer)
             elif request.kind == CLOSE_VIEW:
-                self._close_view(request.view)
+                for lease in (request.view, *request.more_views):
+                    self._close_view(lease)
                 answer([replies.done(request)], 0)
             else:
                 self._read(request, answer)
 
     def close(self) -> None:
         self._closed = True
-        for number in list(self._open):
-            self._close_view(number)
+        for lease in list(self._open):
+            self._close_view(lease)
 
     def _read(self, request: Operation, answer: Answer) -> None:
-        view = self._open.get(request.view)
+        leased = self._leased_view(request)
         refusal = check_scan(request.scan)
         size = scan_bytes(request)
         if len(request.keys) > SNAPSHOT_KEYS_MAX:
             refusal = Refusal("keys", f"keys has {len(request.keys)} entries; the limit is {SNAPSHOT_KEYS_MAX}")
         if refusal is not None:
             answer([replies.refused(request, refusal)], 0)
-        elif view is None or view.replica.shard_id != request.shard_id:  # the permissions were checked for `shard_id`
+        elif leased is None:
             answer([replies.refused(request, Refusal("view", GONE, unmet=True))], 0)
         elif not self._shards.budget.take_of_half(size):
             answer([replies.rate_limited(request)], 0)
         else:
-            view.take(self._groups.now_ms())
-            view.replica.reads += 1
-            self._scans.add_kept(view, request, size, answer)
+            leased.read_ms[request.view] = self._groups.now_ms()
+            leased.view.take()
+            leased.view.replica.reads += 1
+            self._scans.add_kept(leased.view, request, size, answer)
+
+    def _leased_view(self, request: Operation) -> LeasedView | None:
+        """The view that a request names. It must be of `shard_id`, for which the permissions were checked."""
+        leased = self._open.get(request.view)
+        return leased if leased is not None and leased.view.replica.shard_id == request.shard_id else None
 
     def _open_view(self, request: Operation, answer: Answer) -> None:
         found = self._shards.admit(request, has_key=False)
@@ -118,93 +129,103 @@ class Views:
         elif request.pause_ms and found.gate.rule.is_copying:
             text = "a mirror, or a table that is being restored, has no strict snapshots"
             answer([replies.refused(request, Refusal("table", text, unmet=True))], 0)
-        elif len(self._open) + self._opening >= VIEWS_MAX or not self._shards.budget.take(OVERHEAD_BYTES):
+        elif not self._shards.budget.take(OVERHEAD_BYTES):
             answer([replies.rate_limited(request)], 0)
         else:
-            self._opening += 1
-            request.view = secrets.randbits(63) | 1
+            leases = [self._leases.reserve(owner) for owner in request.view_owners or [GATEWAYS]]
+            request.view = next(filter(None, leases), 0)
             request.cut &= request.cut_spans_tables or found.state.shard_count > 1  # a single view is always whole
-            if request.pause_ms:
-                request.pause_ms = min(request.pause_ms, WRITE_PAUSE_MS_MAX)
-                self._pauses.begin(found.replica, request.view, request.pause_ms)
-            if request.cut:
-                self._shards.replicas.hold(found.replica, request.view, self._groups.now_ms())
-            self._move_time(request, found.replica, answer)
+            if request.view:
+                self._begin(_Opening(request, found.replica, answer, leases))
+            elif request.view_owners:  # a refusal would make the gateway retry, while other clients wait behind these
+                opened = _describe(request, found.state, leases)
+                answer([replies.done(request, opened.SerializeToString())], OVERHEAD_BYTES)
+            else:
+                answer([replies.rate_limited(request)], OVERHEAD_BYTES)
 
-    def _move_time(self, request: Operation, replica: Replica, answer: Answer) -> None:
+    def _begin(self, opening: _Opening) -> None:
+        request = opening.request
+        if request.pause_ms:
+            request.pause_ms = min(request.pause_ms, WRITE_PAUSE_MS_MAX)
+            self._pauses.begin(opening.replica, request.view, request.pause_ms)
+        if request.cut:
+            waited_ms = request.waited_ms if request.HasField("waited_ms") else None
+            self._shards.replicas.hold(opening.replica, request.view, self._groups.now_ms(), waited_ms)
+        self._move_time(opening)
+
+    def _move_time(self, opening: _Opening) -> None:
+        replica = opening.replica
         stamp_ms = upkeep_stamp_ms(self._shards.stamps.of, replica)
-        done = partial(self._view_opened, request, replica, answer, stamp_ms)
+        done = partial(self._time_moved, opening, stamp_ms)
         payload = expire_payload(stamp_ms, 0)
-        self._groups.propose_many_with(replica.group, [payload], done, self._shards.deadlines.of(request))
+        self._groups.propose_many_with(replica.group, [payload], done, self._shards.deadlines.of(opening.request))
 
-    def _view_opened(
-        self, request: Operation, replica: Replica, answer: Answer, stamp_ms: int, outcomes: list[Outcome]
-    ) -> None:
+    def _time_moved(self, opening: _Opening, stamp_ms: int, outcomes: list[Outcome]) -> None:
+        request = opening.request
+        replica = opening.replica
         (outcome,) = outcomes
         if isinstance(outcome, Committed) and stamp_ms == NO_STAMP and replica.machine.group_time_ms():
-            self._move_time(request, replica, answer)  # the shard's first write came before the entry
+            self._move_time(opening)  # the shard's first write came before the entry
             return
         if isinstance(outcome, Committed) and request.pause_ms:
             until_ms = self._groups.now_ms() + (0 if replica.holds.is_stuck else request.pause_ms // 4)
-            self._shards.parking.until_settled(
-                replica, until_ms, lambda _: self._freeze_strict(request, replica, answer)
-            )
+            self._shards.parking.until_settled(replica, until_ms, lambda _: self._freeze_strict(opening))
         elif isinstance(outcome, Committed):
-            done = partial(self._freeze, request, replica, answer)
+            done = partial(self._freeze, opening)
             self._shards.parking.until_settled(replica, self._shards.wait_until_ms(request), done)
         else:
-            self._refuse(request, replica, answer, replies.without_result(request, outcome, self._shards.hints))
+            self._refuse(opening, replies.without_result(request, outcome, self._shards.hints))
 
-    def _refuse(self, request: Operation, replica: Replica, answer: Answer, reply: Reply) -> None:
-        self._opening -= 1
-        replica.holds.end(request.view)
-        answer([reply], OVERHEAD_BYTES)
+    def _refuse(self, opening: _Opening, reply: Reply) -> None:
+        for lease in filter(None, opening.leases):
+            self._leases.release(lease)
+        opening.replica.holds.end(opening.request.view)
+        opening.answer([reply], OVERHEAD_BYTES)
 
-    def _freeze_strict(self, request: Operation, replica: Replica, answer: Answer) -> None:
-        is_here = self._shards.replicas.of_group(replica.group) is replica
-        self._freeze(request, replica, answer, None if is_here else Blocked())
+    def _freeze_strict(self, opening: _Opening) -> None:
+        is_here = self._shards.replicas.of_group(opening.replica.group) is opening.replica
+        self._freeze(opening, None if is_here else Blocked())
 
-    def _freeze(self, request: Operation, replica: Replica, answer: Answer, blocked: Blocked | None) -> None:
+    def _freeze(self, opening: _Opening, blocked: Blocked | None) -> None:
+        request = opening.request
+        replica = opening.replica
         if blocked is not None:
-            self._refuse(request, replica, answer, self._shards.locked(request, replica, blocked))
+            self._refuse(opening, self._shards.locked(request, replica, blocked))
             return
         shard = open_view(replica, request.epoch, passes_locks=not request.pause_ms)
-        if self._closed or isinstance(shard, Closed):
-            self._refuse(request, replica, answer, replies.moved(request, self._shards.hints))
+        if self._closed or isinstance(shard, Closed) or is_disconnected(opening.answer):
+            self._refuse(opening, replies.moved(request, self._shards.hints))
             return
-        self._opening -= 1
         now_ms = self._groups.now_ms()
-        state = shard.state
-        revision = shard.revision
+        opened = _describe(request, shard.state, opening.leases)
+        opened.revision = shard.revision
+        opened.is_held = request.cut or request.pause_ms > 0
         frozen = replica.machine.freeze()
-        view = ClientView(frozen, shard.with_rows(frozen), now_ms, now_ms, is_strict=request.pause_ms > 0)
-        if view.is_strict:
-            view.read_ms -= IDLE_MS - 2 * WRITE_PAUSE_MS_MAX  # expires early unless it is confirmed
-        self._open[request.view] = view
+        view = ClientView(frozen, shard.with_rows(frozen), is_strict=request.pause_ms > 0)
+        leased = LeasedView(view, now_ms, confirm_by_ms=None)
+        if opened.is_held:
+            leased.confirm_by_ms = now_ms + (2 * WRITE_PAUSE_MS_MAX if view.is_strict else CONFIRM_MS)
+        self._leases.grant(filter(None, opening.leases), leased)
         self._schedule()
-        opened = ViewOpened(
-            view=request.view,
-            shard_index=state.shard_index,
-            shard_count=state.shard_count,
-            revision=revision,
-            is_held=request.cut or request.pause_ms > 0,
-        )
-        answer([replies.done(request, opened.SerializeToString(), revision=revision)], OVERHEAD_BYTES)
+        opening.answer([replies.done(request, opened.SerializeToString(), revision=opened.revision)], OVERHEAD_BYTES)
 
     def _confirm(self, request: Operation, answer: Answer) -> None:
-        view = self._open.get(request.view)
-        if view is None or view.replica.shard_id != request.shard_id:
+        leased = self._leased_view(request)
+        if leased is None:
             answer([replies.refused(request, Refusal("view", GONE, unmet=True))], 0)
             return
+        view = leased.view
 
         def done(state: ShardState | Reply) -> None:
             view.replica.holds.end(request.view)
             ledger = view.replica.ledger()
             is_same = isinstance(state, ShardState) and state.epoch == view.shard.state.epoch
             if is_same and view.is_strict and self._is_unchanged(view):
-                view.read_ms, time_ms = self._groups.now_ms(), view.replica.machine.group_time_ms()
+                leased.confirm_by_ms = None
+                time_ms = view.replica.machine.group_time_ms()
                 answer([replies.done(request, time_ms.to_bytes(8) if time_ms > view.shard.group_ms else b"")], 0)
             elif is_same and not view.is_strict and not ledger.parts and ledger.last_revision <= view.shard.revision:
+                leased.confirm_by_ms = None
                 answer([replies.done(request)], 0)
             else:
                 text = f"{request.shard_id} has changed since its view, or cannot reach a quorum"
@@ -219,11 +240,11 @@ class Views:
         has_same_rows = history is not None and history.since <= revision and not history.after(revision)
         return has_same_rows and view.replica.ledger().last_revision <= revision
 
-    def _close_view(self, number: int) -> None:
-        view = self._open.pop(number, None)
-        if view is not None:
-            view.replica.holds.end(number)
-            view.close()
+    def _close_view(self, lease: int) -> None:
+        leased = self._open.get(lease)
+        if leased is not None:
+            leased.view.replica.holds.end(lease)
+            self._leases.release(lease)
 
     def _schedule(self) -> None:
         if not self._scheduled and self._open:
@@ -232,8 +253,13 @@ class Views:
 
     def _close_old_views(self) -> None:
         self._scheduled = False
-        now_ms = self._groups.now_ms()
-        for number, view in list(self._open.items()):
-            if now_ms - view.opened_ms >= AGE_MS or (not view.readers and now_ms - view.read_ms >= IDLE_MS):
-                self._close_view(number)
+        for lease in self._leases.expired(self._groups.now_ms()):
+            self._close_view(lease)
         self._schedule()
+
+
+def _describe(request: Operation, state: ShardState, leases: list[int]) -> ViewOpened:
+    opened = ViewOpened(view=request.view, shard_index=state.shard_index, shard_count=state.shard_count)
+    if request.view_owners:
+        opened.leases.extend(leases)
+    return opened

@@ -114,15 +114,15 @@ class CommitNode:
         self.stamps = Stamps(SteadyClock(world), PeerClocks(), 1_000, name)
         loop, hints, budget = asyncio.get_running_loop(), Hints(self.model, name), Budget(10_000, 1 << 50)
         limits = Limits(world.value_bytes_max)
-        shards = ShardAccess(replicas, hints, self.stamps, budget, limits, Deadlines(), lambda _: LEVEL)
+        self.shards = shards = ShardAccess(replicas, hints, self.stamps, budget, limits, Deadlines(), lambda _: LEVEL)
         shards.groups = self.logs
         scans = ShardScanner(shards, loop.call_soon)
         self.handler = RequestHandler(shards, world.uncounted)
-        views = Views(shards, scans, self.handler.pauses, loop.call_later)
+        self.views = Views(shards, scans, self.handler.pauses, loop.call_later)
         parts = {
             "transactions": Transactions(shards, self.handler.locked),
             "parts": PartRequests(shards),
-            "views": views,
+            "views": self.views,
         }
         self.handler.attach(TurnReads(shards, loop.call_soon), scans, parts)
         asker = SimpleNamespace(nodes=self)

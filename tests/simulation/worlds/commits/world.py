@@ -7,7 +7,8 @@ a second, so this simulator finds what the simulator of whole clusters is too sl
 Checked: all that `worlds/cluster/serial_order.py` checks, and that no part, lock or decision outlives the faults. A
 request whose outcome is unknown gets an answer when it is retried after the faults. Then one fault lasts
 (`lasting_faults.py`). A second run of the same seed has transactions that query indexes (`queries/world.py`). Some
-seeds have a third one, with counters that expire (`counters.py`) or with shared commits (`sharing.py`).
+seeds have a third one, with counters that expire (`counters.py`), crowds on a healthy cluster (`crowds.py`), or shared
+commits (`sharing.py`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from flotta_sim.muted_logs import muted_logs
 from tests.harness.sim.result import RunResult, run_to_result
 from tests.simulation.worlds.cluster.list_clients import STRONG, Call, ListClients
 from tests.simulation.worlds.commits.counters import run_counters
+from tests.simulation.worlds.commits.crowds import run_crowds
 from tests.simulation.worlds.commits.delays import LATE_S
 from tests.simulation.worlds.commits.focus import draw_focus
 from tests.simulation.worlds.commits.lasting_faults import CommitLiveness
@@ -35,7 +37,7 @@ from tests.simulation.worlds.commits.site import SETTINGS, CommitSite
 FAULTS_S = 1
 SETTLE_S = 10
 LIVENESS_S = 60
-THIRD_RUNS = (run_counters, None, run_sharing, None)  # seeds take turns
+THIRD_RUNS = (run_counters, run_crowds, run_sharing, None)  # seeds take turns
 
 
 class _HastyClients(ListClients):

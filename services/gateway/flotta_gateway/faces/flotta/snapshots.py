@@ -11,6 +11,7 @@ from typing import Any, Final
 from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, SNAPSHOT_KEYS_MAX
+from flotta_cluster.shard_map import TableRoutes
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.flotta.txn_pb2 import (
     CloseRequest,
@@ -20,6 +21,7 @@ from flotta_proto.flotta.txn_pb2 import (
     OpenTablesRequest,
     OpenTablesResponse,
     ScanRequest,
+    Snapshot,
 )
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsServicer
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -29,6 +31,7 @@ from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.scans import page
+from flotta_gateway.scans.shared_cuts import SharedCuts
 from flotta_gateway.scans.strict_snapshots import StrictShards, StrictSnapshots
 
 TABLES_MAX: Final = 64
@@ -38,35 +41,52 @@ class SnapshotsService(SnapshotsServicer):
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
         self._snapshots = StrictSnapshots(gateway.routing, gateway.scanner)
+        self._cuts = SharedCuts(gateway.routing, gateway.scanner)
 
     async def Open(self, request: OpenRequest, context: Any) -> OpenResponse:
         table = checked(request.table or DEFAULT_TABLE)
         deadline_ms = self._gateway.deadline_ms(context)
         try:
-            (snapshot,) = await self._snapshots.open_cut([table], deadline_ms, context.peer())
+            (snapshot,) = await self._open_cut([table], deadline_ms, context.peer())
         except (ServiceError, RequestFailed) as error:
             return OpenResponse(status=status_after(error))
         return OpenResponse(status=Status(code=Status.OK), snapshot=snapshot)
 
     async def OpenTables(self, request: OpenTablesRequest, context: Any) -> OpenTablesResponse:
-        gateway = self._gateway
         deadline_ms = self._gateway.deadline_ms(context)
         try:
             if not 0 < len(request.tables) <= TABLES_MAX:
                 raise InvalidArgument(f"tables has {len(request.tables)} entries; it must have 1 to {TABLES_MAX}")
             tables = [checked(name or DEFAULT_TABLE) for name in request.tables]
-            shard_count = 0
-            for name in tables:  # before any table is paused
-                shard_count += await gateway.routing.shards(name, deadline_ms)
-                if (routes := gateway.routing.maps.current.table(name)) is not None:
-                    gateway.dispatcher.permissions.check_reader(PRESENTED.get(), routes.table_id, name)
             if request.strict:
-                snapshots = await self._snapshots.open_strict(tables, shard_count, request.retries)
+                snapshots = await self._open_strict(tables, deadline_ms, request.retries, context.peer())
             else:
-                snapshots = await self._snapshots.open_cut(tables, deadline_ms, context.peer())
+                snapshots = await self._open_cut(tables, deadline_ms, context.peer())
         except (ServiceError, RequestFailed) as error:
             return OpenTablesResponse(status=status_after(error))
         return OpenTablesResponse(status=Status(code=Status.OK), snapshots=snapshots)
+
+    async def _open_cut(self, tables: list[str], deadline_ms: float, client: str) -> list[Snapshot]:
+        gateway = self._gateway
+        for name, routes in await self._readable(tables, deadline_ms):
+            now_ms = gateway.clock.monotonic_ms()
+            gateway.dispatcher.permissions.admit_reader(PRESENTED.get(), routes.table_id, name, now_ms)
+        return await self._cuts.open_cut(tables, deadline_ms, client)
+
+    async def _open_strict(self, tables: list[str], deadline_ms: float, retries: int, client: str) -> list[Snapshot]:
+        shard_count = sum(routes.num_shards for _, routes in await self._readable(tables, deadline_ms))
+        return await self._snapshots.open_strict(tables, shard_count, retries, client)
+
+    async def _readable(self, tables: list[str], deadline_ms: float) -> list[tuple[str, TableRoutes]]:
+        """The tables with their routes. Raises a ServiceError for any of them, before one is paused."""
+        gateway = self._gateway
+        readable = []
+        for name in tables:
+            await gateway.routing.shards(name, deadline_ms)
+            if (routes := gateway.routing.maps.current.table(name)) is not None:
+                gateway.dispatcher.permissions.check_reader(PRESENTED.get(), routes.table_id, name)
+                readable.append((name, routes))
+        return readable
 
     async def Read(self, request: ScanRequest, context: Any) -> ScanResponse:
         try:
