@@ -9,7 +9,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_gateway.cross_shard.part_sender import PartSender
 from flotta_proto.flotta import access_pb2, indexes_pb2, tables_pb2
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.cross_shard_pb2 import Attempt, Finish, IndexCompare, Prepare, Verdict
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -22,6 +22,7 @@ from flotta_proto.kvdb.gateway_pb2 import GetRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
+from flotta_storage.cross_shard.rivals import WAIT_MS
 from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.queues.queue_steps import enqueue, job, lease
@@ -29,6 +30,7 @@ from tests.simulation.calm_cluster import small_cluster
 from tests.simulation.calm_site import CalmSite
 from tests.simulation.security.credential_users import Users
 from tests.simulation.transactions.cross_shard_steps import (
+    ABSENT_HOME,
     NUMBERS,
     Node,
     create,
@@ -140,6 +142,38 @@ def test_a_function_that_waits_for_a_key_does_not_wait_for_queries(node):
     assert node.reply(call) is None
     node.finish(rival)
     assert node.reply(call).code == Status.OK
+
+
+def open_rival_parts(node, query):
+    """Two attempts that write in different homes, each prepared in the other's. Returns their decides, oldest first."""
+    compare = IndexCompare(index_id=query.index_id, start=query.start, end=query.end, digest=digest_of_rows([]))
+    decides = []
+    for index in (0, 1):
+        home, other = node.replica(index), node.replica(1 - index)
+        attempt = Attempt(id=b"%016d" % next(NUMBERS), home_group=home.group, map_version=ABSENT_HOME)
+        prepare = Prepare(attempt=attempt, group=other.group, epoch=other.state().epoch, queries=[compare])
+        vote = Verdict.FromString(node.ask(pb.PREPARE_QUERIED, 1 - index, prepare).value).vote
+        decide = node.decide_of(attempt, new_key(index), vote, index=index)
+        decide.txn.success[0].put.value = BLUE
+        decide.queries.append(compare)
+        decides.append(decide)
+    return decides
+
+
+def test_of_two_rivals_in_different_homes_the_older_wins(node):
+    older, younger = open_rival_parts(node, blue_query(node))
+    calls = [node.send(pb.DECIDE_QUERIED, index, decide) for index, decide in enumerate((older, younger))]
+    assert node.reply(calls[1]).locked and node.reply(calls[0], 0) is None
+    node.send(pb.FINISH, 0, Finish(attempt_id=younger.attempt.id))
+    node.send(pb.RESERVE, 0, older.txn, ticket=1, hold_ms=1_000)  # the loser queues at once
+    assert Verdict.FromString(node.reply(calls[0]).value).kind == Verdict.COMMITTED
+    assert node.process.handler._shards.budget.requests == 0
+
+
+def test_the_older_rival_waits_only_briefly_for_a_silent_gateway(node):
+    older, _ = open_rival_parts(node, blue_query(node))
+    assert node.reply(node.send(pb.DECIDE_QUERIED, 0, older), WAIT_MS + 150).locked
+    assert node.process.handler._shards.budget.requests == 0
 
 
 def test_a_reserved_query_delays_only_writers_of_its_range(node):

@@ -9,7 +9,8 @@ Invariants:
   in an earlier attempt, so the home is asked even then.
 - Parts are aborted only if no copy of the decide can reach the home's log, or after a verdict of that log.
 - No attempt begins while one of its shards seems to be down (`circuit_breaker.py`).
-- An attempt never waits for a lock. It is aborted, and the request then reserves its keys (`reservations.py`).
+- An attempt that meets a lock is aborted, and the request then reserves its keys (`reservations.py`). Only a home lets
+  the older of two rivals wait briefly (`flotta_storage/cross_shard/rivals.py`).
 - A shared commit never reserves. It is *withdrawn* instead: the home records a conflict under its request id.
 - A decide is retried only at the Raft group that the parts name.
 - All attempts have their home in the same table. A new table of that name would not know the request id.

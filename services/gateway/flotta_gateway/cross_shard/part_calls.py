@@ -37,7 +37,7 @@ from flotta_gateway.cross_shard.parts import (
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import NodeCall
 
-# They wait for no lock, so a shard that is up answers them.
+# They wait for a lock only briefly, if at all, so a shard that is up answers them.
 _STEPS: Final = (PREPARE, PREPARE_QUERIED, DECIDE, DECIDE_KEYED, DECIDE_QUERIED, FINISH)
 NO_LEADER: Final = (KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED)
 UNREACHED: Final = (*NO_LEADER, KvCode.TIMEOUT)

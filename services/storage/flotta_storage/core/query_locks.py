@@ -73,7 +73,7 @@ def blocking_query(locks: QueryLocks, catalog: IndexCatalog, changed: EntryRange
     return 0
 
 
-@lru_cache(maxsize=32)
+@lru_cache(maxsize=256)
 def _decode_lock(row: bytes) -> QueryLock:
     index_ids, ranges = decode_value(row)
     return QueryLock(frozenset(index_ids), EntryRanges((low, high) for low, high in ranges))

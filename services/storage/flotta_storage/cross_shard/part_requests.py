@@ -41,15 +41,17 @@ from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import PARTS_MAX, finish_payload, prepare_payloads
+from flotta_storage.cross_shard.rivals import WAIT_MS, wait_for_younger
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.txns.txn_command import TxnOutcome, owns_all
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all
 from flotta_storage.txns.txn_replies import txn_reply
 from flotta_storage.waiting.index_claims import with_entries
+from flotta_storage.waiting.waiters import Blocked
 
 _MESSAGES: Final[dict[int, type[Prepare | Decide | Finish]]] = {
     PREPARE: Prepare,
@@ -66,6 +68,7 @@ class _Entry(NamedTuple):
     request: Operation
     payload: bytes
     declined: Verdict | None = None  # what to add to a STALE verdict
+    may_wait: bool = False  # at a lock (`rivals.py`)
 
     @property
     def size(self) -> int:
@@ -76,7 +79,7 @@ class PartRequests:
     def __init__(self, shards: ShardAccess) -> None:
         self._shards = shards
 
-    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer, *, has_waited: bool = False) -> None:
         """Propose the entries of each shard together, in the order in which they came."""
         shards = self._shards
         at_once = list[Reply]()
@@ -87,7 +90,7 @@ class PartRequests:
                 at_once.append(found)
                 continue
             replica, _, gate = found
-            entry = self._entry(request, replica, gate)
+            entry = self._entry(request, replica, gate, has_waited=has_waited)
             if isinstance(entry, Reply):
                 at_once.append(entry)
             elif shards.budget.take(entry.size):
@@ -101,7 +104,7 @@ class PartRequests:
             done = partial(self._done, replica, entries, answer)
             shards.groups.propose_many_with(replica.group, [entry.payload for entry in entries], done, timeout_ms)
 
-    def _entry(self, request: Operation, replica: Replica, gate: WriteGate) -> _Entry | Reply:
+    def _entry(self, request: Operation, replica: Replica, gate: WriteGate, *, has_waited: bool) -> _Entry | Reply:
         if request.kind == RENEW_PART:
             return self._renew(request, replica)
         try:
@@ -124,7 +127,7 @@ class PartRequests:
         if declined is None and asked.attempt.id in replica.holds.locked_attempts:
             declined = Verdict(kind=Verdict.STALE, is_locked=True)
         parking = self._shards.parking
-        may_yield = declined is None and parking.has_claims(replica)
+        may_yield = declined is None and not has_waited and parking.has_claims(replica)
         yields = may_yield and parking.is_claimed(replica, _claim_of(asked, replica, gate), request.ticket)
         if isinstance(asked, Decide):
             if asked.attempt.home_group != replica.group:  # the home has merged, and a later shard has its name
@@ -136,7 +139,8 @@ class PartRequests:
             if asked.is_declined:
                 asked.ClearField("txn")  # it may have steps that a replica does not know
             stamp_ms = stamps.of(replica) if asked.request_id else upkeep_stamp_ms(stamps.of, replica)
-            return _Entry(request, decide_payloads[version](stamp_ms, asked.SerializeToString()), declined)
+            may_wait = bool(asked.queries and asked.votes) and not has_waited
+            return _Entry(request, decide_payloads[version](stamp_ms, asked.SerializeToString()), declined, may_wait)
         if asked.group != replica.group:
             declined = Verdict(kind=Verdict.STALE)
         elif yields:
@@ -166,7 +170,14 @@ class PartRequests:
         hints = self._shards.hints
         now_ms = self._shards.stamps.now_ms()
         found = []
-        for (request, _, declined), outcome in zip(entries, outcomes, strict=True):
+        size = 0
+        for entry, outcome in zip(entries, outcomes, strict=True):
+            request = entry.request
+            declined = entry.declined
+            if entry.may_wait and _has_met_lock(outcome):
+                self._wait_at_lock(replica, entry, answer)
+                continue
+            size += entry.size
             if not isinstance(outcome, Committed):
                 found.append(replies.without_result(request, outcome, hints))
             elif isinstance(result := outcome.result, TxnOutcome):
@@ -178,7 +189,31 @@ class PartRequests:
                 if declined is not None and result.kind == Verdict.STALE:
                     value += declined.SerializeToString()
                 found.append(replies.done(request, value, time_ms=now_ms))
-        answer(found, sum(entry.size for entry in entries))
+        if found:
+            answer(found, size)
+
+    def _wait_at_lock(self, replica: Replica, entry: _Entry, answer: Answer) -> None:
+        """Propose a decide once more if only younger attempts were in its way. It is ahead of their reservations."""
+        shards = self._shards
+        request = entry.request
+        asked = Decide.FromString(request.value)
+        footprint = footprint_of(asked.txn)._replace(queries=asked.queries)
+        wanted = with_entries(footprint, asked.txn, replica, replica.level(shards.levels))
+        until_ms = min(shards.groups.now_ms() + WAIT_MS, shards.wait_until_ms(request))
+
+        def done(blocked: Blocked | None) -> None:
+            if blocked is None:
+                shards.budget.answered(1, entry.size)
+                self.take([request], answer, has_waited=True)
+            else:
+                answer([replies.locked(request)], entry.size)
+
+        wait_for_younger(shards.parking, replica, asked.attempt.id, wanted, until_ms, done)
+
+
+def _has_met_lock(outcome: Outcome) -> bool:
+    result = outcome.result if isinstance(outcome, Committed) else None
+    return isinstance(result, TxnOutcome) and result.kind is TxnKind.LOCKED
 
 
 def _version_of(asked: Prepare | Decide, gate: WriteGate) -> int:

@@ -78,10 +78,10 @@ def _apply_run(declared: LogCommand, overlay: Overlay, commands: Sequence[Comman
         proposed = dict(_rows_of_part(parts[0][1]) if parts else rows)
         if obstacle := find_obstacle(overlay, catalog.checking, proposed, last.now_ms):
             return [REFUSALS[name](overlay, last, obstacle)]
-    if locks := _query_locks_for(declared, overlay):
-        written = _rows_of_part(parts[0][1]) if parts else rows
+    written = _rows_of_part(parts[0][1]) if parts else rows
+    if written and (locks := _query_locks_for(declared, overlay)):
         entries = EntryRanges(changed_entries(UncachedView(overlay), catalog, written))
-        if written and (vote := blocking_query(locks, catalog, entries)):
+        if vote := blocking_query(locks, catalog, entries):
             return [REFUSALS[name](overlay, last, WriteObstacle(vote=vote))]
     changed = []
     if Effect.ADDS_UNCHECKED_ROWS in declared.effects and (rows or name == MERGE):
