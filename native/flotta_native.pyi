@@ -930,6 +930,7 @@ class FastPathLanes:
         shard_index: int = 0,
         shard_count: int = 0,
         has_tags: bool = False,
+        reserved_keys: frozenset[bytes] = ...,
         now_us: int | None = None,
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
@@ -940,7 +941,8 @@ class FastPathLanes:
         Merges may have brought request ids that the host has not seen. So puts whose id has a time up to `ids_until_ms`
         are undecided. Writes whose id has a time before `promoted_ms` are left to Python. `takes_parts`: also take
         the prepares, decides and finishes of simple parts of transactions across shards, as undecided writes. With
-        `index_checks_writes`, all writes are undecided."""
+        `index_checks_writes`, all writes are undecided. Writes that use one of `reserved_keys` are left to Python, and
+        if there are any such keys, so are writes with a ticket."""
     def close_lane(self, shard_id: str) -> None:
         """Leave the shard's writes to Python until its lane is opened again."""
     def close_to_parts(self, shard_id: str) -> None:

@@ -31,6 +31,7 @@ const LANE: Lane = Lane {
     takes_extended_puts: true,
     takes_parts: true,
     index_checks_writes: false,
+    reserved_keys: std::collections::BTreeSet::new(),
     time_ms: 1_000,
     stamp_ms: 1_000,
     value_bytes_max: 16,

@@ -1,5 +1,7 @@
 //! The host's copy of a shard's write gate (`flotta_storage/core/write_gate.py`), with the state it was computed in.
 
+use std::collections::BTreeSet;
+
 /// The values that apply to writes to a shard.
 #[derive(Debug)]
 pub struct Lane {
@@ -27,6 +29,8 @@ pub struct Lane {
     pub takes_parts: bool,
     /// A unique or strict index may refuse any put, so none is answered before it is applied.
     pub index_checks_writes: bool,
+    /// Python takes the writes that use these keys, and while there are any, the writes with a ticket.
+    pub reserved_keys: BTreeSet<Vec<u8>>,
     /// The time of the cluster, and the clock stamp for entries, when the lane was opened.
     pub time_ms: u64,
     pub stamp_ms: u64,

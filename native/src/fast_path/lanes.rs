@@ -240,6 +240,7 @@ mod tests {
             takes_extended_puts: true,
             takes_parts: true,
             index_checks_writes: false,
+            reserved_keys: Default::default(),
             time_ms: 4_995,
             stamp_ms: 5_000,
             value_bytes_max: 5,

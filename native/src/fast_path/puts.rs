@@ -58,6 +58,7 @@ pub struct Put<'a> {
     ttl_ms: u64,
     if_version_equals: u64,
     if_not_exists: bool,
+    ticket: u64,
 }
 
 impl<'a> Put<'a> {
@@ -78,8 +79,7 @@ impl<'a> Put<'a> {
                 (operation::IF_VERSION_EQUALS, Value::Number(version)) => put.if_version_equals = version,
                 (operation::IF_NOT_EXISTS, Value::Number(flag)) => put.if_not_exists = flag != 0,
                 (operation::REQUEST_ID, Value::Bytes(request_id)) => put.request_id = request_id,
-                // A ticket has no reservation to end, because a shard with reservations has no open lane.
-                (operation::TICKET, Value::Number(_)) => {}
+                (operation::TICKET, Value::Number(ticket)) => put.ticket = ticket,
                 _ => return None,
             }
         }
@@ -112,9 +112,15 @@ impl<'a> Put<'a> {
 
     /// Whether the lane takes writes of this kind, shape and size.
     pub fn fits(&self, lane: &Lane) -> bool {
+        let is_free = |key: &&[u8]| !lane.reserved_keys.contains(*key);
+        // Without reservations, a ticket has none to end.
+        if !lane.reserved_keys.is_empty() && (self.ticket != 0 || !is_free(&self.key)) {
+            return false;
+        }
         let txn_fits = |txn: SimpleTxn<'_>| {
             let knows_steps = lane.takes_extended_puts || !txn.has_extended_puts();
-            lane.takes_txns && knows_steps && txn.longest_value() <= lane.value_bytes_max
+            let has_free_keys = lane.reserved_keys.is_empty() || txn.keys.iter().all(is_free);
+            lane.takes_txns && knows_steps && has_free_keys && txn.longest_value() <= lane.value_bytes_max
         };
         let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
         match self.kind {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[pyclass(frozen, module = "flotta_native")]
@@ -49,7 +49,7 @@ impl FastPathLanes {
     #[pyo3(signature = (
         shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns,
         time_ms, stamp_ms, value_bytes_max, takes_parts=false, index_checks_writes=false, takes_extended_puts=false,
-        shard_index=0, shard_count=0, has_tags=false, now_us=None
+        shard_index=0, shard_count=0, has_tags=false, reserved_keys=BTreeSet::new(), now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -73,6 +73,7 @@ impl FastPathLanes {
         shard_index: u64,
         shard_count: u64,
         has_tags: bool,
+        reserved_keys: BTreeSet<Vec<u8>>,
         now_us: Option<u64>,
     ) {
         let opened_us = now_us.unwrap_or_else(|| self.puts.now_us());
@@ -92,6 +93,7 @@ impl FastPathLanes {
             takes_extended_puts,
             takes_parts,
             index_checks_writes,
+            reserved_keys,
             time_ms,
             stamp_ms,
             value_bytes_max,

@@ -148,6 +148,7 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
         "shard_index": 0,
         "shard_count": 1,
         "has_tags": False,
+        "reserved_keys": frozenset(),
     }
     assert lanes.open == {"shard-0": expected}
     lanes.open.clear()

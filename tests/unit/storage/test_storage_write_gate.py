@@ -163,6 +163,10 @@ class Shard(Setup):
         txn = Txn(success=[{"put": {"key": CONTENDED}}])
         self.run(pb.Operation(kind=pb.RESERVE, ticket=1, hold_ms=100, value=txn.SerializeToString()))
 
+    def reserve_range(self) -> None:
+        txn = Txn(compares=[Compare(key=b"a", range_end=b"z", target=Compare.ROWS)])
+        self.run(pb.Operation(kind=pb.RESERVE, ticket=2, hold_ms=100, value=txn.SerializeToString()))
+
     def claim(self) -> None:
         until_ms = self.groups.now_ms() + 1_000
         self.shards.parking.until_unlocked(self.replica, Footprint(writes=[CONTENDED]), until_ms, lambda _: None)
@@ -181,7 +185,8 @@ CHANGES: dict[str, tuple[Callable[[Shard], None], set[int]]] = {
     "read-only": (lambda shard: shard.set_rule(read_only=True), set()),
     "full disk": (Shard.fill_disk, set()),
     "pause": (Shard.pause, set()),
-    "reservation": (Shard.reserve, set()),
+    "reservation": (Shard.reserve, NO_PARTS),
+    "reserved range": (Shard.reserve_range, set()),
     "hold": (Shard.hold, NO_PARTS),
     "claim": (Shard.claim, NO_PARTS),
     "retried decide": (Shard.retry_locked_decide, NO_PARTS),
@@ -195,6 +200,21 @@ async def test_lane_opens_as_far_as_its_gate_allows(name: str) -> None:
     change(shard)
     shard.open_lane()
     assert set(shard.compare()) == expected
+
+
+async def test_lane_leaves_reserved_keys_and_tickets_to_python() -> None:
+    def is_taken(*keys: bytes, ticket: int = 0) -> bool:
+        txn = Txn(success=[{"put": {"key": key}} for key in keys])
+        request = pb.Operation(call=1, kind=pb.TXN, shard_id="shard-0", epoch=1, key=keys[0], ticket=ticket)
+        request.value = txn.SerializeToString()
+        return bool(shard.logged_by_lane(request))
+
+    shard = Shard(seed=1)
+    shard.reserve()
+    shard.open_lane()
+    assert is_taken(b"a", b"b")
+    assert not is_taken(b"a", CONTENDED)
+    assert not is_taken(b"a", ticket=1)
 
 
 @pytest.mark.parametrize("seed", range(16))

@@ -35,7 +35,7 @@ class GateFacts:
     index_checks_writes: bool  # a unique or strict index may refuse any put
     is_paused: bool  # for a strict view
     is_draining: bool  # its open parts, before a split, a seal or a cut
-    has_reservations: bool
+    reserved_keys: frozenset[bytes] | None  # None: the reservations may delay any write
     has_claims: bool  # of waiting requests, to which new parts must yield
     has_locked_retries: bool  # see `LeaderHolds.note_locked_decide`
     has_group_time: bool  # until then a finish must have no stamp, but a lane gives it one
@@ -48,6 +48,7 @@ class LaneRule(NamedTuple):
     takes_parts: bool
     index_checks_writes: bool
     takes_extended_puts: bool
+    reserved_keys: frozenset[bytes]  # it takes no write that uses one of them
 
 
 class WriteGate(NamedTuple):
@@ -73,8 +74,7 @@ def decide_gate(facts: GateFacts) -> WriteGate:
     read_only = read_only_refusal(rule) if rule.read_only else None
     no_space = Refusal("table", facts.disk_shortage, no_space=True) if facts.disk_shortage else None
     takes_puts = is_leader and read_only is None and no_space is None
-    may_delay_writes = facts.is_paused or facts.has_reservations
-    lane = _lane_rule(facts, is_held=is_held) if takes_puts and not may_delay_writes else None
+    lane = _lane_rule(facts, is_held=is_held) if takes_puts else None
     limits = _limits(rule, facts.node_limits)
     no_takes = _no_takes(facts, rule, read_only)
     return WriteGate(facts.role, is_leader, facts.level, rule, limits, read_only, no_space, no_takes, is_held, lane)
@@ -109,10 +109,12 @@ def _no_takes(facts: GateFacts, rule: TableRule, read_only: Refusal | None) -> R
     return read_only
 
 
-def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule:
+def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule | None:
+    if facts.is_paused or facts.reserved_keys is None:
+        return None
     takes_txns = facts.level >= Feature.TRANSACTIONS.level
     knows_parts = facts.level >= Feature.WAITING_PARTS.level
     may_decline_parts = is_held or facts.has_claims or facts.has_locked_retries
     takes_parts = knows_parts and facts.has_group_time and not may_decline_parts
     takes_extended_puts = facts.level >= Feature.EXTENDED_PUTS.level
-    return LaneRule(takes_txns, takes_parts, facts.index_checks_writes, takes_extended_puts)
+    return LaneRule(takes_txns, takes_parts, facts.index_checks_writes, takes_extended_puts, facts.reserved_keys)

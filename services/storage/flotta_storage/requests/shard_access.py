@@ -78,7 +78,7 @@ class ShardAccess:
             index_checks_writes=bool(indexes.checking),
             is_paused=holds.pause is not None,
             is_draining=holds.is_held(now_ms) or self.hints.is_sealing(replica.group),
-            has_reservations=self.parking.has_reservations(replica),
+            reserved_keys=self.parking.reserved_keys(replica),
             has_claims=self.parking.has_claims(replica),
             has_locked_retries=now_ms < holds.no_lane_until_ms,
             has_group_time=replica.machine.group_time_ms() > 0,

@@ -117,6 +117,7 @@ class FastPathControl:
             shard_index=state.shard_index,
             shard_count=state.shard_count,
             has_tags=has_tags(state.table),
+            reserved_keys=gate.lane.reserved_keys,
         )
 
     def _gate_changed(self, replica: Replica | None) -> None:
@@ -129,6 +130,8 @@ class FastPathControl:
             return
         state = replica.state()
         allowed = None if state is None else self._shards.gate(replica, state).lane
+        if allowed is not None and allowed.reserved_keys <= opened.reserved_keys:
+            allowed = allowed._replace(reserved_keys=opened.reserved_keys)
         if allowed is None or allowed._replace(takes_parts=opened.takes_parts) != opened:
             del self._open[replica]
             self._opened.pop(replica.shard_id, None)

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -29,7 +29,9 @@ from flotta_storage.waiting.waiters import Blocked, Done, Waiter, WaitState
 
 WAITERS_MAX: Final = 2_000  # of one shard
 RESERVATIONS_MAX: Final = 1_000  # of those
+LISTED_KEYS_MAX: Final = 256  # reserved keys; a lane gets a copy of the list at each change
 POLL_MS: Final = 50
+_NO_KEYS: Final = frozenset[bytes]()
 _NO_ENTRIES: Final = IndexFootprint(EntryRanges(()), EntryRanges(()))
 
 
@@ -55,6 +57,7 @@ class Parking:
         self._now_ms = now_ms
         self._waiting: dict[Replica, list[Waiter]] = {}
         self.reservations: dict[Replica, dict[int, Waiter]] = {}  # by ticket; no entry is empty
+        self._reserved_keys: dict[Replica, frozenset[bytes] | None] = {}  # a cache
         self._changed: set[Replica] = set()
         self._timer: asyncio.TimerHandle | None = None
         replicas.ledger_watchers.append(self._schedule_wake)
@@ -111,6 +114,7 @@ class Parking:
             find_vote = partial(blocking_vote, replica, wanted)
             waiter = Waiter(until_ms, done, find_vote, claim=wanted, ticket=ticket, hold_ms=hold_ms)
             self.reservations.setdefault(replica, {})[ticket] = waiter
+            self._reserved_keys.pop(replica, None)
             self._add(replica, waiter)
 
     def reservation(self, replica: Replica, ticket: int) -> Waiter | None:
@@ -143,6 +147,14 @@ class Parking:
     def has_reservations(self, replica: Replica) -> bool:
         return replica in self.reservations
 
+    def reserved_keys(self, replica: Replica) -> frozenset[bytes] | None:
+        """The keys at which reservations delay writes. None: they also cover ranges, or too many keys to list."""
+        if replica not in self.reservations:
+            return _NO_KEYS
+        if replica not in self._reserved_keys:
+            self._reserved_keys[replica] = _keys_of(self.reservations[replica].values())
+        return self._reserved_keys[replica]
+
     def has_claims(self, replica: Replica) -> bool:
         return any(waiter.claim is not None for waiter in self._waiting.get(replica, ()))
 
@@ -164,6 +176,7 @@ class Parking:
         waiters = [waiter for queue in self._waiting.values() for waiter in queue]
         self._waiting = {}
         self.reservations = {}
+        self._reserved_keys = {}
         for waiter in waiters:
             if waiter.done is not None:
                 waiter.done(Blocked(waiter.vote))
@@ -182,6 +195,7 @@ class Parking:
     def _unclaim(self, replica: Replica, waiter: Waiter) -> None:
         if waiter.ticket and waiter.claim is not None:
             del self.reservations[replica][waiter.ticket]
+            self._reserved_keys.pop(replica, None)
             if not self.reservations[replica]:
                 del self.reservations[replica]
         waiter.claim = None
@@ -232,6 +246,15 @@ class Parking:
             self._waiting[replica] = remaining
         for callback in callbacks:  # last, because they may add waiters
             callback()
+
+
+def _keys_of(reservations: Iterable[Waiter]) -> frozenset[bytes] | None:
+    keys = set[bytes]()
+    for claim in filter(None, (waiter.claim for waiter in reservations)):
+        keys.update(claim.reads, claim.writes)
+        if claim.scans or claim.clears or claim.queries or len(keys) > LISTED_KEYS_MAX:
+            return None
+    return frozenset(keys)
 
 
 def _claims_before(
