@@ -836,8 +836,8 @@ class FastPathRouter:
     def limit_pages(self, rows_max: int, page_bytes_max: int, bytes_max: int) -> None:
         """Serve scans of one shard from now on. The first two limits are for one page. `bytes_max` is the memory of the
         router's pages. With `rows_max` 0, Python makes all pages."""
-    def set_stalled(self, table: str, is_stalled: bool) -> None:
-        """Python makes all pages of a stalled table."""
+    def set_stalled(self, shard_id: str, is_stalled: bool) -> None:
+        """Python makes the pages that need a stalled shard."""
     def page_bytes(self) -> int:
         """The memory that is reserved for the router's pages."""
     def calls_open(self) -> int: ...

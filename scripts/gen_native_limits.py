@@ -36,7 +36,7 @@ LIMITS = {
     },
     "flotta_cluster.requests.row_digest": {"DIGEST_BYTES": "usize"},
     "flotta_cluster.trace_context": {"STATE_CHARS_MAX": "usize"},
-    "flotta_gateway.core.scans": {"COUNT_ROWS": "u64", "SHARE_BYTES_MIN": "u64"},
+    "flotta_gateway.core.scans": {"ALL_ROWS": "u64", "COUNT_ROWS": "u64", "SHARE_BYTES_MIN": "u64"},
     "flotta_gateway.cross_shard.parts": {"TXN_SHARDS_MAX": "usize"},
     "flotta_gateway.faces.flotta.scans": {"PAGE_BYTES_DEFAULT": "u64", "ROWS_DEFAULT": "u64"},
     "flotta_replica.dedup": {"FINGERPRINT_BYTES": "usize", "SWEPT_PER_RECORD": "usize"},

@@ -35,6 +35,7 @@ pub const DIGEST_BYTES: usize = 16;
 pub const STATE_CHARS_MAX: usize = 512;
 
 // flotta_gateway.core.scans
+pub const ALL_ROWS: u64 = 4_611_686_018_427_387_904;
 pub const COUNT_ROWS: u64 = 65_536;
 pub const SHARE_BYTES_MIN: u64 = 65_536;
 

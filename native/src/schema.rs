@@ -366,6 +366,8 @@ pub mod scan_range {
     pub const INDEX_ID: u64 = 60;
     pub const HEADS: u64 = 61;
     pub const POSITIONS_ONLY: u64 = 62;
+    pub const REMEMBERED_ROWS_MAX: u64 = 63;
+    pub const FAILS_IF_STUCK: u64 = 64;
 }
 /// flotta.kv.v1.ScanRequest
 pub mod scan_request {

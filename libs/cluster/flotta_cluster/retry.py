@@ -131,6 +131,7 @@ class AttemptHistory:
     pauses: int = 0
     in_doubt: bool = False
     tried: tuple[str, ...] = ()  # addresses tried since the last pause
+    met_lock: bool = False  # a replica has reported a lock, in the latest attempts that no pause separates
 
 
 NO_ATTEMPTS = AttemptHistory()
@@ -180,6 +181,7 @@ def decide(
         attempts=history.attempts + 1,
         in_doubt=history.in_doubt or doubtful,
         tried=(*history.tried, failure.address),
+        met_lock=failure.locked or (history.met_lock and bool(history.tried)),
     )
     ended = history.attempts >= attempts_max or (failure.locked and remaining_ms < LOCKED_MS_MIN)
     if deduplicated and history.in_doubt and failure.code == KvCode.RATE_LIMITED:

@@ -24,6 +24,7 @@ pub struct NodeScan {
     pub reverse: bool,
     pub form: Form,
     pub rows_max: usize,
+    pub remembered_rows_max: usize,
     pub bytes_max: usize,
     pub head_count: usize,
     /// The key parts of each head.
@@ -86,6 +87,9 @@ impl NodeScan {
                 (scan_range::COUNT_ONLY, value) => count_only = value.number()? != 0,
                 (scan_range::POSITIONS_ONLY, value) => positions_only = value.number()? != 0,
                 (scan_range::ROWS_MAX, value) => scan.rows_max = usize::try_from(value.number()?).ok()?,
+                (scan_range::REMEMBERED_ROWS_MAX, value) => {
+                    scan.remembered_rows_max = usize::try_from(value.number()?).unwrap_or(usize::MAX);
+                }
                 (scan_range::BYTES_MAX, value) => scan.bytes_max = usize::try_from(value.number()?).ok()?,
                 (scan_range::INDEX_ID, value) => index_id = value.number()?,
                 (scan_range::HEADS, value) => heads.push(value.bytes()?),

@@ -13,7 +13,7 @@ use super::routes::Table;
 use super::scan_request::ScanRequest;
 use super::ticket::{InFlight, Ticket};
 use crate::hash::{self, tag};
-use crate::limits::{COUNT_ROWS, PAGE_BYTES_DEFAULT, ROWS_DEFAULT, SHARE_BYTES_MIN};
+use crate::limits::{ALL_ROWS, COUNT_ROWS, PAGE_BYTES_DEFAULT, ROWS_DEFAULT, SHARE_BYTES_MIN};
 use crate::proto::{put_bytes, put_head, put_message, put_number, Fields, Value};
 use crate::schema::{code, scan_range, scan_response, shard_read, status};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Pages {
     /// The most rows and bytes of this request's page.
     fn limits_of(&self, scan: &ScanRequest<'_>) -> (u64, u64) {
         if scan.count_only {
-            return (if scan.count_limit > 0 { scan.count_limit } else { COUNT_ROWS }, 1);
+            return (if scan.count_limit > 0 { scan.count_limit } else { ALL_ROWS }, 1);
         }
         let rows = if scan.rows == 0 { ROWS_DEFAULT.min(self.rows_max) } else { scan.rows };
         let bytes = if scan.bytes == 0 { PAGE_BYTES_DEFAULT.min(self.page_bytes_max) } else { scan.bytes };
@@ -181,14 +181,13 @@ impl Page {
         // Their rows in a page are binomially distributed, and hardly ever three standard deviations above the mean.
         let mean = self.rows as f64 * share;
         let rows = (mean + 3.0 * (mean * (1.0 - share)).sqrt() + 3.0) as u64;
-        let rows_max = match (self.count_only, self.has_count_limit) {
-            (false, _) => rows.min(self.rows),
-            (true, true) => rows.min(self.rows).min(COUNT_ROWS),
-            (true, false) => COUNT_ROWS,
-        };
+        let rows = rows.min(self.rows);
+        let rows_max = if self.count_only { rows.min(COUNT_ROWS) } else { rows };
         let mut range = self.range.clone();
         put_number(&mut range, scan_range::ROWS_MAX, rows_max);
+        put_number(&mut range, scan_range::REMEMBERED_ROWS_MAX, rows - rows_max);
         put_number(&mut range, scan_range::BYTES_MAX, self.bytes_for(share));
+        put_number(&mut range, scan_range::FAILS_IF_STUCK, 1);
         range
     }
 
@@ -196,7 +195,8 @@ impl Page {
         ((self.bytes as f64 * 2.0 * share) as u64).max(SHARE_BYTES_MIN).min(self.bytes)
     }
 
-    /// Reserve memory for the replies of these nodes, and return their ranges. A count with a token is too long for them.
+    /// Reserve memory for the replies of these nodes, and return their ranges. A count has a token only if it had too
+    /// many keys to read, so the nodes would most likely stop again.
     pub fn spread(&mut self, nodes: &[NodeShards], layout: Layout, pages: &Pages) -> Option<Vec<Vec<u8>>> {
         self.layout = layout;
         let shares = nodes.iter().map(|node| node.shards as f64 / self.layout.len() as f64);

@@ -97,8 +97,8 @@ pub struct Router<T> {
     homes: HashMap<u64, Home>,
     /// The Raft groups that may be down. Neither the router nor Python locks keys for their transactions.
     suspects: HashSet<u64>,
-    /// The tables with a shard that requests wait for. Python makes their pages.
-    pub stalled_tables: HashSet<Box<str>>,
+    /// The ids of the shards that have failed a read, which now waits for them. Python makes the pages that need them.
+    pub stalled_shards: HashSet<Box<[u8]>>,
     pub links: Links,
     jobs: HashMap<u64, Job<T>>,
     /// The call of each open attempt, and its position there, by the number of the attempt.

@@ -121,18 +121,49 @@ impl BlockCounts {
         self.drop_written();
     }
 
-    /// The first part of `span` that crosses no bound of a block, and its count in that version if it is known.
-    pub fn first_part(&self, span: &Span, reverse: bool, version: u64) -> (Span, Option<usize>) {
+    /// The adjacent blocks with which `span` begins and that are right for that version, and the number of their keys.
+    pub fn known_run(
+        &self,
+        span: &Span,
+        reverse: bool,
+        version: u64,
+        blocks_max: usize,
+        keys_max: usize,
+    ) -> Option<(Span, usize)> {
+        if span.is_empty() {
+            return None;
+        }
+        let mut blocks = self.blocks.range::<[u8], _>(span.bounds());
+        let mut reached = span.near(reverse);
+        let mut keys = 0;
+        for _ in 0..blocks_max {
+            let Some((low, block)) = (if reverse { blocks.next_back() } else { blocks.next() }) else {
+                break;
+            };
+            let (near, far) = if reverse { (&block.high, low) } else { (low, &block.high) };
+            let is_next = near == reached && block.high <= span.high;
+            if !is_next || block.since > version || block.count > keys_max - keys {
+                break;
+            }
+            keys += block.count;
+            reached = far;
+        }
+        let mut run = span.clone();
+        run.set_far(reached, reverse);
+        (!run.is_empty()).then_some((run, keys))
+    }
+
+    /// The first part of `span` that crosses no bound of a block.
+    pub fn first_part(&self, span: &Span, reverse: bool) -> Span {
         let first = if reverse { self.last_in(span) } else { self.first_in(span) };
-        let Some((low, block)) = first else { return (span.clone(), None) };
+        let Some((low, block)) = first else { return span.clone() };
         let overlap = Span { low: low.max(&span.low).clone(), high: (&block.high).min(&span.high).clone() };
         if overlap.near(reverse) != span.near(reverse) {
             let mut before = span.clone();
             before.set_far(overlap.near(reverse), reverse);
-            return (before, None);
+            return before;
         }
-        let is_known = overlap.low == *low && overlap.high == block.high && block.since <= version;
-        (overlap, is_known.then_some(block.count))
+        overlap
     }
 
     /// Remembers the count of `span` in that version, if it is still right. It joins adjacent blocks `within` the

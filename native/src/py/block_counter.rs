@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// A seek takes about as long as this many steps to the next key.
 pub const SEEK_KEYS: usize = 8;
+/// Adding up this many adjacent blocks takes about as long as one such step.
+const RUN_BLOCKS: usize = 16;
 
 struct CountedRange {
     stem: Vec<u8>,
@@ -47,6 +49,8 @@ pub struct BlockCounter {
     queue: Vec<usize>,
     cursor: Option<KeyCursor>,
     pub count: usize,
+    /// The keys of remembered blocks that were counted beyond `rows_max`. A cut does not reduce it.
+    pub remembered: usize,
     /// The tail at which the count ends early. Empty: at its start.
     pub cut: Option<Vec<u8>>,
 }
@@ -72,6 +76,7 @@ impl BlockCounter {
             ranges,
             cursor: None,
             count: 0,
+            remembered: 0,
             cut: None,
         })
     }
@@ -80,26 +85,33 @@ impl BlockCounter {
         self.queue.is_empty()
     }
 
-    /// Counts one part of a range, and returns the work in keys. `open` returns a stream of a span.
+    /// Counts one part of a range, and returns the work in keys. The whole count has at most `rows_max`
+    /// keys, and `remembered_max` more that it has not read. `open` returns a stream of a span.
     pub fn advance(
         &mut self,
         py: Python<'_>,
         rows_max: usize,
+        remembered_max: usize,
         is_owned: impl Fn(&[u8]) -> bool,
         open: impl Fn(&Span) -> PyResult<Rows>,
     ) -> PyResult<usize> {
         let Some(&place) = self.queue.last() else { return Ok(0) };
         // The rows before a cut were counted once already, so they fit.
-        let room = if self.cut.is_some() { usize::MAX } else { rows_max - self.count };
+        let (room, remembered_room) = match self.cut {
+            Some(_) => (usize::MAX, 0),
+            None => (rows_max + self.remembered - self.count, remembered_max - self.remembered),
+        };
         if room == 0 {
             self.end_early();
             return Ok(1);
         }
-        let (mut part, known) =
-            self.blocks.borrow(py).counts.first_part(&self.ranges[place].unread, self.reverse, self.version);
+        let (mut part, known) = self.next_part(py, place, room.saturating_add(remembered_room));
         let mut work = 1;
-        let keys = match known.filter(|keys| *keys <= room) {
-            Some(keys) => keys,
+        let keys = match known {
+            Some(keys) => {
+                self.remembered += keys.min(remembered_room);
+                keys
+            }
             None => {
                 let PartKeys { owned, stored } = self.read(py, &mut part, room, is_owned, open)?;
                 let whole = &self.ranges[place].whole;
@@ -147,6 +159,18 @@ impl BlockCounter {
         let place = self.ranges.partition_point(|range| !is_before(range.whole.far(self.reverse)));
         let range = self.ranges.get(place).filter(|range| range.whole.contains(key));
         range.is_some_and(|range| is_before(range.unread.near(self.reverse)))
+    }
+
+    /// The next part of a range, and the number of its keys if that is remembered and at most `keys_max`. Only the last
+    /// range takes several blocks at once, because it could leave the others no room to keep up.
+    fn next_part(&self, py: Python<'_>, place: usize, keys_max: usize) -> (Span, Option<usize>) {
+        let counts = &self.blocks.borrow(py).counts;
+        let unread = &self.ranges[place].unread;
+        let blocks_max = if self.queue.len() == 1 { RUN_BLOCKS } else { 1 };
+        match counts.known_run(unread, self.reverse, self.version, blocks_max, keys_max) {
+            Some((part, keys)) => (part, Some(keys)),
+            None => (counts.first_part(unread, self.reverse), None),
+        }
     }
 
     fn add(&mut self, place: usize, part: Span, keys: usize) {

@@ -210,12 +210,12 @@ impl FastPathRouter {
         pages.bytes_max = bytes_max;
     }
 
-    fn set_stalled(&self, table: &str, is_stalled: bool) {
-        let tables = &mut self.driver.lock().stalled_tables;
+    fn set_stalled(&self, shard_id: &str, is_stalled: bool) {
+        let shards = &mut self.driver.lock().stalled_shards;
         if is_stalled {
-            tables.insert(table.into());
+            shards.insert(shard_id.as_bytes().into());
         } else {
-            tables.remove(table);
+            shards.remove(shard_id.as_bytes());
         }
     }
 

@@ -157,6 +157,8 @@ pub struct ScanReader {
     /// The other shards that may have keys. They are read from the last to the first.
     to_read: Vec<usize>,
     room: Capacity,
+    /// The rows of remembered blocks that may yet be counted without taking any of `room`.
+    remembered_room: usize,
     taken: Taken,
     skipped: usize,
     last_passed: Option<Found>,
@@ -244,6 +246,7 @@ impl ScanReader {
                 bytes: (scan.bytes_max > 0).then_some(scan.bytes_max),
                 is_empty: true,
             },
+            remembered_room: scan.remembered_rows_max,
             taken: Taken::default(),
             skipped: 0,
             last_passed: None,

@@ -76,16 +76,18 @@ def test_writes_wait_for_a_locked_unique_value(node):
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_merged_scan_reports_only_a_lock_that_it_reaches(node, reverse):
+def test_merged_scan_waits_only_for_a_lock_that_it_reaches(node, reverse):
     keys, attempt = [new_key(index) for index in (0, 1, 1, 1, 0)], node.attempt()
     for position in (0, 1, 3, 4):
         node.ask(pb.PUT, shard_index(keys[position], 2), key=keys[position])
     node.prepare(attempt, puts(keys[2]))
     others = {"more_shard_ids": ["shard-1"], "more_epochs": [node.replica().state().epoch]}
     scan = {"start": keys[0], "end": keys[-1] + b"\0", "reverse": reverse, "bytes_max": 999}
-    short, long = (node.ask(pb.SCAN_SHARDS, 0, scan={**scan, "rows_max": rows}, **others) for rows in (1, 2))
+    short, long = (node.send(pb.SCAN_SHARDS, 0, scan={**scan, "rows_max": rows}, **others) for rows in (1, 2))
+    assert node.reply(short).code == Status.OK
+    assert node.reply(long, 200) is None
     node.finish(attempt)
-    assert short.code == Status.OK and long.locked
+    assert node.reply(long).code == Status.OK
 
 
 def test_shared_locks_block_only_writes(node):

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from flotta_cluster.hashing import key_hash
 from flotta_cluster.permissions import Right
+from flotta_gateway.core.scans import ALL_ROWS, COUNT_ROWS
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.faces.flotta.scans import token_of
@@ -99,6 +100,17 @@ async def test_router_and_python_build_the_same_pages(shards, table):
     assert native_pages > 60 and tokens > 20
 
 
+@pytest.mark.parametrize("limit", [0, 9, COUNT_ROWS + 1, 1_000_000])
+async def test_router_and_python_limit_a_count_by_the_keys_that_it_reads(limit):
+    world = RoutedWorld()
+    native = world.native_page(count_only=True, count_limit=limit)
+    assert native == (await world.page(count_only=True, count_limit=limit)).SerializeToString()
+    (_, routed), (_, by_python) = world.asked
+    assert routed.scan == by_python.scan
+    assert routed.scan.rows_max <= COUNT_ROWS
+    assert routed.scan.rows_max + routed.scan.remembered_rows_max == (limit or ALL_ROWS)
+
+
 async def test_a_range_within_one_tag_asks_one_shard():
     world = RoutedWorld(8, "g10002")
     for tag in TAGS:
@@ -183,12 +195,36 @@ def test_the_router_keeps_its_pages_within_their_memory():
     assert world.scanner.bytes_open == 0
 
 
-def test_python_makes_the_pages_of_a_stalled_table():
+def test_python_makes_only_the_pages_that_need_a_stalled_shard():
+    world = RoutedWorld(2, "g10002")
+    world.scanner.stalled.add("g10002-1", None)
+    is_healthy = [key_hash(tag[1:-1]) % 2 == 0 for tag in TAGS]
+    assert set(is_healthy) == {False, True}
+    assert [world.offer(call, prefix=tag) for call, tag in enumerate(TAGS)] == is_healthy
+    assert not world.offer(9)
+    world.scanner.stalled.discard("g10002-1", None)
+    assert world.offer(9)
+
+
+@pytest.mark.parametrize("follower", [Reply(code=Status.UNAVAILABLE, locked=True), Reply(code=Status.UNAVAILABLE)])
+async def test_page_that_waits_for_a_lock_leaves_other_pages_on_the_router(follower):
     world = RoutedWorld()
-    world.scanner.stalled.add("default", "shard-0", None)
-    assert not world.offer()
-    world.scanner.stalled.discard("default", "shard-0", None)
-    assert world.offer()
+    is_routed = []
+
+    def lock_one_range(request):
+        if request.scan.start != b"x":
+            return None
+        is_routed.append(world.offer(prefix=b"{ann}"))
+        world.router.forget(1, 0)
+        if len(is_routed) > 6:
+            return None
+        return Reply(code=Status.UNAVAILABLE, locked=True) if world.asked[-1][0] == NODES[0] else follower
+
+    world.script = lock_one_range
+    assert (await world.page(prefix=b"x")).count == 5
+    assert is_routed == [True] * 8
+    waits = [request.scan.count_only and not request.scan.fails_if_stuck for _, request in world.asked]
+    assert waits == [False] * 2 + [True] * 5 + [False]
 
 
 def test_a_silent_node_leaves_python_half_of_the_time():

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from flotta_cluster.permissions import Right
+from flotta_gateway.scans.permits import PROBE_ROWS
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.turn_service import PARK
@@ -44,17 +45,37 @@ async def test_waiting_page_holds_only_a_probe_and_then_succeeds():
     assert {(request.shard_id, request.scan.count_only) for _, request in world.asked} <= {("shard-1", True)}
     world.recover()
     assert [page.count for page in await asyncio.gather(*tasks)] == [len(ROWS)] * 51
-    assert (world.scanner.bytes_open, world.scanner.stalled.by_table) == (0, {})
+    assert (world.scanner.bytes_open, world.scanner.stalled.waiting) == (0, {})
     assert {code for _, code in world.dispatcher._observer.counts} == {Status.OK}
 
 
 async def test_cancelled_page_leaves_no_shard_stalled():
     world = Outage()
     (task,) = await world.waiting_pages(1)
-    assert list(world.scanner.stalled.by_table["default"]) == ["shard-1"]
+    assert list(world.scanner.stalled.waiting) == ["shard-1"]
     task.cancel()
     await asyncio.wait([task])
-    assert (world.dispatcher.calls_open, world.scanner.stalled.by_table) == (0, {})
+    assert (world.dispatcher.calls_open, world.scanner.stalled.waiting) == (0, {})
+
+
+async def test_shard_that_reports_a_lock_is_no_longer_stalled():
+    world = Outage()
+    (task,) = await world.waiting_pages(1)
+    assert world.scanner.stalled.waiting
+    world.script = lambda _: Reply(code=Status.UNAVAILABLE, locked=True)
+    await until(lambda: not world.scanner.stalled.waiting)
+    assert not task.done()
+    world.script = lambda _: Reply(code=Status.UNAVAILABLE)
+    await until(lambda: world.scanner.stalled.waiting)
+    world.recover()
+    assert (await task).count == len(ROWS)
+
+
+async def test_probe_of_a_failed_shard_counts_few_rows():
+    world = Outage()
+    await world.page(timeout_ms=200, count_only=True)
+    probe = world.asked[-1][1].scan
+    assert (probe.rows_max, probe.remembered_rows_max) == (PROBE_ROWS, 0)
 
 
 async def test_waiting_page_counts_as_one_request(monkeypatch):

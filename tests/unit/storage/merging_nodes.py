@@ -3,6 +3,7 @@
 from flotta_cluster.hashing import key_hash
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
+from flotta_gateway.core.scans import COUNT_ROWS
 from flotta_native import FastPathRouter
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -20,6 +21,7 @@ KEYS = [b"%03d" % number for number in range(400)]
 class MergingNodes:
     def __init__(self, shards=8, nodes=3):
         self.nodes, self.replicas, self.replies = [Setup(bytes_max=64 << 20) for _ in range(nodes)], [], []
+        self.counted_rows_max = COUNT_ROWS  # stands in for the router's constant
         self.router = FastPathRouter()
         self.router.limit_pages(10_000, 4 << 20, 256 << 20)
         self.router.serve(["/flotta.kv.v1.Kv/Scan"])
@@ -58,7 +60,10 @@ class MergingNodes:
         self.replies = []
         for link, frame in self.router.take_frames():
             node, replies = self.nodes[link], []
-            node.handler.handle(pb.OperationFrame.FromString(frame).operations, node.into(replies), 0, barriers)
+            requests = pb.OperationFrame.FromString(frame).operations
+            for request in requests:
+                self._limit_count(request.scan)
+            node.handler.handle(requests, node.into(replies), 0, barriers)
             while node.passes:
                 node.passes.pop(0)()
                 after_step()
@@ -68,6 +73,12 @@ class MergingNodes:
         ((_, response, _),) = self.router.take_done()
         assert (self.router.calls_open(), self.router.bytes_open(), self.router.page_bytes()) == (0, 0, 0)
         return response and ScanResponse.FromString(response)
+
+    def _limit_count(self, scan):
+        excess = scan.rows_max - self.counted_rows_max
+        if scan.count_only and excess > 0:
+            scan.rows_max -= excess
+            scan.remembered_rows_max += excess
 
     def pages(self, **fields):
         pages = [self.page(**fields)]

@@ -123,6 +123,31 @@ def test_counts_agree_with_rows(tmp_path, monkeypatch, seed):
             snapshot.rows.close()
 
 
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_counts_limited_by_work_agree_with_rows(monkeypatch, seed):
+    """Where such a count stops depends on the blocks. It must equal a count of the rows up to there."""
+    random = Random(seed)
+    shard = Shard(PLAIN)
+    changes = change_rows(shard, random)
+    longer_counts = 0
+    for _ in range(800):
+        monkeypatch.setattr(chunks, "BLOCK_KEYS", random.choice((1, 3, 8)))
+        if random.random() < 0.3:
+            next(changes)
+        scan = draw_count(random)
+        scan.remembered_rows_max = random.choice((1, 9, 30, (1 << 64) - 1))
+        view = open_view(shard.replica, 1)
+        counted, rest, locked = finish(chunk_of(SCAN_EXTENDED, scan, [view]))
+        assert counted <= scan.rows_max + scan.remembered_rows_max
+        assert not rest or counted >= scan.rows_max
+        longer_counts += counted > scan.rows_max
+        if rest:
+            setattr(scan, "start" if scan.reverse else "end", rest)
+        scan.rows_max = 999
+        assert (counted, b"", locked) == count_rows(scan, view), scan
+    assert longer_counts > 50
+
+
 @pytest.fixture
 def filled():
     shard = Shard(PLAIN)
@@ -161,6 +186,26 @@ def test_count_reads_only_the_changed_block(filled, read_keys, fields):
     filled.put("k1500+", "b")
     assert count(filled, **fields) == ROWS + 1
     assert 0 < len(read_keys) <= chunks.BLOCK_KEYS + 2
+
+
+@pytest.mark.parametrize("fields", [{}, {"index_id": 0}, {"reverse": True}], ids=str)
+def test_count_is_limited_by_the_keys_that_it_reads(filled, read_keys, fields):
+    counts = []
+    for _ in range(4):
+        read_keys.clear()
+        counts.append(count(filled, rows_max=1_000, remembered_rows_max=ROWS, **fields))
+        assert len(read_keys) <= 1_000 + 2
+    assert counts == [1_000, 2_000, ROWS, ROWS]
+    assert not read_keys
+    assert count(filled, rows_max=1_000, remembered_rows_max=777, **fields) == 1_777
+
+
+def test_remembered_blocks_are_added_up_many_at_a_time(filled, monkeypatch):
+    monkeypatch.setattr(chunks, "BLOCK_KEYS", 1)
+    assert count(filled) == ROWS
+    with closing(open_count(filled)) as chunk:
+        assert chunk.step() * chunks.STEP_KEYS < ROWS / 10
+        assert chunk.reader.ended
 
 
 @pytest.mark.parametrize("fields", [{}, {"index_id": 0}, {"heads": HEADS, "reverse": True}], ids=str)

@@ -89,6 +89,20 @@ def test_a_count_ends_at_its_limit(shards, nodes, limit):
     assert sum(pb.ScanPart.FromString(reply.value).count for reply in world.replies) <= 1.5 * limit + 2
 
 
+@pytest.mark.parametrize(("shards", "nodes"), [(1, 1), (2, 1), (4, 2)])
+@pytest.mark.parametrize("limit", [0, 390])
+def test_remembered_count_of_any_size_is_one_request_for_each_node(monkeypatch, shards, nodes, limit):
+    monkeypatch.setattr(chunks, "BLOCK_KEYS", 16)
+    world = MergingNodes(shards, nodes)
+    world.counted_rows_max = 120
+    first = world.page(count_only=True, count_limit=limit)
+    assert first is None or first.next_page_token
+    for _ in range(3):  # each reads some more keys
+        world.page(count_only=True)
+    page = world.page(count_only=True, count_limit=limit)
+    assert (page.count, page.next_page_token, len(world.replies)) == (limit or len(KEYS), b"", nodes)
+
+
 def test_a_count_that_a_node_ends_below_the_limit_is_left_to_python():
     world = MergingNodes(2, 2)
     for key in [key for key in (b"x%d" % number for number in range(400)) if key_hash(key) % 2][:150]:

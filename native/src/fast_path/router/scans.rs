@@ -21,12 +21,16 @@ impl<T> Router<T> {
             read_scan(method, arrival.message, self.bounds.requests, &self.pages, &self.tables)?;
         let name = name.unwrap_or(DEFAULT_TABLE);
         let meter = self.permissions.find(arrival.authorization, name, Kind::Scan, now_us)?.meter;
-        let table = self.tables.get(name).filter(|_| !self.stalled_tables.contains(name))?;
+        let table = self.tables.get(name)?;
+        let stalled = &self.stalled_shards;
+        let is_stalled = |route: &Arc<Route>| !stalled.is_empty() && stalled.contains(route.shard_id());
         let targets: Vec<(u64, Arc<Route>, Vec<u8>)> = if page.is_in_one_shard(table) {
-            let route = table.route(&page.start)?;
+            let route = table.route(&page.start).filter(|route| !is_stalled(route))?;
             let link = self.links.choose(&request, route)?;
             request.kind = page.kind();
             vec![(link, route.clone(), page.range(1.0))]
+        } else if table.routes.iter().any(is_stalled) {
+            return None;
         } else {
             request.kind = page.merged_kind();
             let (nodes, layout) = group_by_node(table, &request, &mut self.links)?;

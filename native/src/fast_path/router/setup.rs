@@ -28,7 +28,7 @@ impl<T> Router<T> {
             map_version: 0,
             homes: HashMap::new(),
             suspects: HashSet::new(),
-            stalled_tables: HashSet::new(),
+            stalled_shards: HashSet::new(),
             links: Links::default(),
             jobs: HashMap::new(),
             attempts: HashMap::new(),

@@ -32,7 +32,8 @@ impl ScanReader {
             if !counter.is_done() {
                 let encoder = self.encoder.as_ref().map(Py::get);
                 let is_owned = |stored: &[u8]| shard.owned.contains(user_key_of(encoder, stored));
-                step.done.keys += counter.advance(py, self.room.rows, is_owned, open)?;
+                step.done.keys +=
+                    counter.advance(py, self.room.rows, self.remembered_room, is_owned, open)?;
                 continue;
             }
             if let Some(key) = shard.unlocated.pop() {
@@ -40,7 +41,9 @@ impl ScanReader {
                 continue;
             }
             let counter = shard.counter.take().expect("it is done");
-            self.room.rows -= counter.count;
+            let remembered = counter.remembered.min(counter.count);
+            self.remembered_room -= remembered;
+            self.room.rows -= counter.count - remembered;
             self.taken.count += counter.count;
             if let Some(cut) = counter.cut {
                 shard.rows =

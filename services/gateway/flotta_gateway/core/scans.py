@@ -21,7 +21,8 @@ from flotta_cluster.cluster_limits import SHARDS_MAX
 from flotta_cluster.requests.request_limits import POSITION_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 
-COUNT_ROWS: Final = 1 << 16  # most rows that each shard counts for one page
+COUNT_ROWS: Final = 1 << 16  # most rows whose keys a node reads for one request; remembered counts are not limited
+ALL_ROWS: Final = 1 << 62  # more than any table has
 SHARE_BYTES_MIN: Final = 64 << 10
 SKIP_ROWS: Final = 1 << 14  # about the most positions that the gateway merges for one page
 SKIP_BYTES: Final = 1 << 20
@@ -84,7 +85,7 @@ class PagePlan:
     def piece(self, shards: int) -> ScanRange:
         """The range to request from each of `shards`. Together their rows most likely fill the page."""
         if self.count_only:
-            return self.count_of(self.count_limit or COUNT_ROWS)
+            return self.count_of(self.count_limit or ALL_ROWS)
         bytes_max = min(self.page_bytes, max(4 * self.page_bytes // shards, SHARE_BYTES_MIN))
         return self._range(share_of(self.rows, shards), bytes_max)
 
@@ -93,9 +94,10 @@ class PagePlan:
         return self._range(1, 0)
 
     def count_of(self, rows: int) -> ScanRange:
-        """A count of one shard that stops after at most so many rows."""
+        """A count of one shard that stops after at most so many rows, or once it has read `COUNT_ROWS` keys."""
         scan = self._range(min(rows, COUNT_ROWS), 1)
         scan.count_only = True
+        scan.remembered_rows_max = rows - scan.rows_max
         return scan
 
     def positions(self, shards: int) -> ScanRange:
@@ -115,6 +117,7 @@ class PagePlan:
             keys_only=self.keys_only,
             rows_max=rows_max,
             bytes_max=bytes_max,
+            fails_if_stuck=True,
         )
 
 

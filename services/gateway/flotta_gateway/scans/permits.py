@@ -5,7 +5,8 @@ key stays locked. The read gives up its permit, its memory and its other calls. 
 request without rows. When that succeeds, the read queues again. If it fails, so does the read.
 
 A shard is *stalled* while a read waits for it after a failure. Other reads then probe it before they ask it, like a
-circuit breaker. Otherwise each new one would hold its memory until its first attempt has timed out.
+circuit breaker. Otherwise each new one would hold its memory until its first attempt has timed out. A lock stalls no
+shard: it concerns only its keys, and the node reports that of a stuck part at once to any read but a probe.
 
 Invariant: each further run of a read allows one more backoff, so it gets past whatever its probe has got past.
 """
@@ -55,22 +56,19 @@ class _Probe(ShardCall):
 
 class StalledShards:
     def __init__(self, router: FastPathRouter) -> None:
-        self.by_table: dict[str, dict[str, set[Permit]]] = {}  # the reads that wait for each shard
+        self.waiting: dict[str, set[Permit]] = {}  # the reads that wait for each shard, by its id
         self._router = router
 
-    def add(self, table: str, shard_id: str, permit: Permit) -> None:
-        self.by_table.setdefault(table, {}).setdefault(shard_id, set()).add(permit)
-        self._router.set_stalled(table, True)
+    def add(self, shard_id: str, permit: Permit) -> None:
+        self.waiting.setdefault(shard_id, set()).add(permit)
+        self._router.set_stalled(shard_id, True)
 
-    def discard(self, table: str, shard_id: str, permit: Permit) -> None:
-        shards = self.by_table.get(table, {})
-        if shard_id in shards:
-            shards[shard_id].discard(permit)
-            if not shards[shard_id]:
-                del shards[shard_id]
-        if not shards:
-            self.by_table.pop(table, None)
-            self._router.set_stalled(table, False)
+    def discard(self, shard_id: str, permit: Permit) -> None:
+        permits = self.waiting.get(shard_id, set())
+        permits.discard(permit)
+        if not permits:
+            self.waiting.pop(shard_id, None)
+            self._router.set_stalled(shard_id, False)
 
 
 class Permit:
@@ -124,7 +122,7 @@ class Permit:
         for call in calls:
             call.is_counted = is_counted
             call.on_backoff = self._may_back_off
-        stalled = next(filter(self._needs_probe, calls), None) if self._stalled.by_table else None
+        stalled = next(filter(self._needs_probe, calls), None) if self._stalled.waiting else None
         if stalled is None:
             self._dispatcher.submit_to_shards(calls)
         else:
@@ -132,16 +130,16 @@ class Permit:
 
     def _needs_probe(self, call: GatewayCall) -> bool:
         shard_id = self._shard_of(call)
-        return shard_id not in self._probed and shard_id in self._stalled.by_table.get(call.table, ())
+        return shard_id not in self._probed and shard_id in self._stalled.waiting
 
     def _shard_of(self, call: GatewayCall) -> str:
         route = call.route_in(self._maps.current)
         return "" if route is None else route.shard_id
 
-    def _may_back_off(self, call: GatewayCall, failure: Failure) -> bool:
+    def _may_back_off(self, call: GatewayCall, _failure: Failure) -> bool:
         if call.history.pauses <= self.stops:
             return True
-        self._stop([call], call, None if failure.locked else PROBE_ROWS)
+        self._stop([call], call, None if call.history.met_lock else PROBE_ROWS)
         return False
 
     def _stop(self, calls: Sequence[GatewayCall], cause: GatewayCall, rows_max: int | None) -> None:
@@ -156,16 +154,19 @@ class Permit:
                 done(stop)
 
     async def _probe(self, stop: _Stop) -> None:
-        def mark_stalled(*_: object) -> bool:
-            self._stalled.add(stop.call.table, stop.shard_id, self)
+        def note_health(call: GatewayCall, _failure: Failure | None = None) -> bool:
+            if call.history.met_lock:
+                self._stalled.discard(stop.shard_id, self)
+            else:
+                self._stalled.add(stop.shard_id, self)
             return True
 
         if stop.call.history.attempts:
-            mark_stalled()
+            note_health(stop.call)
         try:
-            await answers_to(self._dispatcher, [partial(_Probe, stop, mark_stalled)])
+            await answers_to(self._dispatcher, [partial(_Probe, stop, note_health)])
         finally:
-            self._stalled.discard(stop.call.table, stop.shard_id, self)
+            self._stalled.discard(stop.shard_id, self)
         self._probed.add(stop.shard_id)
 
 
@@ -178,6 +179,8 @@ def _without_rows(request: Operation, rows_max: int | None) -> Operation:
     probe.scan.keys_only = False
     probe.scan.positions_only = False
     probe.scan.bytes_max = 1
+    probe.scan.fails_if_stuck = False
     if rows_max is not None:
         probe.scan.rows_max = min(probe.scan.rows_max, rows_max)
+        probe.scan.remembered_rows_max = 0
     return probe

@@ -218,8 +218,9 @@ class _PageWork:
         return ScanPage(parts.values(), page.rows, len(page.rows), page.rest)
 
     async def count(self, plan: PagePlan) -> ScanPage:
-        """Count the rows up to one key. A shard stops counting after a while. The page ends at the first key, in the
-        order of the scan, at which a shard has stopped. Shards that got further count again, up to that key."""
+        """Count the rows up to one key. A shard stops when it has read too many keys. The page ends at the first key,
+        in the order of the scan, at which a shard has stopped. Shards that got further count again up to that key,
+        mostly from the blocks that they have just remembered."""
         every = await self._residues(plan)
         piece = plan.piece(len(every))
         running_max = None if piece.index_id else max(ROW_COUNTS_MIN, COUNTED_SHARDS_MAX // len(every))

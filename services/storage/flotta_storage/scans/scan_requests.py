@@ -4,8 +4,9 @@ Each request asks for one chunk, of one shard or merged from several. Invariants
 - A STRONG chunk reads each shard after a read barrier, which began after the request had arrived. It has no row that
   had expired by then, by the clocks as this node knows them.
 - In the states that it has read, no key of the chunk is locked exclusively. Session and bounded scans wait only for the
-  parts that are open when they first meet a lock, because a follower cannot keep new ones away. A merged chunk reports
-  a lock, and the gateway then asks each shard.
+  parts that are open when they first meet a lock, because a follower cannot keep new ones away.
+- A chunk waits for the locks of only one shard, because all its shards may never be free at once. It reports a lock in
+  a second shard, and the gateway then asks each by itself. With `fails_if_stuck`, it waits for no stuck part.
 - A pass of the event loop begins no queued step after the work of one, and of one more for each `PASS_MS` that other
   work took before it. A turn begins no arriving scan after the work of `ARRIVAL_STEPS`.
 - A lookup of a few keys in a snapshot is served at once, like gets, and ends after one step.
@@ -42,6 +43,7 @@ from flotta_storage.scans.chunks import Chunk, ChunkRefused, NativeChunk, open_c
 from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import MERGED_KINDS, check_scan_request
 from flotta_storage.scans.scan_cursor import STEP_ROWS
+from flotta_storage.waiting.parking import blocking_vote
 from flotta_storage.waiting.waiters import Blocked
 
 RUNNING_MAX: Final = 4  # each has an open chunk
@@ -71,7 +73,7 @@ class _Scan:
     barriers_left: int = 0  # negative once one has failed
     chunk: Chunk | None = None
     kept: ClientView | None = None  # the view that a client has opened, if this reads one
-    has_waited: bool = False  # for a lock
+    waited_in: Replica | None = None  # for a lock
     expired: Replica | None = None  # its group time has been moved on for this scan
 
     @property
@@ -341,9 +343,10 @@ class ShardScanner:
     def _open_views(self, scan: _Scan) -> list[ShardView] | Reply:
         shards = self._shards
         is_strong = scan.demand.guarantee is ReadConsistency.LINEARIZABLE
-        passes_locks = scan.demand.guarantee is ReadConsistency.EVENTUAL or (scan.has_waited and not is_strong)
+        is_eventual = scan.demand.guarantee is ReadConsistency.EVENTUAL
         views = []
         for replica, epoch in scan.epochs.items():
+            passes_locks = is_eventual or (replica is scan.waited_in and not is_strong)
             stamp_ms = shards.stamps.of if is_strong and replica is not scan.expired else None
             view = open_view(replica, epoch, stamp_ms, passes_locks=passes_locks)
             if isinstance(view, Closed) or shards.replicas.of_group(replica.group) is not replica:
@@ -369,8 +372,8 @@ class ShardScanner:
         elif scan.kept is not None:
             refusal = Refusal("view", "an undecided transaction had locked a row of the snapshot", unmet=True)
             self._answer(scan, replies.refused(request, refusal))
-        elif request.kind in MERGED_KINDS:
-            self._answer(scan, replies.locked(request))
+        elif scan.is_merged_count and chunk.reader.rest:
+            self._answer(scan, replies.locked(request))  # it cannot tell whether the counted rows are locked
         else:
             view, locked = blocker
             _close_chunk(scan)
@@ -383,16 +386,20 @@ class ShardScanner:
             if blocked is not None:
                 self._answer(scan, self._shards.locked(scan.request, replica, blocked))
             else:
-                scan.has_waited = True
+                scan.waited_in = replica
                 self._queue(scan)
 
-        if scan.demand.guarantee is not ReadConsistency.LINEARIZABLE:
+        if scan.waited_in not in (None, replica):
+            done(Blocked())
+        elif scan.request.scan.fails_if_stuck and (vote := _stuck_vote(scan, replica, locked)):
+            done(Blocked(vote))
+        elif scan.demand.guarantee is not ReadConsistency.LINEARIZABLE:
             self._shards.parking.until_settled(replica, scan.last_ms, done)
-            return
-        # Any key can move into a range of an index, so only a claim on all keys keeps new parts from starving a query.
-        is_starving = scan.has_waited and not locked.scans and not replica.holds.is_stuck
-        wanted = Footprint(scans=[ALL_KEYS]) if is_starving else locked
-        self._shards.parking.until_unlocked(replica, wanted, scan.last_ms, done)
+        else:
+            # Any key can move into a range of an index, so only a claim on all keys keeps new parts from starving it.
+            is_starving = scan.waited_in is replica and not locked.scans and not replica.holds.is_stuck
+            wanted = Footprint(scans=[ALL_KEYS]) if is_starving else locked
+            self._shards.parking.until_unlocked(replica, wanted, scan.last_ms, done)
 
     def _expire(self, scan: _Scan, replica: Replica, wall_ms: int) -> None:
         """Move group time past the expiry of the rows that were found, as for other reads (`reads/turn_reads.py`), and
@@ -421,6 +428,18 @@ def _parsed(request: Operation) -> NodeScan:
     if (parsed := NodeScan.of(request.SerializeToString())) is None:
         raise ValueError("the native code refuses a scan that has passed its checks")
     return parsed
+
+
+def _stuck_vote(scan: _Scan, replica: Replica, locked: Footprint) -> int:
+    """The vote of a stuck part that the scan would wait for, or 0."""
+    stuck_vote = replica.holds.stuck_vote
+    if not stuck_vote:
+        return 0
+    if scan.demand.guarantee is ReadConsistency.LINEARIZABLE:
+        vote = blocking_vote(replica, locked)
+    else:
+        vote = replica.ledger().oldest_until(replica.applied_revision())
+    return vote if vote <= stuck_vote else 0
 
 
 def _close_chunk(scan: _Scan) -> None:
