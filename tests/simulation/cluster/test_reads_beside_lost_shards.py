@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 
 TABLES = [f"wide{number}" for number in range(4)]
 WAITING = 17  # of each kind, for each table
+LATE = 6  # likewise, in each round while the others wait
 PAGE_BYTES = 4 << 20
 
 
@@ -48,7 +49,7 @@ class Reads:
         self.tasks = [task for table in TABLES for _ in range(WAITING) for task in self.begin(table, 50)]
         self.cluster.wait(5_000)
         for _ in range(3):
-            self.tasks += [task for table in TABLES for task in self.begin(table, 50)]
+            self.tasks += [task for table in TABLES for _ in range(LATE) for task in self.begin(table, 50)]
             healthy = self.begin("healthy", 5)
             self.cluster.wait(300)
             assert [task.done() and task.result().status.code for task in healthy] == [Status.OK] * 3
