@@ -128,11 +128,19 @@ class LinkTransport:
             if node_num not in self._peers and node_num != self._directory.identity.node_num:
                 self._peer(node_num).connect()
 
+    def forget_others(self, members: Iterable[int]) -> None:
+        """Stop connecting to nodes that are not members. One that is connected, or still gets frames, stays: a shard
+        may need its vote. Call this regularly."""
+        for node_num in self._peers.keys() - members:
+            if self._peers[node_num].check_unused():
+                self._peers.pop(node_num).stop()
+
     async def check_links(self, members: Callable[[], Iterable[int]]) -> None:
-        """Reconnect idle links to members, until cancelled. Otherwise a broken link between two followers would go
-        unnoticed until an election needs it."""
+        """Reconnect idle links to members, and forget other nodes, until cancelled. Otherwise a broken link between two
+        followers would go unnoticed until an election needs it."""
         while True:
             await asyncio.sleep(CHECK_SECONDS)
+            self.forget_others(members())
             for node_num in self._peers.keys() & members():
                 self._peers[node_num].connect()
 

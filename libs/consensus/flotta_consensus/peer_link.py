@@ -91,6 +91,8 @@ class PeerLink(LinkOwner):
         self._queue = FrameQueue(options.queue_bytes_max)
         self._wanted = asyncio.Event()
         self._has_met = False
+        self._has_frames = False  # since the last `check_unused`
+        self._is_stopped = False
         self._link: int | None = None
         self._bound = False
         self._greeting: asyncio.Future[bytes] | None = None
@@ -98,6 +100,7 @@ class PeerLink(LinkOwner):
         self._last_report = ""
 
     def send(self, frame: bytes) -> None:
+        self._has_frames = True
         if not self._queue.put(frame):
             self._unreachable(self.node_num)
         self.connect()
@@ -114,15 +117,28 @@ class PeerLink(LinkOwner):
         if link is not None:
             self._links.close(link, reason)
 
+    def check_unused(self) -> bool:
+        """Whether there is no bound link, and there was nothing to send since the last check."""
+        had_frames = self._has_frames
+        self._has_frames = False
+        return not had_frames and (self._link is None or not self._bound)
+
+    def stop(self) -> None:
+        """Make `run` return."""
+        self._is_stopped = True
+        self._wanted.set()
+        self.close(_ENDS)
+
     async def run(self) -> None:
-        """Connect whenever there is something to send, until cancelled. The first time, try until it succeeds."""
+        """Connect whenever there is something to send, until `stop`. The first time, try until it succeeds."""
         attempt = 0
         options = self._options
-        while True:
-            await self._wanted.wait()
+        while await self._until_wanted():
             self._bound = False
             is_check = self._has_met and not self._queue.bytes
             problem = await self._serve_once()
+            if self._is_stopped:
+                return
             self._report_once(problem)
             self._queue.clear()
             if self._has_met:  # otherwise connect again: the peer does not know the level of this release yet
@@ -133,6 +149,11 @@ class PeerLink(LinkOwner):
             attempt = 0 if self._bound else attempt + 1
             longest_ms = backoff(attempt, options.backoff_first_ms, options.backoff_longest_ms)
             await asyncio.sleep((1 + self._options.draw()) / 2 * longest_ms / 1000)
+
+    async def _until_wanted(self) -> bool:
+        """False after `stop`."""
+        await self._wanted.wait()
+        return not self._is_stopped
 
     async def _serve_once(self) -> str:
         """Connect, and wait until the link ends. Returns the reason."""

@@ -213,9 +213,9 @@ class StorageNode:
         if known:
             self._supervisor.spawn("hello", self._unless_copy(self._join()))
         self._supervisor.spawn("start", starts.keep(lambda: self.model.present(peers.numbers())))
-        self._supervisor.spawn(
-            "idle links", self._network.transport.check_links(lambda: self.model.present(peers.numbers()))
-        )
+        # Without a map, the nodes that this one has met.
+        checks = self._network.transport.check_links(lambda: self.model.view.numbers or peers.numbers())
+        self._supervisor.spawn("idle links", checks)
 
     def _node_parts(self) -> NodeParts:
         network = self._network

@@ -152,6 +152,37 @@ async def test_idle_link_is_checked_without_backoff(setup: Setup, monkeypatch: p
     assert setup.transport.unreachable_addresses() == ["b:2"]
 
 
+@pytest.mark.parametrize("has_met", [True, False])
+async def test_removed_peer_leaves_no_task(setup: Setup, has_met: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flotta_consensus.link_transport.CHECK_SECONDS", 0.001)
+    members = [1, 2]
+    setup.tasks.append(asyncio.create_task(setup.transport.check_links(lambda: members)))
+    await asyncio.sleep(0)
+    before = asyncio.all_tasks()
+    setup.transport.meet(members)
+    link = await setup.connecting()
+    if has_met:
+        setup.hub.up(link, setup.greeting())
+        await until(lambda: len(setup.hub.raft) > 1)
+    members.remove(2)
+    if not has_met:
+        await until(lambda: link in setup.hub.closed)
+    setup.hub.down(link, "it has exited")
+    await until(lambda: asyncio.all_tasks() <= before)
+    assert len(setup.hub.connects) == 1
+
+
+async def test_peer_that_is_no_member_stays_while_it_is_used(setup: Setup) -> None:
+    setup.transport.send(2, b"vote")
+    link = await setup.connecting()
+    setup.transport.forget_others([1])
+    setup.hub.up(link, setup.greeting())
+    await until(lambda: len(setup.hub.raft) > 1)
+    setup.transport.forget_others([1])
+    assert setup.hub.sent(link) == [b"vote"]
+    assert link not in setup.hub.closed
+
+
 async def test_failure_is_reported_once_and_retried(setup: Setup) -> None:
     for attempt in range(1, 4):
         setup.transport.send(2, b"x")

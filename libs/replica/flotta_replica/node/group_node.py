@@ -369,7 +369,9 @@ class GroupNode:
         to all members: they must know this node's level when one of them becomes the leader, even if this node is away
         by then."""
         while True:
-            self.transport.meet(self.machine.members().nodes())
+            members = self.machine.members().nodes()
+            self.transport.meet(members)
+            self.transport.forget_others(members)
             asked_ms = self._clock.monotonic_ms()
             if isinstance(await self.group.read_barrier(PROBE_MS), ReadReady):
                 self._fresh_ms = asked_ms
