@@ -110,7 +110,7 @@ class Backend:
         catching_up = CatchUpTracker(host, parts.replicas, coming or {})
         self.copies = ChildCopies(parts, engine, registry, self.disk_account, catching_up.confirm, self._report_changes)
         page = partial(fetch_page, parts.asker.nodes, parts.model)
-        self.duties = LeaderDuties(parts, host, self._report_changes, page, self.copies.has_space)
+        self.duties = LeaderDuties(parts, host, self._report_changes, page, self.copies.is_complete)
         self.first_leaders = FirstLeaders(host, parts.replicas)
         self.manager = ReplicaManager(parts, engine, registry, records, host, self.first_leaders, self.copies)
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)

@@ -71,6 +71,8 @@ def test_draining_the_dead_node_lets_pruning_finish(calm):
 def test_switched_split_names_the_full_leader_and_a_way_around_it(calm, monkeypatch):
     withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
     *followers, leader = followers_and_leader(calm)
+    for node in followers:
+        node.backend.copies.step_pause_s = 0
     leader.backend.disk_account.spare_bytes = lambda: -1
     number = reshard(calm)
     calm.until(lambda: job(calm, number).waits_for, 15_000, step_ms=1_000)

@@ -46,6 +46,25 @@ def test_a_split_waits_for_copies_and_a_backup_and_then_copies_nothing(calm, mon
     assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"second"}
 
 
+def test_copies_lost_after_the_switch_are_made_again_while_the_parent_serves(calm):
+    number = reshard(calm)
+    calm.until(lambda: len(calm.world.map_rules.newest.shards) == 3, step_ms=1)
+    parents = {node: node.table.of_shard("shard-0") for node in calm.world.storages}
+    followers = [node for node, parent in parents.items() if not node.backend.duties.leads(parent)]
+    for node in followers:
+        parents[node].machine.follower.stop()
+    calm.wait(12_000)
+    assert [parent.open_split() for parent in parents.values()] == [None] * 3
+    for key in KEYS:
+        put(calm, key, b"second")
+    waits_for = f"the replica of shard-0 on {followers[0].name} is copying the rows of the new shards"
+    assert job(calm, number).waits_for == waits_for
+    notes = ask(calm, ClusterStub, "ListNotes", cluster_pb2.ListNotesRequest()).notes
+    assert [note.kind for note in notes if waits_for in note.text] == ["operation-waits"]
+    calm.until(lambda: job(calm, number).status == "DONE", step_ms=1_000)
+    assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"second"}
+
+
 def test_a_cancelled_split_frees_its_disk_space(calm):
     before, number = spaces(calm), reshard(calm)
     calm.wait(2_000)

@@ -50,6 +50,7 @@ def test_unprepared_split_waits_for_its_leader_but_not_full_followers(calm, monk
     withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
     nodes, before = calm.world.storages, spaces(calm)
     for node in nodes:
+        node.backend.copies.step_pause_s = 0
         node.backend.disk_account.spare_bytes = lambda: -1
     number = reshard(calm)
     calm.wait(3_000)

@@ -10,7 +10,13 @@ from flotta_coordinator.core.commands.operation_commands import CancelOperation,
 from flotta_coordinator.core.commands.shard_commands import MoveReplica
 from flotta_coordinator.core.commands.table_commands import SetShardCount
 from flotta_coordinator.core.operation_progress import left
-from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, ReplicaCopy, preparation
+from flotta_coordinator.core.operations.split_readiness import (
+    CopyState,
+    NodeReadiness,
+    ReplicaCopy,
+    preparation,
+    wait_after_switch,
+)
 from flotta_coordinator.core.state import NodeStatus, OperationStatus, Prepare
 
 from tests.unit.coordinator.table_steps import NODES, refused, world_of
@@ -99,3 +105,33 @@ def test_the_table_switches_when_its_live_voters_are_ready(last, mode, is_ready,
         world.observe(node, NodeStatus.SUSPECT)
     found = preparation(world.state, replace(world.state.operations[number], preparing=mode), nodes)
     assert (found.is_ready, bool(found.obstacle)) == (is_ready, bool(obstacle)) and obstacle in found.obstacle
+    if last in (CopyState.BEHIND, CopyState.PRUNING, "suspect"):
+        assert f"; the replica of shard-0 on {node} " in found.progress
+
+
+@pytest.mark.parametrize(
+    ("states", "reason"),
+    [
+        ((CopyState.READY, CopyState.READY, CopyState.NO_ROOM), ""),
+        ((CopyState.READY, "no report", "no report"), ""),
+        ((CopyState.COPYING, CopyState.READY, CopyState.READY), "on {0} is copying"),
+        ((CopyState.READY, CopyState.COPYING, CopyState.DAMAGED), "on {2} has corrupt rows"),
+        ((CopyState.READY, "down", CopyState.COPYING), "on {2} is copying"),
+    ],
+)
+def test_wait_after_the_switch_names_a_replica_that_the_leader_needs(states, reason):
+    """The first state is the leader's."""
+    world = world_of(shards=1)
+    number = prepare(world, 2)
+    shard = world.state.shards["shard-0"]
+    world.do(SwitchSplit(number))
+    node_ids = sorted((member.node_id for member in shard.members), key=lambda node_id: node_id != shard.leader)
+    nodes = {}
+    for node_id, state in zip(node_ids, states, strict=True):
+        if isinstance(state, CopyState):
+            nodes[node_id] = NodeReadiness(17, {shard.first_child_group: ReplicaCopy(state)})
+        elif state == "down":
+            world.observe(node_id, NodeStatus.DEAD)
+    found = wait_after_switch(world.state, world.state.operations[number], nodes)
+    assert bool(found) == bool(reason)
+    assert reason.format(*node_ids) in found

@@ -79,7 +79,7 @@ async def test_leaderships_are_transferred_even_if_one_poll_exhausts_the_timeout
     replicas = ReplicaTable()
     for group in (10, 11):
         replicas.add(Replica(f"shard-{group}", group, VOTERS[0], machine))
-    duties = LeaderDuties(parts_of(replicas, stamps), host, lambda: None, page, has_space=lambda _: True)
+    duties = LeaderDuties(parts_of(replicas, stamps), host, lambda: None, page, has_children=lambda _: True)
     assert await duties.hand_over(0) == 2
     assert host.looks == [[10, 11]]
     assert host.transfers == [(10, VOTERS[1]), (11, VOTERS[1])]
@@ -104,7 +104,7 @@ async def test_new_leader_waits_for_the_first_responses() -> None:
     replicas = ReplicaTable()
     replicas.add(Replica("shard-0", 10, VOTERS[0], SimpleNamespace(members=lambda: Members(VOTERS))))
     duties = LeaderDuties(
-        parts_of(replicas, SimpleNamespace(of=lambda replica: 0)), host, lambda: None, None, has_space=lambda _: True
+        parts_of(replicas, SimpleNamespace(of=lambda replica: 0)), host, lambda: None, None, has_children=lambda _: True
     )
     assert await duties.hand_over(60_000) == 0
     assert host.transfers == [(10, VOTERS[1])]
@@ -123,7 +123,7 @@ async def test_shard_ahead_of_the_clocks_records_its_time_before_transfer() -> N
         replica = Replica(f"shard-{group}", group, VOTERS[0], machine)
         replica.time.is_ahead = True
         replicas.add(replica)
-    duties = LeaderDuties(parts_of(replicas, stamps), host, lambda: None, page, has_space=lambda _: True)
+    duties = LeaderDuties(parts_of(replicas, stamps), host, lambda: None, page, has_children=lambda _: True)
     await duties.hand_over(0)
     assert host.proposed == [(10, 22_900)]
 
@@ -138,7 +138,7 @@ async def test_removed_node_gives_up_its_leaderships(nodes, transfers) -> None:
     parts = parts_of(replicas, SimpleNamespace(of=lambda replica: 0))
     shard = MappedShard("shard-0", 10, False, 0, 1, members={VOTERS[1]: "node-2"})
     parts.model.view = MapView("c", 1, {10: shard}, numbers={number: f"node-{number}" for number in nodes})
-    duties = LeaderDuties(parts, host, lambda: None, None, has_space=lambda _: True)
+    duties = LeaderDuties(parts, host, lambda: None, None, has_children=lambda _: True)
     duties.splitting.holds_members = lambda replica: False
     if (intent := duties._intent(replica)) is not None:
         await duties._move(replica, intent)
@@ -154,7 +154,7 @@ async def test_planned_transfer_waits_until_the_voter_has_applied_its_log() -> N
     parts = parts_of(replicas, SimpleNamespace(of=lambda replica: 0))
     shard = MappedShard("shard-0", 10, False, 0, 1, members={VOTERS[1]: "node-2"}, target_leader="node-2")
     parts.model.view = MapView("c", 1, {10: shard}, numbers={1: "node-1", 2: "node-2"})
-    duties = LeaderDuties(parts, host, lambda: None, None, has_space=lambda _: True)
+    duties = LeaderDuties(parts, host, lambda: None, None, has_children=lambda _: True)
     duties.splitting.holds_members = lambda replica: False
     for answer in (None, CaughtUpResponse(behind=[{"shard_id": "shard-0"}]), CaughtUpResponse()):
         assert not host.transfers

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 from flotta_consensus.api import Committed, Members, Outcome, Rejected, RejectReason, RoleChange, replica_id
 from flotta_consensus.groups import Groups
+from flotta_proto.flotta.storage_pb2 import BehindReplica, CaughtUpRequest, CaughtUpResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core import keys
@@ -15,8 +17,7 @@ from flotta_storage.core.moves import LeaderView
 from flotta_storage.core.writes import Write
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.split import split_leader
-from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
-from flotta_storage.split.split_leader import CAMPAIGN_PAUSE_MS, PERMIT_MS, SplitLeader
+from flotta_storage.split.split_leader import PERMIT_MS, SplitLeader
 
 from tests.harness.manual_clock import ManualClock
 from tests.harness.storage.log_commands import decode_command
@@ -32,7 +33,6 @@ class Host:
     def __init__(self) -> None:
         self.shards: dict[int, ShardModel] = {}
         self.roles: dict[int, RoleChange] = {}
-        self.campaigns: list[int] = []
         self.proposed: list[str] = []
         self.refuses = False
 
@@ -50,9 +50,6 @@ class Host:
     def role(self, group: int) -> RoleChange | None:
         return self.roles.get(group)
 
-    def campaign(self, group: int) -> None:
-        self.campaigns.append(group)
-
 
 class SplitHarness:
     """Two shards that are led here, on the voters of three nodes, and the map."""
@@ -66,6 +63,11 @@ class SplitHarness:
         self.news, self.level = 0, 16
         self.state = pb.ClusterState(map_version=0, cluster_id="c")
         self.state.partitioning.num_shards = COUNT
+        self.lacking: set[tuple[int, str]] = set()  # node numbers, and shards whose children they lack
+        self.silent: set[int] = set()  # node numbers
+        for number in (1, 2, 3):
+            node = pb.NodeRecord(node_id=f"node-{number}", address=str(number), detail=pb.NodeDetail(node_num=number))
+            self.state.nodes[node.node_id].CopyFrom(node)
         for index in range(COUNT):
             self.shard(index, COUNT, pb.ShardDetail.ACTIVE)
             self.serve(index, ShardModel(index, COUNT))
@@ -76,7 +78,20 @@ class SplitHarness:
         self.older: set[int] = set()
         parts.levels = lambda nodes: 16 if self.older.intersection(nodes) else self.level
         self.model.connected_until_ms = 1 << 40
-        self.splitting = SplitLeader(parts, cast(Any, self.host), self.leader_view, self.notify, lambda _: True)
+        parts.asker = SimpleNamespace(nodes=self)
+        self.splitting = SplitLeader(parts, cast(Any, self.host), self.leader_view, self.notify, self.has_children)
+
+    def has_children(self, group: int) -> bool:
+        return (1, f"shard-{group - 10}") not in self.lacking
+
+    async def ask(self, address: str, method: Any, request: CaughtUpRequest, timeout_ms: int) -> CaughtUpResponse:
+        if int(address) in self.silent:
+            await asyncio.Future()
+        lacking = [one for one in request.shard_ids if request.with_children and (int(address), one) in self.lacking]
+        return CaughtUpResponse(behind=[BehindReplica(shard_id=one) for one in lacking])
+
+    def is_held(self, index: int) -> bool:
+        return self.replica(index).holds.is_held(self.clock.monotonic_ms())
 
     def notify(self) -> None:
         self.news += 1
@@ -218,18 +233,54 @@ async def test_a_shard_splits_only_while_the_coordinators_respond() -> None:
     assert cluster.host.proposed == ["kv.split@1 10"]
 
 
-async def test_shard_waits_briefly_for_an_early_copy_with_pending_rows() -> None:
+@pytest.mark.parametrize("nodes", [(1,), (2, 3)], ids=["leader", "followers"])
+async def test_shard_waits_for_its_children_without_delaying_others(nodes: tuple[int, ...]) -> None:
     cluster = SplitHarness()
     cluster.order(4)
-    for index in range(COUNT):
-        EarlyCopy(cluster.replica(index).machine, ChildPlan("default", 4, {}), {})
+    cluster.lacking = {(node, "shard-0") for node in nodes}
     await cluster.round()
-    cluster.clock.advance(PERMIT_MS - 1)
+    assert cluster.host.proposed == ["kv.split@1 11"]
+    for _ in range(3):
+        cluster.clock.advance(100 * PERMIT_MS)
+        await cluster.round()
+        assert cluster.host.proposed == ["kv.split@1 11"]
+        assert not cluster.is_held(0)
+    cluster.lacking.pop()
     await cluster.round()
-    assert cluster.host.proposed == []
-    cluster.clock.advance(1)
+    assert cluster.host.proposed == ["kv.split@1 11", "kv.split@1 10"]
+
+
+async def test_silent_voter_does_not_delay_a_ready_quorum() -> None:
+    cluster = SplitHarness()
+    cluster.order(4)
+    cluster.silent = {2}
     await cluster.round()
     assert cluster.host.proposed == ["kv.split@1 10"]
+
+
+@pytest.mark.parametrize("event", ["drained", "stuck", "copy lost"])
+async def test_shard_is_held_only_while_its_parts_drain(event: str, monkeypatch: Any) -> None:
+    cluster = SplitHarness()
+    cluster.order(4)
+    ledger = SimpleNamespace(parts=1)
+    monkeypatch.setattr(Replica, "ledger", lambda replica: ledger)
+    held = []
+
+    async def sleep(seconds: float) -> None:
+        held.append(cluster.is_held(0))
+        if event == "drained":
+            ledger.parts = 0
+        elif event == "stuck":
+            cluster.replica(0).holds.is_stuck = True
+        else:
+            cluster.lacking.add((1, "shard-0"))
+
+    monkeypatch.setattr(split_leader, "asyncio", SimpleNamespace(sleep=sleep))
+    await cluster.splitting.work(cluster.replica(0))
+    cluster.replica(0).holds.is_stuck = False
+    assert held == [True]
+    assert not cluster.is_held(0)
+    assert cluster.host.proposed == (["kv.split@1 10"] if event == "drained" else [])
 
 
 @pytest.mark.parametrize(("level", "version"), [(-1, 1), (16, 1), (17, 2)])
@@ -287,25 +338,6 @@ async def test_child_that_has_since_merged_is_complete() -> None:
     cluster.publish()
     await cluster.round()
     assert "kv.prune@1 10" in cluster.host.proposed
-
-
-async def test_leaderless_child_campaigns_periodically() -> None:
-    cluster = SplitHarness()
-    cluster.order(4)
-    await cluster.round()
-    await cluster.round()
-    assert cluster.host.campaigns == [], "there is no replica of it here yet"
-    cluster.host.roles[12] = RoleChange(12, False, 1, 0)
-    for _ in range(3):
-        await cluster.round()
-    assert cluster.host.campaigns == [12]
-    cluster.clock.advance(CAMPAIGN_PAUSE_MS)
-    await cluster.round()
-    assert cluster.host.campaigns == [12, 12]
-    cluster.led(2)
-    cluster.clock.advance(CAMPAIGN_PAUSE_MS)
-    await cluster.round()
-    assert cluster.host.campaigns == [12, 12]
 
 
 async def test_child_is_complete_once_every_voter_has_reported() -> None:

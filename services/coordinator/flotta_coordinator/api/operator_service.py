@@ -181,7 +181,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def ListJobs(self, request: pb.ListJobsRequest, context: Context) -> pb.ListJobsResponse:
         state = await self._member.fresh(context)
         splits = split_switch.preparations(self._member, state)
-        waits_for = split_switch.waits_for(splits) | self._member.planner_loop.waits_for(state)
+        waits_for = split_switch.waits_for(self._member, state, splits)
         newest_first = sorted(state.operations.values(), key=lambda operation: -operation.number)
         chosen = (one for one in newest_first if request.number in (0, one.number))
         progress = {number: found.progress for number, found in splits.items()}

@@ -16,11 +16,11 @@ from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.operations import split_readiness
 from flotta_coordinator.core.operations.incomplete_splits import incomplete_splits
 from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, Preparation, ReplicaCopy
-from flotta_coordinator.core.operations.waiting import standing
+from flotta_coordinator.core.operations.waiting import is_running, standing
 from flotta_coordinator.core.planner.explain import ShardExplanation
 from flotta_coordinator.core.planner.growth import AUTHOR
 from flotta_coordinator.core.results import CommandRejection
-from flotta_coordinator.core.state import ClusterState, Note
+from flotta_coordinator.core.state import ClusterState, Note, OperationKind
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.member import CoordinatorMember
 
@@ -54,9 +54,17 @@ def preparations(member: CoordinatorMember, state: ClusterState) -> dict[int, Pr
     return found
 
 
-def waits_for(splits: Mapping[int, Preparation]) -> dict[int, str]:
-    """Why operations are blocked, by their numbers."""
-    return {number: found.obstacle for number, found in splits.items() if found.obstacle}
+def waits_for(member: CoordinatorMember, state: ClusterState, splits: Mapping[int, Preparation]) -> dict[int, str]:
+    """Why operations are blocked, by their numbers. `splits`: the preparations that count."""
+    reasons = {number: found.obstacle for number, found in splits.items() if found.obstacle}
+    session = member.leadership.session
+    for number, operation in state.operations.items():
+        is_resharding = operation.kind is OperationKind.SHARD_COUNT and is_running(state, number)
+        if session is None or not is_resharding or operation.is_preparing:
+            continue
+        if reason := split_readiness.wait_after_switch(state, operation, session.splits):
+            reasons[number] = reason
+    return reasons | member.planner_loop.waits_for(state)
 
 
 def notes(member: CoordinatorMember, state: ClusterState) -> list[Note]:
@@ -68,7 +76,7 @@ def notes(member: CoordinatorMember, state: ClusterState) -> list[Note]:
     }
     session = member.leadership.session
     about_indexes = () if session is None else session.indexes.notes(state)
-    reasons = waits_for(blocked) | member.planner_loop.waits_for(state)
+    reasons = waits_for(member, state, blocked)
     return [*standing(state, reasons), *incomplete_splits(state), *about_indexes]
 
 

@@ -99,6 +99,14 @@ class MapModel:
         record = self.map.nodes.get(self.view.numbers.get(node_num, ""))
         return record is not None and record.status == pb.DEAD and record.detail.draining
 
+    def serves_elsewhere(self, group: int) -> bool:
+        """Whether a child has had a leader, and none of its nodes is missed. It then needs no further replica."""
+        shard = self.view.shards.get(group)
+        if shard is None or shard.awaited:
+            return False
+        records = map(self.map.nodes.get, shard.members.values())
+        return all(record is not None and record.status == pb.ALIVE for record in records)
+
     def present(self, node_nums: Iterable[int]) -> tuple[int, ...]:
         """The nodes that are on the map; all of them while there is no map. The address of a removed node may
         belong to another process by now."""

@@ -200,8 +200,12 @@ class ShardsService(ShardsServicer):
     async def CaughtUp(self, request: pb.CaughtUpRequest, context: object) -> pb.CaughtUpResponse:
         """The voting replicas of this node, except for those whose leaders have just confirmed that they lack nothing.
         Shards without a replica here are passed over."""
-        catching_up = self._open_backend().health.catching_up
+        backend = self._open_backend()
+        catching_up = backend.health.catching_up
         chosen = frozenset(request.shard_ids)
+        # Before the barrier, because it may apply a range delete that the copy follows only in the next turn.
+        if request.with_children and (unprepared := backend.copies.behind(request.shard_ids)):
+            return pb.CaughtUpResponse(behind=unprepared)
         voters = [
             replica
             for replica in self._replicas

@@ -1,7 +1,8 @@
 """This node's early copies (`early_copy.py`): begins and drops them as the map asks, paces them, reports whether they
 are ready, and turns them into children.
 
-A replica without a copy at the split entry makes the whole copy then, at full speed, while the children's keys wait.
+A replica that has lost its copy begins another one, also after the switch. If a quorum splits without it, it copies the
+rest after the split entry: at full speed while keys may wait for that, and otherwise at the usual pace.
 
 Every copy reserves its disk space first, and stops when the disk runs short. Before the switch it is then dropped.
 After the switch it only pauses, because the split can no longer be cancelled.
@@ -21,6 +22,7 @@ from typing import Final
 from flotta_consensus.api import StateCorrupt
 from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
+from flotta_proto.flotta.storage_pb2 import BehindReplica
 from flotta_replica.api import Engine
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
@@ -90,26 +92,31 @@ class ChildCopies:
         self.check_bytes = CHECK_BYTES
 
     def reports(self) -> list[SplitReadiness]:
-        """For the heartbeat: the state of each replica that the map asks to prepare."""
-        found = []
-        for group, shard in self._model.preparing.items():
-            copy = self._copies.get(group)
-            replica = self._replicas.of_group(group)
-            if replica is None:
-                continue
-            if copy is not None and copy.is_valid and not copy.pending:
-                state = SplitReadiness.READY if group in self._ready else SplitReadiness.BEHIND
-            elif group in self._corrupt:
-                state = SplitReadiness.DAMAGED
+        """For the heartbeat: the state of each replica that the map asks to prepare or to split."""
+        reports = []
+        for replica in self._parents():
+            plan = self._plan(replica)
+            shard = self._model.preparing.get(replica.group)
+            if shard is not None:
+                first_child_group = shard.first_child_group
+            elif plan is not None:
+                first_child_group = min(plan.groups.values())
             else:
-                state = SplitReadiness.NO_ROOM if _job(replica) in self._account.waiting else SplitReadiness.COPYING
-            if copy is not None and copy.plan != self._plan(replica):  # of an operation that was cancelled
-                state = SplitReadiness.COPYING
-            if replica.open_split() is not None:
-                state = SplitReadiness.PRUNING
+                continue
+            copy = self._copies.get(replica.group)
             rows = 0 if copy is None else copy.rows_read
-            found.append(SplitReadiness(first_child_group=shard.first_child_group, state=state, rows=rows))
-        return found
+            state = self._readiness(replica, plan)
+            reports.append(SplitReadiness(first_child_group=first_child_group, state=state, rows=rows))
+        return reports
+
+    def behind(self, shard_ids: Iterable[str]) -> list[BehindReplica]:
+        """Those of the shards whose children could not start here at once."""
+        behind = []
+        for shard_id in shard_ids:
+            replica = self._replicas.of_shard(shard_id)
+            if replica is None or not self.is_complete(replica.group):
+                behind.append(BehindReplica(shard_id=shard_id, reason=f"{shard_id} lacks rows of its children"))
+        return behind
 
     async def review(self, recorded: Container[int]) -> None:
         """Drop the copies that are invalid or no longer wanted, and begin new ones. `recorded`: the groups that have a
@@ -117,21 +124,16 @@ class ChildCopies:
         await self.discard([group for group in self._copies if not self._is_wanted(group)])
         if self._account.spare_bytes() < 0:
             await self._free_space()
-        self._corrupt &= self._model.preparing.keys()
-        replicas = (self._replicas.of_group(group) for group in self._model.preparing if group not in self._copies)
-        due = [(one, plan) for one in replicas if one is not None and (plan := self._plan(one)) is not None]
+        parents = self._parents()
+        self._corrupt &= {parent.group for parent in parents}
+        due = [(one, plan) for one in parents if one.group not in self._copies and (plan := self._plan(one))]
         due = [(one, plan) for one, plan in due if not any(group in recorded for group in plan.groups.values())]
-        unprepared = self._unprepared()
         is_copying = any(copy.pending for copy in self._copies.values())
-        sizes = await self._sizes() if due or unprepared or self._late or is_copying else {}
-        self._update_account([*unprepared, *due], sizes)
+        sizes = await self._sizes() if due or self._late or is_copying else {}
+        self._update_account(due, sizes)
         for replica, plan in due:
-            if self.has_space(replica):
+            if _job(replica) in self._account.reserved:
                 await self._begin(replica, plan, sizes)
-
-    def has_space(self, parent: Replica) -> bool:
-        """Whether the replica's children are on the disk, or have their space reserved."""
-        return _job(parent) in self._account.reserved
 
     def is_complete(self, parent_group: int) -> bool:
         copy = self._copies.get(parent_group)
@@ -148,8 +150,8 @@ class ChildCopies:
                     await asyncio.to_thread(self._engine.drop, child.space)
 
     async def finish(self, parent: Replica, records: Sequence[LocalReplica]) -> list[Machine] | None:
-        """The machines of the children of a shard that has split. None if a snapshot or a prune has come in between, or
-        the disk lacks space. Raises StateCorrupt if rows cannot be read."""
+        """The machines of the children of a shard that has split. None if a snapshot or a prune has come in between,
+        the disk lacks space, or the copy continues in the background. Raises StateCorrupt if rows cannot be read."""
         plan = ChildPlan(records[0].table, records[0].shard_count, {one.shard_index: one.group for one in records})
         copy = self._copies.get(parent.group)
         if copy is None or copy.plan != plan or not copy.is_valid:
@@ -161,7 +163,7 @@ class ChildCopies:
             copy = await self._begin(parent, plan, sizes)
         prepared_rows = copy.rows_read
         while copy.is_valid and copy.pending:
-            if not await self._check_disk():
+            if all(map(self._model.serves_elsewhere, plan.groups.values())) or not await self._check_disk():
                 return None
             for _ in range(URGENT_STEPS):
                 if self._may_step(copy):
@@ -183,28 +185,40 @@ class ChildCopies:
             tasks.create_task(self._copy_rows())
             tasks.create_task(self._check_readiness())
 
+    def _parents(self) -> list[Replica]:
+        """The replicas that the map asks to split, and then those that it asks to prepare."""
+        switched = map(self._replicas.of_shard, self._model.parents())
+        preparing = map(self._replicas.of_group, self._model.preparing)
+        return list({one.group: one for one in (*switched, *preparing) if one is not None}.values())
+
     def _plan(self, replica: Replica) -> ChildPlan | None:
-        """The children that the map asks the replica to prepare; None while it has not applied an earlier split or
-        merge."""
-        shard = self._model.preparing.get(replica.group)
+        """The children that the map asks the replica to have. None once it has split, and while it has not applied an
+        earlier split or merge."""
         state = replica.state()
-        if shard is None or state is None or state.shard_count != shard.shard_count:
+        if state is None:
+            return None
+        shard = self._model.preparing.get(replica.group)
+        if shard is None:
+            children = [one for one in self._model.children(replica.shard_id) if one.shard_count > state.shard_count]
+            groups = {child.shard_index: child.group for child in children}
+            return ChildPlan(state.table, children[0].shard_count, groups) if children else None
+        if state.shard_count != shard.shard_count:
             return None
         indexes = range(shard.shard_index + shard.shard_count, shard.splits_to, shard.shard_count)
         groups = {index: group for group, index in enumerate(indexes, shard.first_child_group)}
         return ChildPlan(state.table, shard.splits_to, groups)
 
-    def _unprepared(self) -> list[tuple[Replica, ChildPlan]]:
-        """The replicas that are about to split without a copy, as after a restart since the switch."""
-        parents = []
-        for replica in filter(None, map(self._replicas.of_shard, self._model.parents())):
-            if replica.group not in self._copies and (state := replica.state()) is not None:
-                children = [
-                    one for one in self._model.children(replica.shard_id) if one.shard_count > state.shard_count
-                ]
-                if groups := {child.shard_index: child.group for child in children}:
-                    parents.append((replica, ChildPlan(state.table, children[0].shard_count, groups)))
-        return parents
+    def _readiness(self, replica: Replica, plan: ChildPlan | None) -> SplitReadiness.State.ValueType:
+        copy = self._copies.get(replica.group)
+        if replica.open_split() is not None:
+            return SplitReadiness.PRUNING
+        if copy is not None and copy.plan != plan:  # of an operation that was cancelled
+            return SplitReadiness.COPYING
+        if self.is_complete(replica.group):
+            return SplitReadiness.READY if replica.group in self._ready else SplitReadiness.BEHIND
+        if replica.group in self._corrupt:
+            return SplitReadiness.DAMAGED
+        return SplitReadiness.NO_ROOM if _job(replica) in self._account.waiting else SplitReadiness.COPYING
 
     def _update_account(self, due: Iterable[tuple[Replica, ChildPlan]], sizes: Mapping[int, int]) -> None:
         """Running copies get space first, then those that keys wait for. The others get it table by table, because a
@@ -301,6 +315,7 @@ class ChildCopies:
         large = sizes.get(parent.group, 0) >= LARGE_CHILD_BYTES * (len(plan.groups) + 1)
         children = await asyncio.to_thread(begin_children, self._engine, plan, self._failpoints, large=large)
         copy = self._copies[parent.group] = EarlyCopy(parent.machine, plan, children)
+        copy.on_pending = self._has_work.set
         self._has_work.set()
         self._log.info("copying the rows of children", shard=parent.shard_id, shard_count=plan.shard_count)
         return copy
@@ -310,10 +325,15 @@ class ChildCopies:
             self._has_work.clear()
             for group, copy in list(self._copies.items()):
                 await self._flush(copy)
-                while copy.is_valid and copy.pending and await self._check_disk():
+                while copy.is_valid and copy.pending and self._has_turn(group) and await self._check_disk():
                     await self._copy_slice(group, copy)
                     await self._flush(copy)
             await wait_for_event(self._has_work, CHECK_S if self._copies else None)
+
+    def _has_turn(self, group: int) -> bool:
+        """Copies whose tables have switched go first, because backups of those tables wait for them."""
+        unfinished = (other for other, copy in self._copies.items() if copy.is_valid and copy.pending)
+        return self._has_switched(group) or not any(map(self._has_switched, unfinished))
 
     async def _copy_slice(self, group: int, copy: EarlyCopy) -> None:
         began_ms = self._now_ms()

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from flotta_cluster.hashing import hashed_parts
@@ -80,6 +80,7 @@ class EarlyCopy:
             self.pending.add(kind.low, kind.high)
         self.rows_read = 0
         self.bytes_read = 0
+        self.on_pending: Callable[[], None] = lambda: None  # called when a deleted range may have to be copied again
         self._has_stale_rows = False  # whether the children may have rows in pending ranges
         self._catalog = decode_catalog(parent.kept_row(INDEXES_KEY))
         parent.follower = self
@@ -114,6 +115,8 @@ class EarlyCopy:
         if decode_catalog(self.parent.kept_row(INDEXES_KEY)).specs != self._catalog.specs:
             self.stop()
             return
+        if cleared:
+            self.on_pending()
         pending = self.pending
         for kind in row_kinds():
             low = kind.low
@@ -163,8 +166,3 @@ class EarlyCopy:
         count = self.plan.shard_count
         hashes = key_hashes(hashed_parts(self.plan.table, [key_of(key) for key, _ in rows]))
         return [hashed % count for hashed in hashes]
-
-
-def is_copying(machine: Machine) -> bool:
-    """Whether the machine has an early copy with pending rows."""
-    return isinstance(machine.follower, EarlyCopy) and bool(machine.follower.pending)

@@ -1,10 +1,12 @@
-"""The leader's part in a split: it splits the shard when the map asks for that, helps the children to get leaders, and
-prunes their rows when every child is complete.
+"""The leader's part in a split: it splits the shard when the map asks for that, and prunes the rows of the children
+when every child is complete.
+
+The keys of a child wait from the split entry until the child has a leader. So a shard splits only while the
+coordinators respond, and the rows of its children are complete here and on a quorum. Until then it serves all its keys,
+however long that takes.
 
 A node splits the shards that it leads one after the other. The next one splits when all children of the last one have
-leaders, or after `PERMIT_MS`. So keys that move to a child hardly wait for the rows of other shards. For the same
-reason a shard splits only while the coordinators respond, and waits up to `PERMIT_MS` if its early copy has pending
-rows again.
+leaders, or after `PERMIT_MS`. So keys that move to a child hardly wait for the work of other shards.
 
 Invariants: from when a split may be in the log until the shard is released, it keeps its voters (`holds_members`). So
 the nodes that make the children are those that have the rows. Pruning begins only when the map says that every voter of
@@ -31,10 +33,11 @@ from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.holds import RESHAPING
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
-from flotta_storage.split.early_copy import is_copying
+from flotta_storage.split.ready_voters import has_ready_quorum
 from flotta_storage.split.split_commands import PRUNE_ROWS_MAX, Split, SplitKind, prune_payload, split_payload
 
 SPLIT_TIMEOUT_MS: Final = 10_000
+DRAIN_POLL_MS: Final = 20
 PRUNE_TIMEOUT_MS: Final = 10_000
 PRUNE_PAUSE_MS: Final = 5
 PRUNE_REST_FACTOR: Final = 9  # so pruning takes a tenth of a busy node's time
@@ -45,7 +48,6 @@ PRUNE_LATE_REST_MS_MAX: Final = 100
 PRUNE_POLL_MS: Final = 20
 PRUNE_ROUND_MS: Final = 1_000
 PRUNE_ENTRIES_MAX: Final = 20  # in one round; sweeps and moves of the shard take their steps between rounds
-CAMPAIGN_PAUSE_MS: Final = 300
 PERMIT_MS: Final = 10_000  # how long the next shard waits for the children of the last one
 
 
@@ -59,8 +61,9 @@ class SplitLeader:
         groups: Groups,
         leader_view: Callable[[Replica], Awaitable[LeaderView | None]],
         on_change: Callable[[], None],
-        has_space: Callable[[Replica], bool],
+        has_children: Callable[[int], bool],
     ) -> None:
+        self._parts = parts
         self._groups = groups
         self._replicas = parts.replicas
         self._model = parts.model
@@ -69,11 +72,10 @@ class SplitLeader:
         self._levels = parts.levels
         self._leader_view = leader_view
         self._on_change = on_change
-        self._has_space = has_space  # for its children
+        self._has_children = has_children  # whether the early copy of a group is complete here
         self._permit_holder = 0  # the group that may split now
         self._permit_since_ms = 0
-        self._campaigned_ms: dict[int, int] = {}
-        self._copying_since_ms: dict[int, int] = {}
+        self._unready: set[int] = set()  # groups whose quorum was not ready when it was last asked
         self._pruning_since_ms: dict[int, tuple[int, int]] = {}  # by group: the split's revision, and the time
         self._whole: set[int] = set()
         self._misfits: set[int] = set()  # groups whose misfit was logged
@@ -100,8 +102,8 @@ class SplitLeader:
         open_split = replica.open_split()
         if open_split is not None:
             await self._finish_split(replica, open_split)
-        elif self._wanted_count(replica) and self._is_ready(replica) and self._takes_permit(replica):
-            await self._split(replica)
+        elif self._is_ready(replica):
+            await self._split_with_quorum(replica)
         shard = self._model.shard(replica.shard_id)
         if shard is not None and shard.parent:
             await self._check_whole(replica)
@@ -119,17 +121,44 @@ class SplitLeader:
         )
 
     def _is_ready(self, replica: Replica) -> bool:
-        """Whether the children would serve at once. They need disk space, their rows, and the coordinators to publish
-        their leaders."""
-        if not self._has_space(replica):
+        """Whether the shard is to split, and nothing on this node keeps its children from serving at once. They need
+        their rows, and the coordinators to publish their leaders."""
+        if not self._wanted_count(replica) or not self._has_children(replica.group):
             return False
-        now_ms = self._clock.monotonic_ms()
-        if (
-            is_copying(replica.machine)
-            and now_ms - self._copying_since_ms.setdefault(replica.group, now_ms) < PERMIT_MS
-        ):
+        if replica.machine.members().outgoing:
             return False
-        return now_ms <= self._model.connected_until_ms
+        if replica.lacks_term_name():
+            return False  # the children must inherit a name for every change that a mirror may copy
+        return self._clock.monotonic_ms() <= self._model.connected_until_ms
+
+    async def _split_with_quorum(self, replica: Replica) -> None:
+        """A shard that waits for its voters has neither the permit nor a hold, so it delays nothing else."""
+        if replica.group not in self._unready and not self._takes_permit(replica):
+            return
+        if not await has_ready_quorum(self._parts, replica):
+            self._unready.add(replica.group)
+            return
+        self._unready.discard(replica.group)
+        if not self._takes_permit(replica):
+            return
+        try:
+            if await self._drain(replica):
+                await self._split(replica)
+        finally:
+            replica.holds.end(RESHAPING)
+
+    async def _drain(self, replica: Replica) -> bool:
+        """Hold the shard until no transaction across shards has a part in it. False if it cannot split after all."""
+        for _ in range(SPLIT_TIMEOUT_MS // DRAIN_POLL_MS):
+            if not self._groups.is_leader(replica.group) or not self._is_ready(replica):
+                return False
+            self._replicas.hold(replica, RESHAPING, self._clock.monotonic_ms())
+            if not replica.ledger().parts:
+                return True
+            if replica.holds.is_stuck:
+                return False
+            await asyncio.sleep(DRAIN_POLL_MS / 1000)
+        return False
 
     def _takes_permit(self, replica: Replica) -> bool:
         """Whether the shard may split now: shards that are led here do so one after the other."""
@@ -140,7 +169,8 @@ class SplitLeader:
         if other is not None and self._groups.is_leader(other.group) and now_ms - self._permit_since_ms < PERMIT_MS:
             open_split = other.open_split()
             has_leaders = open_split is None or all(map(self._is_led, open_split.children))
-            if self._wanted_count(other) or not has_leaders:
+            is_splitting = self._is_ready(other) and other.group not in self._unready
+            if is_splitting or not has_leaders:
                 return False
         self._permit_holder = replica.group
         self._permit_since_ms = now_ms
@@ -155,13 +185,8 @@ class SplitLeader:
     async def _split(self, replica: Replica) -> None:
         members = replica.machine.members()
         state = replica.state()
-        if state is None or members.outgoing:
+        if state is None:
             return
-        if replica.lacks_term_name():
-            return  # the children must inherit a name for every change that a mirror may copy
-        self._replicas.hold(replica, RESHAPING, self._clock.monotonic_ms())
-        if replica.ledger().parts:
-            return  # they drain until the next round
         count = self._wanted_count(replica)
         wanted = [one for one in self._model.children(replica.shard_id) if one.awaited and one.shard_count == count]
         children = tuple(
@@ -179,24 +204,13 @@ class SplitLeader:
                 text = "the children on the map do not fit the shard"
                 self._log.error(text, shard=replica.shard_id, shard_count=count)
         elif outcome.result is SplitKind.SPLIT:
-            replica.holds.end(RESHAPING)
-            self._copying_since_ms.pop(replica.group, None)
             self._log.info("shard split", shard=replica.shard_id, shard_count=count, index=outcome.index)
             self._on_change()
 
     async def _finish_split(self, replica: Replica, open_split: OpenSplit) -> None:
+        self._unready.discard(replica.group)  # if another leader has split it
         if open_split.cursor or self._all_whole(open_split):
             await self._prune(replica, open_split)
-            return
-        now_ms = self._clock.monotonic_ms()
-        for child in open_split.children:
-            role = self._groups.role(child.group)
-            if role is None or role.leader:
-                continue
-            # Other nodes may have made their replicas only after this one had asked for their votes.
-            if now_ms - self._campaigned_ms.get(child.group, -CAMPAIGN_PAUSE_MS) >= CAMPAIGN_PAUSE_MS:
-                self._campaigned_ms[child.group] = now_ms
-                self._groups.campaign(child.group)
 
     def _all_whole(self, open_split: OpenSplit) -> bool:
         """Whether every child is whole. A child that the map lacks is not on it yet, unless it is permanently gone."""

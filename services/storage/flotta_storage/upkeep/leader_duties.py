@@ -69,7 +69,7 @@ class LeaderDuties:
         host: Groups,
         on_change: Callable[[], None],
         page: AskPage,
-        has_space: Callable[[Replica], bool],
+        has_children: Callable[[int], bool],
     ) -> None:
         self._host = host
         self._replicas = parts.replicas
@@ -88,7 +88,7 @@ class LeaderDuties:
         self._last_indexes: dict[int, tuple[int, int]] = {}  # by group: when a move saw which last index
         self._sweeps = SweepSchedule(self._may_switch_ids)
         self._progress: dict[int, LearnerProgress] = {}
-        self.splitting = SplitLeader(parts, host, self.leader_view, on_change, has_space)
+        self.splitting = SplitLeader(parts, host, self.leader_view, on_change, has_children)
         self.merging = MergeLeader(parts, host, page, on_change)
         self._log = get_logger("storage.moves")
         self.transfers = 0

@@ -90,7 +90,7 @@ class SimLinks:
                 del self._links[number]
             elif link.is_up:
                 node = link.end.peer.owner
-                is_running = link.end.peer.open and not node.paused
+                is_running = link.end.peer.open and (node.pauses_briefly or not node.paused)
                 link.pinged(is_answered=is_running and reaches(own, node.number) and reaches(node.number, own))
         asyncio.get_running_loop().call_later(PING_S, self._ping)
 

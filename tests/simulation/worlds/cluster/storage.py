@@ -133,6 +133,7 @@ class StorageProcess(ClusterNode):
         self.settings = settings
         self.backend: Backend | None = None
         self.serves = False  # it is through with its start
+        self.pauses_briefly = False  # so it answers every ping in time
         self.table = ReplicaTable()
         self.model = MapModel()
         self.peers = PeerClocks()

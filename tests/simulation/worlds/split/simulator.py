@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.campaign import Simulator
+from tests.simulation.worlds.split.progress import has_progress_run
 from tests.simulation.worlds.split.world import run_split
 
 SIMULATOR = Simulator(
@@ -16,5 +17,8 @@ SIMULATOR = Simulator(
         "power_cuts": "power cuts",
         "snapshots_installed": "snapshots installed",
         "full_disks": "full disks",
+        "splits_under_load": "splits under load",
     },
+    ("copies_lost",),
+    {"under-load": (has_progress_run, ())},
 )

@@ -6,7 +6,8 @@ ahead. It loses power, installs snapshots, executes entries that never commit, a
 Checked: each child equals `child_rows` at the split entry, and nothing but its own log changes it afterwards; the
 parent keeps those rows until pruning begins; a replica reports READY only when it is up to date; no copy is left over;
 no copy begins on a full disk, or continues there beyond its next check; no disk space stays reserved.
-A seed takes milliseconds, so this simulator finds what the simulator of whole clusters is too slow for.
+A seed takes milliseconds, so this simulator finds what the simulator of whole clusters is too slow for. A few seeds
+then check that a whole cluster keeps serving during a split (`progress.py`).
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ from flotta_storage.upkeep.replica_manager import ReplicaManager, open_machines
 from tests.harness.sim.result import RunResult, run_to_result
 from tests.harness.storage.split_oracle import child_rows, difference
 from tests.simulation.worlds.cluster.clears import few_rows_are_many
+from tests.simulation.worlds.split.progress import has_progress_run, run_progress
 
 PARENT, VOTER = 10, replica_id(1, 1)
 CANCELLED_GROUP, FIRST_GROUP = 20, 30
@@ -127,6 +129,8 @@ class SplitWorld:
 
     def _map(self, version: int, phase: str) -> pb.ClusterState:
         state = pb.ClusterState(map_version=version, cluster_id="c")
+        status = pb.ALIVE if self.split_index % 2 else pb.SUSPECT  # decides the pace of a late copy
+        state.nodes["node"].CopyFrom(pb.NodeRecord(node_id="node", status=status))
 
         def add(name: str, group: int, replica: int, **fields: Any) -> pb.ShardDetail:
             members = [pb.ReplicaRef(node_id="node", replica_id=replica)]
@@ -343,4 +347,7 @@ def run_split(seed: int, echo: Callable[[str], None] | None = None) -> RunResult
         world = SplitWorld(seed, echo)
         described = f"seed {seed}: {world.table} splits into {world.count} at {world.split_index}"
         with patch.object(EarlyCopy, "step", lambda copy, rows_max: world.copy_step(copy, rows_max)):
-            return run_to_result(seed, described, world.transcript, world.run, world.dispose)
+            result = run_to_result(seed, described, world.transcript, world.run, world.dispose)
+    if result.violation or not has_progress_run(seed):
+        return result
+    return result.followed_by(run_progress(seed, echo))

@@ -4,6 +4,9 @@ Each replica reports its early copy in its node's heartbeats. The table switches
 ready, and these voters are a quorum of each shard. A SUSPECT node is not ready: it is often only slow, and the
 children would run without it until its copy is done. A node of an earlier release makes no copy and counts as ready, so
 the keys of its children wait for their rows, as they do in that release.
+
+A copy can be lost after the switch. The leader of each shard then waits until it and a quorum are ready again, and the
+reports only explain that wait.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from typing import Final, NamedTuple
 from flotta_cluster.features import Feature
 
 from flotta_coordinator.core.quorum import has_quorum
-from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Shard
+from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Shard, ShardPhase
 
 
 class CopyState(enum.IntEnum):
@@ -45,6 +48,9 @@ _WORDS: Final = {
     CopyState.PRUNING: "is still deleting the rows that it gave away in the previous split",
 }
 
+_PASSING: Final = frozenset({CopyState.READY, CopyState.OLD_RELEASE})
+_BLOCKING: Final = frozenset({CopyState.NO_ROOM, CopyState.DAMAGED})
+
 
 class ReplicaCopy(NamedTuple):
     state: CopyState
@@ -69,19 +75,43 @@ class Preparation:
 
 def preparation(state: ClusterState, operation: Operation, nodes: Mapping[str, NodeReadiness]) -> Preparation:
     """The state of an operation that is preparing."""
-    passing = {CopyState.READY, CopyState.OLD_RELEASE}
     ready = total = rows = 0
     obstacles = []
+    delays = []
     for shard in (shard for shard in state.shards.values() if shard.table == operation.subject):
         copies = {node: copy for node, copy in _copies(state, shard, nodes).items() if copy.state is not CopyState.AWAY}
         if not has_quorum(len(copies), len(shard.members)):
             obstacles.append(f"most replicas of {shard.shard_id} do not respond")
         for node_id, copy in copies.items():
-            ready, total, rows = ready + (copy.state in passing), total + 1, rows + copy.rows
-            if copy.state in (CopyState.NO_ROOM, CopyState.DAMAGED):
-                obstacles.append(f"the replica of {shard.shard_id} on {node_id} {_WORDS[copy.state]}")
+            ready += copy.state in _PASSING
+            total += 1
+            rows += copy.rows
+            if copy.state in _BLOCKING:
+                obstacles.append(_sentence(shard, node_id, copy))
+            elif copy.state not in (*_PASSING, CopyState.COPYING):
+                delays.append(_sentence(shard, node_id, copy))
     progress = f"preparing the split: {ready} of {total} replicas are ready, {rows:,} rows read"
+    if delays:
+        progress += f"; {min(delays)}"
     return Preparation(ready == total and not obstacles, progress, min(obstacles, default=""))
+
+
+def wait_after_switch(state: ClusterState, operation: Operation, nodes: Mapping[str, NodeReadiness]) -> str:
+    """Why a shard of a table that has switched does not split; empty if none waits for its replicas. What an
+    operator must fix comes first."""
+    first_groups: dict[str, int] = {}  # by parent
+    for child in state.shards.values():
+        if child.table == operation.subject and child.phase is ShardPhase.AWAITED:
+            first_groups[child.parent] = min(child.group_id, first_groups.get(child.parent, child.group_id))
+    reasons = []
+    for parent in state.shards.values():
+        if parent.shard_id not in first_groups or parent.shard_count > operation.before:
+            continue
+        for node_id, copy in _awaited_copies(state, parent, first_groups[parent.shard_id], nodes).items():
+            if copy.state is not CopyState.NO_ROOM:  # `waiting.py` explains that, with the remedies
+                reasons.append((copy.state not in _BLOCKING, _sentence(parent, node_id, copy)))
+    _, reason = min(reasons, default=(False, ""))
+    return reason
 
 
 def describe(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness]) -> list[str]:
@@ -90,6 +120,32 @@ def describe(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadines
         f"the replica on {node_id} {_WORDS[copy.state]}" + (f" ({copy.rows:,} rows read)" if copy.rows else "")
         for node_id, copy in _copies(state, shard, nodes).items()
     ]
+
+
+def _sentence(shard: Shard, node_id: str, copy: ReplicaCopy) -> str:
+    return f"the replica of {shard.shard_id} on {node_id} {_WORDS[copy.state]}"
+
+
+def _awaited_copies(
+    state: ClusterState, parent: Shard, first_group: int, nodes: Mapping[str, NodeReadiness]
+) -> dict[str, ReplicaCopy]:
+    """The copies that the leader of a switched shard waits for, by node. A living node without a report counts as
+    ready: it has split, or its release reports nothing after the switch."""
+    ready = 0
+    unready = {}
+    for member in parent.members:
+        node = state.nodes.get(member.node_id)
+        if node is None or node.status is NodeStatus.DEAD:
+            continue
+        said = nodes.get(member.node_id)
+        copy = None if said is None else said.copies.get(first_group)
+        if copy is None or copy.state is CopyState.READY:
+            ready += 1
+        else:
+            unready[member.node_id] = copy
+    if has_quorum(ready, len(parent.members)):
+        return {node_id: copy for node_id, copy in unready.items() if node_id == parent.leader}
+    return unready
 
 
 def _copies(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness]) -> dict[str, ReplicaCopy]:
