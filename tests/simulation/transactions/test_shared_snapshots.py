@@ -115,3 +115,12 @@ def test_an_attempt_passes_only_a_younger_cut(node, hold, waited_ms, passes):
     assert Verdict.FromString(reply.value).is_held != passes
     if passes:
         assert node.ask(pb.CONFIRM_VIEW, view=view).code == Status.PRECONDITION_FAILED
+
+
+def test_a_burst_on_many_shards_gets_the_snapshots_that_fit():
+    """A round of all callers would use up their leases on the first shards, and leave none of them a whole snapshot."""
+    shards = 32
+    with small_cluster(shards=shards) as cluster:
+        responses = open_together(Node(cluster), 200)
+    opened = sum(response.status.code == Status.OK for response in responses)
+    assert opened >= 0.75 * view_leases.LEASES_MAX / 2 / shards

@@ -32,6 +32,8 @@ from flotta_gateway.scans.snapshots import TableSnapshots, TableViews
 from flotta_gateway.scans.view_calls import OpenedView, ViewOpening, close_leases, owner_of, too_many_views
 
 ROUND_CALLERS_MAX: Final = 256
+# Nodes grant leases shard by shard. If a round's did not fit, the last shards would refuse every caller.
+ROUND_LEASES_MAX: Final = 1_024
 WAITING_MAX: Final = 16_384  # for the same tables
 _NO_CUT: Final = "the shards of this table kept changing while the snapshot was opened: try again"
 _LATE: Final = "the snapshot was not opened in time: a shard is unavailable or overloaded"
@@ -95,10 +97,16 @@ class SharedCuts(TableSnapshots):
     async def _serve(self, subject: _Subject, line: _Line) -> None:
         PRESENTED.set(subject.presented)
         try:
-            while callers := list(islice(filter(_is_waiting, line.callers), ROUND_CALLERS_MAX)):
+            while callers := list(islice(filter(_is_waiting, line.callers), self._round_size(subject.tables))):
                 await self._round(subject.tables, callers)
         finally:
             line.task = None
+
+    def _round_size(self, tables: Sequence[str]) -> int:
+        """The most callers of one round."""
+        known = filter(None, map(self._routing.maps.current.table, tables))
+        shard_count = max(1, sum(routes.num_shards for routes in known))
+        return max(1, min(ROUND_CALLERS_MAX, ROUND_LEASES_MAX // shard_count))
 
     async def _round(self, tables: Sequence[str], callers: Sequence[_Caller]) -> None:
         last = max(callers, key=lambda caller: caller.deadline_ms)
