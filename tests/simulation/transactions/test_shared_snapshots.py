@@ -69,6 +69,20 @@ def test_snapshots_of_one_cut_are_closed_separately(node, views, monkeypatch, is
     assert len(views[0]) == 2
 
 
+def test_snapshots_do_not_queue_one_by_one_for_an_older_node(node, monkeypatch):
+    open_as_usual = Views._open_view
+    opening = []
+
+    def ignore_owners(own, request, answer):
+        request.ClearField("view_owners")
+        open_as_usual(own, request, answer)
+        opening.append(len(own._leases._owners) - len(own))
+
+    monkeypatch.setattr(Views, "_open_view", ignore_owners)
+    assert {response.status.code for response in open_together(node, 20)} == {Status.OK}
+    assert max(opening) > 10  # one snapshot has two views
+
+
 def test_a_client_leaves_as_many_leases_as_it_takes(node, views, monkeypatch):
     monkeypatch.setattr(view_leases, "LEASES_MAX", 16)
     responses = open_together(node, 10)

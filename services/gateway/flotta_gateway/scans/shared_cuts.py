@@ -99,6 +99,8 @@ class SharedCuts(TableSnapshots):
         try:
             while callers := list(islice(filter(_is_waiting, line.callers), self._round_size(subject.tables))):
                 await self._round(subject.tables, callers)
+                # An older node has a lease only for the first caller, so each of the others needs a cut of its own.
+                await asyncio.gather(*(self._round(subject.tables, [one]) for one in filter(_is_waiting, callers)))
         finally:
             line.task = None
 
@@ -136,7 +138,7 @@ class SharedCuts(TableSnapshots):
         return opened
 
     def _deliver(self, opened: Sequence[TableViews], callers: Sequence[_Caller]) -> None:
-        """An older node has a lease only for the first caller, so the others wait for the next round."""
+        """Answer the callers for which every node has a lease or a refusal, and close the unused leases."""
         views = [view for table in opened for view in table.views]
         served = min(len(_leases_of(view)) for view in views)
         delivered = set[int]()
