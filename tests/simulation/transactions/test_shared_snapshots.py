@@ -11,7 +11,7 @@ from flotta_storage.replicas.holds import RESHAPING
 from flotta_storage.views import view_leases
 from flotta_storage.views.view_requests import CONFIRM_MS, LOOK_EVERY_MS, Views
 
-from tests.simulation.calm_cluster import small_cluster
+from tests.simulation.calm_cluster import calm_cluster, small_cluster
 from tests.simulation.transactions.cross_shard_steps import Node, new_key, puts
 
 pytestmark = pytest.mark.slow
@@ -138,3 +138,19 @@ def test_a_burst_on_many_shards_gets_the_snapshots_that_fit():
         responses = open_together(Node(cluster), 200)
     opened = sum(response.status.code == Status.OK for response in responses)
     assert opened >= 0.75 * view_leases.LEASES_MAX / 2 / shards
+
+
+@pytest.mark.parametrize("power", [False, True])
+def test_a_node_that_is_lost_before_it_confirms_delays_no_snapshot_beyond_the_failover(monkeypatch, power):
+    with calm_cluster(shards=2) as cluster:
+        stub = SnapshotsStub(cluster.channel())
+        asked = []
+        with monkeypatch.context() as patch:
+            patch.setattr(Views, "_confirm", lambda own, *_: asked.append(own._shards))
+            first = cluster.begin(stub.Open(OpenRequest(), timeout=60))
+            cluster.until(lambda: asked, step_ms=1)
+        (lost,) = [node for node in cluster.world.storages if node.handler._shards is asked[0]]
+        lost.on_crash = None  # which would restart it
+        lost.crash(power=power, why="it is lost")
+        assert cluster.call(SnapshotsStub, "Open", OpenRequest(), timeout=10).status.code == Status.OK
+        assert first.result().status.code == Status.OK

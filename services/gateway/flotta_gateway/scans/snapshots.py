@@ -31,7 +31,7 @@ from flotta_gateway.dispatch.node_call import RequestFailed, Submit, answers_to
 from flotta_gateway.dispatch.shard_calls import NO_ROWS
 from flotta_gateway.routing import Routing
 from flotta_gateway.scans.scanner import Scanner
-from flotta_gateway.scans.view_calls import OpenedView, ViewCall, ViewOpening, close_leases, route_of
+from flotta_gateway.scans.view_calls import ConfirmCall, OpenedView, ViewCall, ViewOpening, close_leases, route_of
 
 READ_EVERY_S: Final = SNAPSHOT_IDLE_MS / 4_000
 
@@ -59,7 +59,7 @@ class TableSnapshots:
     async def _confirm(self, parts: Sequence[Snapshot.Part], deadline_ms: float) -> list[bytes | None]:
         """The confirmation of each view, or None."""
         make = {
-            part.view: partial(ViewCall, route, pb.Operation(kind=pb.CONFIRM_VIEW, view=part.view), deadline_ms)
+            part.view: partial(ConfirmCall, route, part.view, deadline_ms)
             for part in parts
             if (route := self._route(part)) is not None
         }

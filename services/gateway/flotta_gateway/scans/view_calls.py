@@ -42,6 +42,17 @@ class ViewCall(ShardCall):
         return self._route
 
 
+class ConfirmCall(ViewCall):
+    """Asks a node to confirm its view."""
+
+    def __init__(self, route: Route, view: int, deadline_ms: float, done: Callable[[Any], None]) -> None:
+        super().__init__(route, pb.Operation(kind=pb.CONFIRM_VIEW, view=view), deadline_ms, done)
+
+    def accepts_backoff(self, failure: Failure) -> bool:
+        """The node may be lost, and other snapshots wait behind this one. A new view can be opened at a new leader."""
+        return False
+
+
 def route_of(current: ShardMap, part: Snapshot.Part) -> Route | None:
     node = current.nodes.get(part.node_id)
     # The client names the node. The address of one that was only registered must not get the internal token.
