@@ -33,7 +33,7 @@ from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, DeleteStep, Put
 from flotta_storage.core import keys
 from flotta_storage.core.rows import value_of
 from flotta_storage.locks.lock_gateways import LOADED, LockGateway, LockGateways
-from flotta_storage.locks.lock_table import Claim, Lock, LockTable, Name, in_chunks
+from flotta_storage.locks.lock_table import Claim, LockTable, Name, in_chunks
 from flotta_storage.locks.released_claims import ReleasedClaims, ttl_ms_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
