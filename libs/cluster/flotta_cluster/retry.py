@@ -80,6 +80,7 @@ class Failure:
     cut_off: bool = False  # the sender cannot reach the shard, but another gateway may
     duplicate_index: str = ""  # the unique index that has refused the write
     unknown_kind: bool = False  # the node's release lacks the kind of the request
+    knows_stuck: bool = False  # with `locked`: the node lets no page wait for a stuck part
 
 
 def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
@@ -108,6 +109,7 @@ def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
         reply.locked,
         duplicate_index=older_peers.duplicate_index(reply),
         unknown_kind=older_peers.is_unknown_kind(reply),
+        knows_stuck=reply.knows_stuck,
     )
 
 
@@ -131,7 +133,7 @@ class AttemptHistory:
     pauses: int = 0
     in_doubt: bool = False
     tried: tuple[str, ...] = ()  # addresses tried since the last pause
-    met_lock: bool = False  # a replica has reported a lock, in the latest attempts that no pause separates
+    met_lock: bool = False  # a node that `knows_stuck` has reported a lock, in the latest attempts without a pause
 
 
 NO_ATTEMPTS = AttemptHistory()
@@ -181,7 +183,7 @@ def decide(
         attempts=history.attempts + 1,
         in_doubt=history.in_doubt or doubtful,
         tried=(*history.tried, failure.address),
-        met_lock=failure.locked or (history.met_lock and bool(history.tried)),
+        met_lock=failure.knows_stuck or (history.met_lock and bool(history.tried)),
     )
     ended = history.attempts >= attempts_max or (failure.locked and remaining_ms < LOCKED_MS_MIN)
     if deduplicated and history.in_doubt and failure.code == KvCode.RATE_LIMITED:

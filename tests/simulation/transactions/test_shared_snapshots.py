@@ -12,7 +12,7 @@ from flotta_storage.views import view_leases
 from flotta_storage.views.view_requests import CONFIRM_MS, LOOK_EVERY_MS, Views
 
 from tests.simulation.calm_cluster import calm_cluster, small_cluster
-from tests.simulation.transactions.cross_shard_steps import Node, new_key, puts
+from tests.simulation.transactions.cross_shard_steps import Node, commit, new_key, puts
 
 pytestmark = pytest.mark.slow
 
@@ -81,6 +81,30 @@ def test_snapshots_do_not_queue_one_by_one_for_an_older_node(node, monkeypatch):
     monkeypatch.setattr(Views, "_open_view", ignore_owners)
     assert {response.status.code for response in open_together(node, 20)} == {Status.OK}
     assert max(opening) > 10  # one snapshot has two views
+
+
+def test_commits_get_turns_beside_a_flood_at_an_older_node(node, monkeypatch):
+    open_as_usual = Views._open_view
+
+    def ignore_new_fields(own, request, answer):
+        request.ClearField("view_owners")
+        request.ClearField("waited_ms")
+        open_as_usual(own, request, answer)
+
+    async def flood():
+        stub = SnapshotsStub(node.cluster.channel())
+        while len(commits) < 10:
+            response = await stub.Open(OpenRequest(), timeout=5)
+            node.cluster.begin(stub.Close(CloseRequest(snapshot=response.snapshot), timeout=5))
+
+    monkeypatch.setattr(Views, "_open_view", ignore_new_fields)
+    commits = []
+    floods = [node.cluster.begin(flood()) for _ in range(5)]
+    node.cluster.wait(30)
+    for _ in range(10):
+        commits.append(commit(node, ("default", puts(new_key(0), new_key(1)))))
+        assert commits[-1].succeeded, commits[-1].status
+    node.cluster.until(lambda: all(task.done() for task in floods))
 
 
 def test_a_client_leaves_as_many_leases_as_it_takes(node, views, monkeypatch):

@@ -206,7 +206,9 @@ def test_python_makes_only_the_pages_that_need_a_stalled_shard():
     assert world.offer(9)
 
 
-@pytest.mark.parametrize("follower", [Reply(code=Status.UNAVAILABLE, locked=True), Reply(code=Status.UNAVAILABLE)])
+@pytest.mark.parametrize(
+    "follower", [Reply(code=Status.UNAVAILABLE, locked=True, knows_stuck=True), Reply(code=Status.UNAVAILABLE)]
+)
 async def test_page_that_waits_for_a_lock_leaves_other_pages_on_the_router(follower):
     world = RoutedWorld()
     is_routed = []
@@ -218,7 +220,11 @@ async def test_page_that_waits_for_a_lock_leaves_other_pages_on_the_router(follo
         world.router.forget(1, 0)
         if len(is_routed) > 6:
             return None
-        return Reply(code=Status.UNAVAILABLE, locked=True) if world.asked[-1][0] == NODES[0] else follower
+        return (
+            Reply(code=Status.UNAVAILABLE, locked=True, knows_stuck=True)
+            if world.asked[-1][0] == NODES[0]
+            else follower
+        )
 
     world.script = lock_one_range
     assert (await world.page(prefix=b"x")).count == 5

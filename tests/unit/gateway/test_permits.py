@@ -62,7 +62,7 @@ async def test_shard_that_reports_a_lock_is_no_longer_stalled():
     world = Outage()
     (task,) = await world.waiting_pages(1)
     assert world.scanner.stalled.waiting
-    world.script = lambda _: Reply(code=Status.UNAVAILABLE, locked=True)
+    world.script = lambda _: Reply(code=Status.UNAVAILABLE, locked=True, knows_stuck=True)
     await until(lambda: not world.scanner.stalled.waiting)
     assert not task.done()
     world.script = lambda _: Reply(code=Status.UNAVAILABLE)

@@ -6,7 +6,8 @@ request without rows. When that succeeds, the read queues again. If it fails, so
 
 A shard is *stalled* while a read waits for it after a failure. Other reads then probe it before they ask it, like a
 circuit breaker. Otherwise each new one would hold its memory until its first attempt has timed out. A lock stalls no
-shard: it concerns only its keys, and the node reports that of a stuck part at once to any read but a probe.
+shard: it concerns only its keys, and the node reports that of a stuck part at once to any read but a probe. A node
+of an older release does not, so its locks count as failures.
 
 Invariant: each further run of a read allows one more backoff, so it gets past whatever its probe has got past.
 """
@@ -136,10 +137,10 @@ class Permit:
         route = call.route_in(self._maps.current)
         return "" if route is None else route.shard_id
 
-    def _may_back_off(self, call: GatewayCall, _failure: Failure) -> bool:
+    def _may_back_off(self, call: GatewayCall, failure: Failure) -> bool:
         if call.history.pauses <= self.stops:
             return True
-        self._stop([call], call, None if call.history.met_lock else PROBE_ROWS)
+        self._stop([call], call, None if failure.locked or call.history.met_lock else PROBE_ROWS)
         return False
 
     def _stop(self, calls: Sequence[GatewayCall], cause: GatewayCall, rows_max: int | None) -> None:

@@ -142,7 +142,7 @@ def locked(request: Operation, home: str = "") -> Reply:
     """The reply at a locked key. `home`: the shard that has yet to decide, if it is known."""
     waits = f", which waits for {home}" if home else ""
     message = f"a key in {request.shard_id} is locked by a transaction across shards{waits}"
-    return _reply(request, Status.UNAVAILABLE, message, locked=True)
+    return _reply(request, Status.UNAVAILABLE, message, locked=True, knows_stuck=True)
 
 
 def failed(request: Operation, message: str) -> Reply:
