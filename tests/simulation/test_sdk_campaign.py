@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.campaign import run_campaign
+from tests.simulation.worlds.sdk.floods import FLOOD_EVENTS
 from tests.simulation.worlds.sdk.functions import FUNCTION_EVENTS, has_functions
 from tests.simulation.worlds.sdk.simulator import SIMULATOR
 
 pytestmark = pytest.mark.slow
 
 SEEDS = [305, 69]
+FLOOD_SEEDS = [11, 27, 91]  # snapshots, transactions and nested calls
 
 
 @pytest.mark.timeout(300)
@@ -28,3 +30,10 @@ def test_healthy_cluster_refuses_no_slow_cancelled_or_nested_function() -> None:
     assert not campaign.failures(), campaign.summary()
     assert campaign.results[0].digest == campaign.results[-1].digest
     assert all(campaign.counts[event] for event in FUNCTION_EVENTS), campaign.summary()
+
+
+@pytest.mark.timeout(300)
+def test_flood_keeps_half_of_the_peak_rate() -> None:
+    campaign = run_campaign(SIMULATOR, FLOOD_SEEDS, print)
+    assert not campaign.failures(), campaign.summary()
+    assert all(campaign.counts[event] for event in FLOOD_EVENTS), campaign.summary()

@@ -86,7 +86,7 @@ def test_ping_reports_whether_a_gateway_is_reachable():
 def test_forked_child_does_not_close_its_parents_snapshot(tmp_path, monkeypatch):
     log, client = tmp_path / "told", Client("localhost")
 
-    def exchange(method, request, attempts):
+    def exchange(method, request, attempts, **_):
         with log.open("a") as file:
             file.write(f"{method.path.rpartition('/')[2]}\n")
         return OpenResponse(status={"code": Status.OK})

@@ -5,7 +5,7 @@ from collections import Counter, deque
 import flotta
 import pytest
 from flotta._async.channels import AsyncChannels
-from flotta.transport.calls import SHORT, URGENT_FLOW, CallQueue, Rpc
+from flotta.transport.calls import SHORT, CallQueue, Rpc
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, Status
 
@@ -64,13 +64,13 @@ def test_burst_that_fits_its_timeout_succeeds_beside_later_and_hasty_calls():
 
 def test_lasting_overload_keeps_the_rate_and_ends_at_once():
     def arrivals(now_ms):
-        others = calls(1, "other") + calls(1, URGENT_FLOW) if now_ms % 100 == 0 else []
+        others = calls(1, "other") if now_ms % 100 == 0 else []
         return others + calls(3 if now_ms < 30_000 else now_ms % 2)
 
     outcomes = simulate(arrivals, 45)
     assert min(outcomes["rows", second, True] for second in range(8, 30)) > 900
     assert failures(outcomes) > 50_000
-    assert failures(outcomes, from_s=31) == failures(outcomes, "other") == failures(outcomes, URGENT_FLOW) == 0
+    assert failures(outcomes, from_s=31) == failures(outcomes, "other") == 0
 
 
 def test_request_is_not_sent_after_its_deadline():

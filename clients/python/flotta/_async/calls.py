@@ -14,6 +14,7 @@ from flotta._async.connections import AsyncConnections, Cluster
 from flotta._async.gateways import AsyncGateways
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.flow_window import UPLOADS, FlowKey
 from flotta._core.get_batches import gets_of
 from flotta._core.messages import (
     Request,
@@ -40,7 +41,8 @@ class AsyncCalls:
     """The requests of a client or a session to one table. `ids` is None if the client gives writes no request ids,
     `session` if there is no session, `values` if the values are bytes."""
 
-    _is_urgent = False
+    _has_begun = False
+    _flow: FlowKey | None = None
 
     def __init__(
         self,
@@ -71,11 +73,18 @@ class AsyncCalls:
         """Requests to another table, outside of the session."""
         return AsyncCalls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
 
-    def urgent(self) -> AsyncCalls:
-        """A copy whose calls are urgent (`Attempts.is_urgent`)."""
+    def continued(self, flow: FlowKey | None = None) -> AsyncCalls:
+        """A copy whose requests belong to a call that has begun (`Attempts.has_begun`), in this flow."""
         calls = AsyncCalls(self.connections, self.timeout_ms, self.ids, self._session, self.table, self.values)
-        calls._is_urgent = True
+        calls._has_begun = True
+        calls._flow = flow
         return calls
+
+    async def admit_upload(self, timeout_ms: Duration | None) -> tuple[AsyncCalls, float]:
+        """Wait until a large value may be copied into its request. Returns the calls for that, and the time left."""
+        attempts = self.attempts(timeout_ms)
+        await self.cluster.admission.admit(FlowKey(self.table, UPLOADS), attempts)
+        return self.continued(attempts.flow), attempts.left_s() * 1000
 
     def encode(self, key: object, value: object) -> bytes:
         return arguments.value(value) if self.values is None else self.values.encode(key, value)
@@ -86,8 +95,9 @@ class AsyncCalls:
     def attempts(self, timeout_ms: Duration | None) -> Attempts:
         """The attempts of a call that begins now. None: the timeout of the client."""
         attempts = Attempts(self.timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms))
-        if self._is_urgent:
-            attempts.is_urgent = True
+        if self._has_begun:
+            attempts.has_begun = True
+            attempts.flow = self._flow
         return attempts
 
     async def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
@@ -161,7 +171,10 @@ class AsyncCalls:
         while len(entries) < len(keys):
             batch = keys[len(entries) : len(entries) + size]
             template = get_request(b"", consistency, max_staleness_ms, head_only)
-            answered = await self._get_batch(batch, template, self.attempts(timeout_ms()))
+            attempts = self.attempts(timeout_ms())
+            if entries:
+                attempts.has_begun = True
+            answered = await self._get_batch(batch, template, attempts)
             entries += answered
             size = min(BATCH_ITEMS, 2 * size) if len(answered) == len(batch) else max(1, len(answered))
         return entries
@@ -205,7 +218,8 @@ class AsyncCalls:
         """Delete any number of keys, in several batches. Returns how many existed. The first error is raised."""
         existed = 0
         for start in range(0, len(keys), BATCH_ITEMS):
-            for result in await self.batch([Delete(key) for key in keys[start : start + BATCH_ITEMS]], timeout_ms):
+            calls = self.continued() if start else self
+            for result in await calls.batch([Delete(key) for key in keys[start : start + BATCH_ITEMS]], timeout_ms):
                 if isinstance(result, FlottaError):
                     raise result
                 existed += result is not None

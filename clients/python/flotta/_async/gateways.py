@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Hashable, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Any, NamedTuple
@@ -24,6 +24,7 @@ from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
 from flotta._async.client_state import ClientState
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
+from flotta._core.flow_window import BegunFlow, FlowKey
 from flotta._core.get_batches import serialised_gets
 from flotta._core.messages import Request, Response, response_of
 from flotta._core.pages import ScanReply
@@ -46,7 +47,7 @@ from flotta.errors import (
     UnansweredReadError,
     UnavailableError,
 )
-from flotta.transport.calls import SHORT, URGENT_FLOW, Kind, Metadata, Rpc
+from flotta.transport.calls import SHORT, Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta.transport.status import Code, RpcError
@@ -174,6 +175,13 @@ class AsyncGateways(ClientState):
         `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
         `retry_fields`: serialised fields that are added to the message after an attempt in doubt.
         """
+        if not waits and (attempts.flow is not None or self.is_busy()):
+            await self.admission.admit(FlowKey(table, method.path), attempts)
+        has_begun = attempts.has_begun
+        flow: Hashable = attempts.flow or (None if table == DEFAULT_TABLE else table)
+        if has_begun:
+            flow = BegunFlow(attempts.flow, method.path)
+        attempts.has_begun = True
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
         data = message.SerializeToString() if isinstance(message, Message) else message
@@ -181,9 +189,6 @@ class AsyncGateways(ClientState):
         kind = SHORT if len(data) <= CALL_BYTES_MAX else Kind.ALONE
         if waits:
             kind = Kind.WAITING
-        flow = "" if table == DEFAULT_TABLE else table
-        if attempts.is_urgent:
-            flow = URGENT_FLOW
         metadata += trace
         is_safe = safe
         writes = False
@@ -193,31 +198,42 @@ class AsyncGateways(ClientState):
                 writes = True
         check_age = partial(check_request_age, requests, attempts) if writes else None
         failovers = 0
-        while True:
-            if len(self._addresses) > 1 and self._channels.must_leave(self._address):
-                self.switch_from(self._address)
-            address = self._address
-            body = data + retry_fields if attempts.in_doubt else data
-            authorization = auth_metadata(self._token) if self._authorization is None else self._authorization
-            call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, flow)
-            call.may_fail_over = is_safe
-            if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
-                call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
-            try:
-                answered = await self._channels.call(address, call, self._reach_s, check_age)
-                reply = method.parse(answered.reply or b"")
-                if isinstance(status := getattr(reply, "status", None), pb.Status) and status.cut_off:
-                    self._channels.retire(kind)  # behind a load balancer, a new connection may reach another gateway
-                    self.switch_from(address, is_failover=True)
-                    if await self.rest(attempts):
-                        continue
-                elif len(self._addresses) > 1 and may_be_cut_off(reply):
-                    self.switch_from(address)
-                return reply
-            except RpcError as error:
-                failovers += error.is_failover
-                traits = _Traits(is_safe, writes, changes, outlasts_overload)
-                await self._prepare_retry(error, address, method, attempts, traits)
+        reply = None
+        place = None
+        if attempts.flow is not None and not waits:
+            place = self.admission.take_place(attempts.flow, has_begun=has_begun)
+        self.open_requests += 1
+        try:
+            while True:
+                if len(self._addresses) > 1 and self._channels.must_leave(self._address):
+                    self.switch_from(self._address)
+                address = self._address
+                body = data + retry_fields if attempts.in_doubt else data
+                authorization = auth_metadata(self._token) if self._authorization is None else self._authorization
+                call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, flow)
+                call.may_fail_over = is_safe
+                if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
+                    call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
+                try:
+                    answered = await self._channels.call(address, call, self._reach_s, check_age)
+                    reply = method.parse(answered.reply or b"")
+                    if isinstance(status := getattr(reply, "status", None), pb.Status) and status.cut_off:
+                        # Behind a load balancer, a new connection may reach another gateway.
+                        self._channels.retire(kind)
+                        self.switch_from(address, is_failover=True)
+                        if await self.rest(attempts):
+                            continue
+                    elif len(self._addresses) > 1 and may_be_cut_off(reply):
+                        self.switch_from(address)
+                    return reply
+                except RpcError as error:
+                    failovers += error.is_failover
+                    traits = _Traits(is_safe, writes, changes, outlasts_overload)
+                    await self._prepare_retry(error, address, method, attempts, traits)
+        finally:
+            self.open_requests -= 1
+            if place is not None:
+                self.admission.leave(place, reply)
 
     async def _prepare_retry(
         self, error: RpcError, address: str, method: Method, attempts: Attempts, traits: _Traits

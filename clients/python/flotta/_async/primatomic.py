@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 _KEYS = service(pb, "KeyValueService", "namespaces")
 _REGIONS = service(memory_pb2, "MemoryService", "regions of memory")
-_URGENT = ("KeepAlive", "ReleaseLock", "ReleaseRWLock")
+_OF_HELD_LOCKS = ("KeepAlive", "ReleaseLock", "ReleaseRWLock")
 
 
 class AsyncClient(AsyncLocks):
@@ -198,7 +198,7 @@ class AsyncClient(AsyncLocks):
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"{method}: {error}") from error
         attempts = Attempts(min(self._timeout_ms + wait_ms, most_ms))
-        attempts.is_urgent = method in _URGENT
+        attempts.has_begun = method in _OF_HELD_LOCKS
         writes: tuple[PutRequest, ...] = ()
         if changes and safe:
             request_id = secrets.token_hex(16)

@@ -1,7 +1,7 @@
 """Locks, events and background tasks for the asyncio client.
 
-`flotta._sync.primitives` has the same names for threads. Both are written by hand, as is `connection`. All other
-modules of `flotta._sync` are generated from those here.
+`flotta._sync.primitives` has the same names for threads. Both are written by hand, as are `connection` and
+`admission`. All other modules of `flotta._sync` are generated from those here.
 """
 
 from __future__ import annotations

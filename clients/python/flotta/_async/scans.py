@@ -24,6 +24,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.caller_warnings import warn
 from flotta._core.cursor_pages import PageBuilder, PageRules
 from flotta._core.cursors import CURSORS, CursorCodec
+from flotta._core.flow_window import COUNTS, FlowKey
 from flotta._core.messages import PAGE_ROWS_MAX, checked_offset, raise_unless_read
 from flotta._core.offsets import can_replace_skip, including_offset, is_worth_fetching
 from flotta._core.pages import ScanPosition, ScanReply, entries_of
@@ -62,6 +63,10 @@ class AsyncPager:
     async def ask(self, request: ScanRequest, dropped: int = 0) -> ScanReply:
         """`dropped` is as in `ScanReply`."""
         attempts = self._page_attempts()
+        if request.page_token:
+            attempts.has_begun = True
+        if request.count_only and attempts.flow is None:  # a count can take far longer than a page of the same method
+            attempts.flow = FlowKey(self._calls.table, COUNTS)
         reply: ScanReply = await self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         reply.dropped = dropped
         return reply

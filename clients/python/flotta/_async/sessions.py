@@ -20,6 +20,7 @@ from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import note_keys
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
+from flotta.transport.pipeline import CALL_BYTES_MAX
 
 
 class AsyncKeyCalls(Generic[V]):
@@ -144,6 +145,9 @@ class AsyncKeyCalls(Generic[V]):
         data = value if calls.values is None else calls.values.encode(key, value)
         if calls.values is not None and is_check_due(calls):
             timeout_ms = await check_class(calls, timeout_ms)
+        if isinstance(data, Data) and len(data) > CALL_BYTES_MAX:
+            data = arguments.value(data)
+            calls, timeout_ms = await calls.admit_upload(timeout_ms)
         if request_id:
             request_id = calls.connections.scope_request_id(request_id)
         request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)
@@ -193,13 +197,15 @@ class AsyncKeyCalls(Generic[V]):
         the entry. A value that cannot be decoded is not deleted."""
         check_write("pop", self._calls, (key,))
         attempts = self._calls.attempts(timeout_ms)
+        calls = self._calls
         while not attempts.is_over():
             with nothing_written():
-                entry = await self._calls.get(get_request(key), attempts.left_s() * 1000)
+                entry = await calls.get(get_request(key), attempts.left_s() * 1000)
             if entry is None:
                 return None
+            calls = calls.continued()
             with suppress(VersionMismatchError):
-                if await self._calls.delete(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
+                if await calls.delete(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
                     return entry
         raise UnavailableError("nothing was done: other clients kept changing the key until the timeout")
 

@@ -21,6 +21,7 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
+from flotta._core.flow_window import FlowKey
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
 from flotta._observers.running_calls import note_keys
@@ -64,13 +65,14 @@ async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts
     method, sent = (
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
-    response = await calls.retry_on_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
+    send = partial(calls.cluster.exchange, method, sent, attempts, table=calls.table)
+    response = await calls.retry_on_overload(send, attempts)
     raise_unless_read(response.status)
     return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
 
 
 async def close_all(calls: AsyncCalls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:
-    attempts.is_urgent = True
+    attempts.has_begun = True
     try:
         for snapshot in snapshots:
             await calls.cluster.exchange(_SNAPSHOTS["Close"], pb.CloseRequest(snapshot=snapshot), attempts)
@@ -90,7 +92,9 @@ class AsyncSnapshot(Generic[V]):
     """
 
     def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None, tables: Sequence[str] = ()) -> None:
+        self._opening_calls = calls
         self._calls = calls
+        self._flow: FlowKey | None = None
         self._timeout_ms = timeout_ms
         self._snapshots = {name or DEFAULT_TABLE: pb.Snapshot() for name in (calls.table, *tables)}
         self._process = os.getpid()
@@ -98,7 +102,10 @@ class AsyncSnapshot(Generic[V]):
     @observed("snapshot.open")
     async def __aenter__(self) -> Self:
         request = pb.OpenTablesRequest(tables=list(self._snapshots))
-        self._snapshots.update(await open_tables(self._calls, request, self._calls.attempts(self._timeout_ms)))
+        attempts = self._opening_calls.attempts(self._timeout_ms)
+        self._snapshots.update(await open_tables(self._opening_calls, request, attempts))
+        self._flow = attempts.flow
+        self._calls = self._opening_calls.continued(self._flow)
         self._process = os.getpid()
         return self
 
@@ -131,7 +138,8 @@ class AsyncSnapshot(Generic[V]):
         name = calls.table or DEFAULT_TABLE
         if name not in self._snapshots:
             raise InvalidArgumentError(f"table {name} is not in this snapshot, which has {', '.join(self._snapshots)}")
-        view = AsyncSnapshot[Any](calls, self._timeout_ms)
+        view = AsyncSnapshot[Any](calls.continued(self._flow), self._timeout_ms)
+        view._flow = self._flow
         view._snapshots = self._snapshots
         return view
 
@@ -155,7 +163,7 @@ class AsyncSnapshot(Generic[V]):
         return [entry and replace(entry, value=values.decode(entry.key, entry.value)) for entry in entries]
 
     async def _read_undecoded(self, ordered: list[bytes], timeout_ms: Duration | None) -> dict[bytes, Entry[Any]]:
-        calls = self._calls.of_table(self._calls.table)
+        calls = self._calls.of_table(self._calls.table).continued(self._flow)
         snapshot = self._snapshots[calls.table or DEFAULT_TABLE]
         stored = {}
         for start in range(0, len(ordered), SNAPSHOT_KEYS_MAX):

@@ -8,6 +8,8 @@ from random import SystemRandom
 from flotta_cluster.backoff import backoff
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
+from flotta._core.flow_window import FlowKey
+
 PAUSE_MS = 25
 PAUSE_MS_MAX = 1_000
 ATTEMPT_MS_MIN = 10  # after a pause: an attempt with less time would only put the outcome in doubt
@@ -33,7 +35,11 @@ def time_for_rerun_s(run_s: float) -> float:
 class Attempts:
     """Made when the call begins. Pauses double up to a second, and vary by a quarter."""
 
-    is_urgent = False  # the call keeps or returns what the client holds, so it does not queue behind a flood of others
+    is_admitted = False
+    has_begun = False
+    """Whether the call has sent a request or run a function, or continues one that has: it reads the next page, or
+    keeps or returns what the client holds. It needs no admission, and its requests do not wait behind new calls."""
+    flow: FlowKey | None = None  # in which its requests are counted; None: they are not, unless the client is busy
 
     def __init__(self, timeout_ms: float, clock: Clock = SYSTEM_CLOCK) -> None:
         self.timeout_s = timeout_ms / 1000

@@ -13,6 +13,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.flow_window import UPLOADS, FlowKey
 from flotta._core.get_batches import gets_of
 from flotta._core.messages import (
     Request,
@@ -41,7 +42,8 @@ class Calls:
     """The requests of a client or a session to one table. `ids` is None if the client gives writes no request ids,
     `session` if there is no session, `values` if the values are bytes."""
 
-    _is_urgent = False
+    _has_begun = False
+    _flow: FlowKey | None = None
 
     def __init__(
         self,
@@ -72,11 +74,18 @@ class Calls:
         """Requests to another table, outside of the session."""
         return Calls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
 
-    def urgent(self) -> Calls:
-        """A copy whose calls are urgent (`Attempts.is_urgent`)."""
+    def continued(self, flow: FlowKey | None = None) -> Calls:
+        """A copy whose requests belong to a call that has begun (`Attempts.has_begun`), in this flow."""
         calls = Calls(self.connections, self.timeout_ms, self.ids, self._session, self.table, self.values)
-        calls._is_urgent = True
+        calls._has_begun = True
+        calls._flow = flow
         return calls
+
+    def admit_upload(self, timeout_ms: Duration | None) -> tuple[Calls, float]:
+        """Wait until a large value may be copied into its request. Returns the calls for that, and the time left."""
+        attempts = self.attempts(timeout_ms)
+        self.cluster.admission.admit(FlowKey(self.table, UPLOADS), attempts)
+        return self.continued(attempts.flow), attempts.left_s() * 1000
 
     def encode(self, key: object, value: object) -> bytes:
         return arguments.value(value) if self.values is None else self.values.encode(key, value)
@@ -87,8 +96,9 @@ class Calls:
     def attempts(self, timeout_ms: Duration | None) -> Attempts:
         """The attempts of a call that begins now. None: the timeout of the client."""
         attempts = Attempts(self.timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms))
-        if self._is_urgent:
-            attempts.is_urgent = True
+        if self._has_begun:
+            attempts.has_begun = True
+            attempts.flow = self._flow
         return attempts
 
     def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
@@ -162,7 +172,10 @@ class Calls:
         while len(entries) < len(keys):
             batch = keys[len(entries) : len(entries) + size]
             template = get_request(b"", consistency, max_staleness_ms, head_only)
-            answered = self._get_batch(batch, template, self.attempts(timeout_ms()))
+            attempts = self.attempts(timeout_ms())
+            if entries:
+                attempts.has_begun = True
+            answered = self._get_batch(batch, template, attempts)
             entries += answered
             size = min(BATCH_ITEMS, 2 * size) if len(answered) == len(batch) else max(1, len(answered))
         return entries
@@ -204,7 +217,8 @@ class Calls:
         """Delete any number of keys, in several batches. Returns how many existed. The first error is raised."""
         existed = 0
         for start in range(0, len(keys), BATCH_ITEMS):
-            for result in self.batch([Delete(key) for key in keys[start : start + BATCH_ITEMS]], timeout_ms):
+            calls = self.continued() if start else self
+            for result in calls.batch([Delete(key) for key in keys[start : start + BATCH_ITEMS]], timeout_ms):
                 if isinstance(result, FlottaError):
                     raise result
                 existed += result is not None

@@ -7,16 +7,19 @@ from collections.abc import Hashable
 
 from flotta._core.queues.queue_state import RECENT_CHECK_S, SharedQueueState
 from flotta._core.transactions.extended_puts import OlderTables
+from flotta._sync.admission import Admission
 from flotta._sync.batching import CallBatcher
 from flotta._sync.permit_queues import PermitQueue
 from flotta._sync.single_flight import SingleFlight
-from flotta._sync.start_queue import StartQueue
+
+BUSY_FROM = 256  # open requests or commits
 
 
 class ClientState:
     def __init__(self, *, has_one_credential: bool = True) -> None:
         self.batcher = CallBatcher(has_one_credential=has_one_credential)
-        self.start_queue = StartQueue()
+        self.admission = Admission()
+        self.open_requests = 0  # only an estimate with threads
         self.position_reads: SingleFlight[int] = SingleFlight()
         self.table_checks: SingleFlight[bool] = SingleFlight(RECENT_CHECK_S)
         self.job_queues = SharedQueueState()
@@ -25,3 +28,7 @@ class ClientState:
         self.older_tables = OlderTables()
         self.expiries: dict[object, int] = {}  # of `update`
         self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table
+
+    def is_busy(self) -> bool:
+        """Whether calls have to pass `admission`."""
+        return self.open_requests >= BUSY_FROM or self.batcher.open_commits >= BUSY_FROM or self.admission.waiting > 0

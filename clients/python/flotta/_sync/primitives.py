@@ -1,7 +1,7 @@
 """Locks, events and background threads for the blocking client.
 
-`flotta._async.primitives` has the same names for asyncio. Both are written by hand, as is `connection`. All other
-modules here are generated from those of `flotta._async`.
+`flotta._async.primitives` has the same names for asyncio. Both are written by hand, as are `connection` and
+`admission`. All other modules here are generated from those of `flotta._async`.
 """
 
 from __future__ import annotations

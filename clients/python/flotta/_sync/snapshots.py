@@ -18,6 +18,7 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.cursors import CURSORS
+from flotta._core.flow_window import FlowKey
 from flotta._core.messages import raise_unless_read, scan_request, sizes
 from flotta._core.pages import ScanReply
 from flotta._observers.running_calls import note_keys
@@ -65,13 +66,14 @@ def open_tables(calls: Calls, request: pb.OpenTablesRequest, attempts: Attempts)
     method, sent = (
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
-    response = calls.retry_on_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
+    send = partial(calls.cluster.exchange, method, sent, attempts, table=calls.table)
+    response = calls.retry_on_overload(send, attempts)
     raise_unless_read(response.status)
     return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
 
 
 def close_all(calls: Calls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:
-    attempts.is_urgent = True
+    attempts.has_begun = True
     try:
         for snapshot in snapshots:
             calls.cluster.exchange(_SNAPSHOTS["Close"], pb.CloseRequest(snapshot=snapshot), attempts)
@@ -91,7 +93,9 @@ class Snapshot(Generic[V]):
     """
 
     def __init__(self, calls: Calls, timeout_ms: Duration | None, tables: Sequence[str] = ()) -> None:
+        self._opening_calls = calls
         self._calls = calls
+        self._flow: FlowKey | None = None
         self._timeout_ms = timeout_ms
         self._snapshots = {name or DEFAULT_TABLE: pb.Snapshot() for name in (calls.table, *tables)}
         self._process = os.getpid()
@@ -99,7 +103,10 @@ class Snapshot(Generic[V]):
     @observed("snapshot.open")
     def __enter__(self) -> Self:
         request = pb.OpenTablesRequest(tables=list(self._snapshots))
-        self._snapshots.update(open_tables(self._calls, request, self._calls.attempts(self._timeout_ms)))
+        attempts = self._opening_calls.attempts(self._timeout_ms)
+        self._snapshots.update(open_tables(self._opening_calls, request, attempts))
+        self._flow = attempts.flow
+        self._calls = self._opening_calls.continued(self._flow)
         self._process = os.getpid()
         return self
 
@@ -130,7 +137,8 @@ class Snapshot(Generic[V]):
         name = calls.table or DEFAULT_TABLE
         if name not in self._snapshots:
             raise InvalidArgumentError(f"table {name} is not in this snapshot, which has {', '.join(self._snapshots)}")
-        view = Snapshot[Any](calls, self._timeout_ms)
+        view = Snapshot[Any](calls.continued(self._flow), self._timeout_ms)
+        view._flow = self._flow
         view._snapshots = self._snapshots
         return view
 
@@ -154,7 +162,7 @@ class Snapshot(Generic[V]):
         return [entry and replace(entry, value=values.decode(entry.key, entry.value)) for entry in entries]
 
     def _read_undecoded(self, ordered: list[bytes], timeout_ms: Duration | None) -> dict[bytes, Entry[Any]]:
-        calls = self._calls.of_table(self._calls.table)
+        calls = self._calls.of_table(self._calls.table).continued(self._flow)
         snapshot = self._snapshots[calls.table or DEFAULT_TABLE]
         stored = {}
         for start in range(0, len(ordered), SNAPSHOT_KEYS_MAX):

@@ -1,9 +1,8 @@
 """Calls, and the queue of those that cannot be sent yet. Pure.
 
 Invariants:
-- Flows are served round-robin (fair queuing), so none waits for another to empty. Each table except `default` has one
-  flow for its single keys, batches and scans. Urgent calls have `URGENT_FLOW`. All others have the flow of their
-  method, so transactions of all tables share one.
+- Flows are served round-robin (fair queuing), so none waits for another to empty. A call without a flow has that of its
+  method. The requests of calls that have begun have flows of their own, so they never wait for a backlog of new calls.
 - No call is refused. A flow sends its oldest call first, so a burst that fits in its timeout succeeds. Under lasting
   overload, that order would send every call just before its deadline, and none would succeed. So while its oldest call
   is late, a flow sends the newest first (adaptive LIFO), and the excess times out unsent.
@@ -12,10 +11,10 @@ Invariants:
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from enum import IntEnum
 from itertools import chain
-from typing import Any
+from typing import Any, Generic, Protocol, TypeVar
 
 from flotta.transport.http2 import Metadata as Metadata
 from flotta.transport.http2 import Stream
@@ -32,7 +31,6 @@ class Kind(IntEnum):
 
 
 SHORT = Kind.SHORT  # for the path of each call: Python 3.11 is slow to look up a member of an enum
-URGENT_FLOW = "/"  # the name of no table or method
 LATE_SHARE = 7 / 8  # a call is late once it has waited for this share of its time
 
 
@@ -54,7 +52,7 @@ class Rpc:
         deadline_s: float,
         authorization: Metadata = (),
         metadata: Metadata = (),
-        flow: str = "",
+        flow: Hashable = None,
     ) -> None:
         self.kind = kind
         self.path = path
@@ -62,7 +60,7 @@ class Rpc:
         self.deadline_s = deadline_s
         self.authorization = authorization
         self.metadata = metadata
-        self.flow = flow or path
+        self.flow: Hashable = path if flow is None else flow
         self.number = 0  # unique on its connection
         self.stream: Stream | None = None  # set once a server may have the request
         self.is_abandoned = False
@@ -81,17 +79,26 @@ class Rpc:
         return call
 
 
-class CallQueue:
+class Queued(Protocol):
+    flow: Hashable
+    submitted_s: float
+    deadline_s: float
+
+
+Q = TypeVar("Q", bound=Queued)
+
+
+class CallQueue(Generic[Q]):
     """Bounded by its callers: each waits for its call, and removes it at the deadline."""
 
     def __init__(self) -> None:
-        self.first: Rpc | None = None  # the next call to send; a lone call needs no flow
-        self._flows: OrderedDict[str, OrderedDict[Rpc, None]] = OrderedDict()  # all other calls; none is empty
+        self.first: Q | None = None  # the next call to send; a lone call needs no flow
+        self._flows: OrderedDict[Hashable, OrderedDict[Q, None]] = OrderedDict()  # all other calls; none is empty
 
-    def __iter__(self) -> Iterator[Rpc]:
+    def __iter__(self) -> Iterator[Q]:
         return chain([self.first] if self.first else (), *self._flows.values())
 
-    def add(self, call: Rpc) -> None:
+    def add(self, call: Q) -> None:
         if self.first is None:
             self.first = call
         elif call.flow in self._flows:
@@ -99,7 +106,7 @@ class CallQueue:
         else:
             self._flows[call.flow] = OrderedDict.fromkeys((call,))
 
-    def remove(self, call: Rpc, now_s: float) -> None:
+    def remove(self, call: Q, now_s: float) -> None:
         """If it was `first`, its flow goes to the back."""
         flows = self._flows
         name = call.flow

@@ -53,7 +53,7 @@ class Core:
         self._kind = kind
         self._pipelines = pipelines and kind is SHORT
         self._pipeline = CallPipeline(self.http2, self.finished)
-        self._queue = CallQueue()
+        self._queue = CallQueue[Rpc]()
         self._uploads = UploadWindow()
         self._alone: dict[Stream, Rpc] = {}  # calls with a stream of their own
         self._sending: dict[Rpc, None] = {}  # those whose `source` may have requests

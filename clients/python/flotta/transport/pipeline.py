@@ -77,7 +77,7 @@ class CallPipeline:
             self._next = _Leg(self._http2.open(PIPELINE, call.authorization), now_s)
         return leg is not None or self._next is not None
 
-    def write(self, queue: CallQueue, now_s: float) -> bool:
+    def write(self, queue: CallQueue[Rpc], now_s: float) -> bool:
         """Send one frame with the first calls of the queue. False: they have to wait."""
         leg = self._current
         if leg is None or leg.stream.unsent or self.cancelled or len(self.open) >= leg.calls_max:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from tests.harness.sim.result import RunResult
 from tests.simulation.campaign import Simulator
+from tests.simulation.worlds.sdk.floods import FLOOD_EVENTS, has_flood, run_flood
 from tests.simulation.worlds.sdk.functions import FUNCTION_EVENTS, has_functions, run_functions
 from tests.simulation.worlds.sdk.world import run_sdk
 
@@ -34,13 +35,18 @@ _FAULT_EVENTS = {
 
 
 def _run(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
+    if has_flood(seed):
+        return run_flood(seed, echo)
     return run_functions(seed, echo) if has_functions(seed) else run_sdk(seed, echo)
 
 
 SIMULATOR = Simulator(
     "sdk",
     _run,
-    _FAULT_EVENTS | FUNCTION_EVENTS,
+    _FAULT_EVENTS | FUNCTION_EVENTS | FLOOD_EVENTS,
     ("pipelines", "pipelines_unknown", "goaways", "gateways_frozen", "idle_periods"),
-    {"functions": (has_functions, list(_FAULT_EVENTS))},
+    {
+        "functions": (has_functions, [*_FAULT_EVENTS, *FLOOD_EVENTS]),
+        "floods": (has_flood, [*_FAULT_EVENTS, *FUNCTION_EVENTS]),
+    },
 )

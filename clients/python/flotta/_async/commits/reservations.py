@@ -124,7 +124,7 @@ class AsyncReservation:
             self._held = None
             request.hold_ms = 0
             attempts = Attempts(RELEASE_MS)
-            attempts.is_urgent = True
+            attempts.has_begun = True
             with suppress(FlottaError):  # it expires by itself, and the outcome of the call must not be hidden
                 await self._cluster.exchange(_RESERVE, request, attempts)
 

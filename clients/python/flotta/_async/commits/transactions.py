@@ -78,7 +78,15 @@ async def until_known(
     safe = not writes or ids is not None
     exchange = calls.cluster.exchange
     send = partial(
-        exchange, method, request, attempts, changes=writes, safe=safe, waits=waits, retry_fields=retry_fields
+        exchange,
+        method,
+        request,
+        attempts,
+        table=calls.table,
+        changes=writes,
+        safe=safe,
+        waits=waits,
+        retry_fields=retry_fields,
     )
     response = await calls.retry_on_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):

@@ -60,6 +60,8 @@ async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
     name = calls.table
     probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
     began_s = time.monotonic()
+    if attempts.has_begun:
+        calls = calls.continued(attempts.flow)
     with nothing_written():
         while (status := (await calls.send(probe, "", attempts.left_s() * 1000)).status).code == Status.NO_TABLE:
             try:
@@ -136,6 +138,8 @@ def scan_rows(
 async def read_rows(
     calls: AsyncCalls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
 ) -> dict[bytes, Entry]:
+    if attempts.has_begun:
+        calls = calls.continued(attempts.flow)
     with nothing_written():
         entries = await calls.get_many(list(keys), partial(_left_ms, attempts), head_only=head_only)
     return {entry.key: entry for entry in entries if entry is not None}

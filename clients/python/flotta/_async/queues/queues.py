@@ -29,6 +29,7 @@ from flotta._async.queues.queue_stats import read_queue_stats
 from flotta._async.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.flow_window import JOBS, FlowKey
 from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.queues.schedule_spec import (
@@ -402,6 +403,9 @@ class AsyncQueue(Generic[V]):
 
     async def _add(self, txn: Txn, group: str, timeout_ms: Duration | None) -> bool:
         attempts = self._calls.attempts(timeout_ms)
+        cluster = self._calls.cluster
+        if cluster.is_busy():  # here, because calls that share a request would count as one
+            await cluster.admission.admit(FlowKey(self.table, JOBS), attempts)
         try:
             return await self._commit_jobs(txn, group, attempts)
         except PayloadTooLargeError:

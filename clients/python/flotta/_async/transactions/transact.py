@@ -18,10 +18,10 @@ from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import cancellations
-from flotta._async.start_queue import STARTS_PER_TURN
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._async.transactions.transaction import AsyncTransaction, call_function
 from flotta._core import arguments
+from flotta._core.flow_window import TRANSACTIONS, FlowKey
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
 from flotta._core.transactions.running_functions import mention_bypass
@@ -58,11 +58,13 @@ async def transact(
     if (size := len(arguments.text("request_id", request_id).encode())) > REQUEST_ID_BYTES_MAX:
         raise InvalidArgumentError(f"request_id is {size} bytes long; the limit is {REQUEST_ID_BYTES_MAX}")
     attempts = calls.attempts(timeout_ms)
+    cluster = calls.cluster
+    if cluster.is_busy():
+        await cluster.admission.admit(FlowKey(calls.table, TRANSACTIONS), attempts)
+    attempts.has_begun = True
     handled = sys.exception()
     run = AsyncFunctionRun(calls, attempts, request_id, function)
-    batcher = run.cluster.batcher
-    if batcher.open_commits >= STARTS_PER_TURN:
-        await run.cluster.start_queue.wait(attempts)
+    batcher = cluster.batcher
     conflicts = 0
     losses = ""
     batcher.open_commits += 1

@@ -21,6 +21,7 @@ from flotta.errors import FlottaError, FlottaWarning
 from flotta.models import Data
 
 if TYPE_CHECKING:
+    from flotta._core.attempts import Attempts
     from flotta._core.transactions.txn_accesses import RunAccesses
 
 _INNERMOST: Final[ContextVar[RunningFunction | None]] = ContextVar("flotta_transaction", default=None)
@@ -64,9 +65,10 @@ class TableCalls(Protocol):
 class RunningFunction:
     """Created when a function begins. `run` is None after its end: tasks that it starts keep copies of its context."""
 
-    __slots__ = ("_caller", "_current_caller", "outer", "run")
+    __slots__ = ("_caller", "_current_caller", "attempts", "outer", "run")
 
-    def __init__(self, run: RunAccesses, current_caller: Callable[[], object]) -> None:
+    def __init__(self, run: RunAccesses, attempts: Attempts, current_caller: Callable[[], object]) -> None:
+        self.attempts = attempts
         self.run: RunAccesses | None = run
         self.outer = _innermost()
         self._current_caller = current_caller
@@ -96,6 +98,12 @@ def running_function() -> RunningFunction | None:
     """None also within `outside_transaction`."""
     function = _innermost()
     return None if function is _EXEMPT.get() else function
+
+
+def enclosing_attempts() -> Attempts | None:
+    """Those of the transaction within whose function the caller is."""
+    function = _innermost()
+    return None if function is None else function.attempts
 
 
 class _Exemption:

@@ -66,7 +66,15 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         shared = batcher.join((key, member.attempts.timeout_s), member, cls)
         if shared is None:
             return None
-        shared.ended.wait(math.inf)  # its requests have deadlines
+        admission = member.calls.cluster.admission
+        place = None
+        if member.attempts.flow is not None:  # the shared request would count as only one
+            place = admission.take_place(member.attempts.flow, has_begun=member.attempts.has_begun)
+        try:
+            shared.ended.wait(math.inf)  # its requests have deadlines
+        finally:
+            if place is not None:
+                admission.leave(place, shared._response)
         if shared._is_in_flight:
             raise OutcomeUnknownError("the task that sent the request was cancelled")
         if shared._counts.retries:

@@ -29,6 +29,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.attempts import jitter
+from flotta._core.flow_window import JOBS, FlowKey
 from flotta._core.lock_lease import TRUSTED_SHARE, now_s
 from flotta._core.queues.job_lease import (
     ConsumerLease,
@@ -80,6 +81,7 @@ class JobKeeper:
         self.may_extend_lease = True  # jobs run in this process, so they can block its renewals
         self.may_have_orphans = False
         self.is_stopping = False
+        self._flow: FlowKey | None = None  # that admitted it; renewals stay out of it, so they wait for no producer
         self._needed_until_s = 0.0
         self._renewal_due_s = 0.0
         self._heartbeat: Background | None = None
@@ -200,7 +202,7 @@ class JobKeeper:
             self.settle(holds, partial(self.retried, "its consumer was closed", 0))
             if lease is not None:
                 step = pb.Step(delete=pb.DeleteStep(key=self._keys.lease(lease.name)))
-                commit(self.calls, pb.Txn(success=[step]), self.calls.urgent().attempts(None))
+                commit(self.calls, pb.Txn(success=[step]), self.calls.continued(self._flow).attempts(None))
         except FlottaError as error:
             self.warn("leaves its lease to expire", error)
         self._open_consumers.pop(self, None)
@@ -230,7 +232,7 @@ class JobKeeper:
         commit_rows: Commit = commit
         if all(hold.is_plain_ack for hold in holds):
             commit_rows = partial(commit_with_others, (self.queue.name, "ack"))
-        calls = self.calls.urgent()
+        calls = self.calls.continued(self._flow)
         attempts = calls.attempts(None)
         while True:
             try:
@@ -262,6 +264,11 @@ class JobKeeper:
     def _register(self, name: str) -> ConsumerLease:
         lease = ConsumerLease(name, 0.0)
         attempts = self.calls.attempts(None)
+        cluster = self.calls.cluster
+        if cluster.is_busy():  # new consumers take turns with producers, who would otherwise crowd them out
+            cluster.admission.admit(FlowKey(self.calls.table, JOBS), attempts, line="consumers")
+            attempts.has_begun = True  # takes and acknowledgements follow, so this tolerates no longer delay than those
+        self._flow = attempts.flow
         txn = pb.Txn(success=[put_step(self._keys.lease(name), b"", self.lease_ms)])
 
         def write() -> None:
@@ -344,7 +351,7 @@ class JobKeeper:
     def _renew(self, lease: ConsumerLease, timeout_ms: int | None) -> None:
         sent_s = now_s()
         ttl_ms = lease.extended_ms or self.lease_ms
-        if touch(self.calls.urgent(), self._keys.lease(lease.name), ttl_ms, timeout_ms):
+        if touch(self.calls.continued(), self._keys.lease(lease.name), ttl_ms, timeout_ms):
             self._confirm(lease, sent_s)
             self.may_have_orphans = True  # a delayed copy of a take can win jobs at any time
         else:
@@ -396,7 +403,7 @@ class JobKeeper:
 
     def _find_orphans(self, lease: ConsumerLease) -> None:
         # This read waits for no lock. A stale marker is harmless, because its release compares the version.
-        scan = scan_rows(self.calls.urgent(), self._keys.held(lease.name), None, consistency=Consistency.EVENTUAL)
+        scan = scan_rows(self.calls.continued(), self._keys.held(lease.name), None, consistency=Consistency.EVENTUAL)
         try:
             listed = [row for page in scan.pages() for row in page.entries]
         except FlottaError as error:

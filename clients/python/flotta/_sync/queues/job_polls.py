@@ -48,6 +48,7 @@ def send_take(keeper: JobKeeper, lease: ConsumerLease, count: int, wait_ms: int,
     request = pb.TakeRequest(
         table=calls.table, queue=keeper.queue.name, consumer=lease.name, jobs_max=count, wait_ms=wait_ms
     )
+    attempts.has_begun = True  # the consumer was admitted when it registered its lease
     waits = wait_ms > BUSY_POLL_MS
     response: pb.TakeResponse = until_known(calls, _TAKE, request, attempts, writes=True, waits=waits)
     raise_unless_ok(response.status)

@@ -61,6 +61,8 @@ def ensure_table(calls: Calls, attempts: Attempts) -> None:
     name = calls.table
     probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
     began_s = time.monotonic()
+    if attempts.has_begun:
+        calls = calls.continued(attempts.flow)
     with nothing_written():
         while (status := (calls.send(probe, "", attempts.left_s() * 1000)).status).code == Status.NO_TABLE:
             try:
@@ -137,6 +139,8 @@ def scan_rows(
 def read_rows(
     calls: Calls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
 ) -> dict[bytes, Entry]:
+    if attempts.has_begun:
+        calls = calls.continued(attempts.flow)
     with nothing_written():
         entries = calls.get_many(list(keys), partial(_left_ms, attempts), head_only=head_only)
     return {entry.key: entry for entry in entries if entry is not None}

@@ -18,6 +18,7 @@ from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.flow_window import JOBS, FlowKey
 from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.queues.schedule_spec import (
@@ -403,6 +404,9 @@ class Queue(Generic[V]):
 
     def _add(self, txn: Txn, group: str, timeout_ms: Duration | None) -> bool:
         attempts = self._calls.attempts(timeout_ms)
+        cluster = self._calls.cluster
+        if cluster.is_busy():  # here, because calls that share a request would count as one
+            cluster.admission.admit(FlowKey(self.table, JOBS), attempts)
         try:
             return self._commit_jobs(txn, group, attempts)
         except PayloadTooLargeError:

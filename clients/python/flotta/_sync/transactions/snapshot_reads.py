@@ -92,4 +92,7 @@ class SnapshotReads:
         return None
 
     def _share(self) -> Attempts:
-        return Attempts(self._attempts.left_s() * 1000 * REQUEST_SHARE)
+        attempts = Attempts(self._attempts.left_s() * 1000 * REQUEST_SHARE)
+        attempts.has_begun = True
+        attempts.flow = self._attempts.flow
+        return attempts

@@ -18,6 +18,7 @@ from typing import Any, TypeVar, cast
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
 
 from flotta._core import arguments
+from flotta._core.flow_window import TRANSACTIONS, FlowKey
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
 from flotta._core.transactions.running_functions import mention_bypass
@@ -25,7 +26,6 @@ from flotta._interruptions import is_interruption
 from flotta._observers.running_calls import note_rerun
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import cancellations
-from flotta._sync.start_queue import STARTS_PER_TURN
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta._sync.transactions.transaction import Transaction, call_function
 from flotta.errors import FlottaError, InvalidArgumentError, UnavailableError
@@ -59,11 +59,13 @@ def transact(
     if (size := len(arguments.text("request_id", request_id).encode())) > REQUEST_ID_BYTES_MAX:
         raise InvalidArgumentError(f"request_id is {size} bytes long; the limit is {REQUEST_ID_BYTES_MAX}")
     attempts = calls.attempts(timeout_ms)
+    cluster = calls.cluster
+    if cluster.is_busy():
+        cluster.admission.admit(FlowKey(calls.table, TRANSACTIONS), attempts)
+    attempts.has_begun = True
     handled = sys.exception()
     run = FunctionRun(calls, attempts, request_id, function)
-    batcher = run.cluster.batcher
-    if batcher.open_commits >= STARTS_PER_TURN:
-        run.cluster.start_queue.wait(attempts)
+    batcher = cluster.batcher
     conflicts = 0
     losses = ""
     batcher.open_commits += 1

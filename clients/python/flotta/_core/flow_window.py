@@ -1,0 +1,89 @@
+"""The admission window of a flow: how many of its requests may be open before a new call has to wait. Pure.
+
+Requests that queue, in the event loop or in the cluster, make every step of a call slow, until no call finishes. So a
+slow answer sets the window to what the flow finishes within the tolerated delay (Little's law). The time in a user's
+function never shrinks it, and neither does a request that a lost shard leaves unanswered.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+LATER_DELAY_S = 0.5  # tolerated for a request of a call that has begun, beyond the fastest of its flow
+FIRST_DELAY_S = 2.0  # for a first request: a client that is short of CPU finishes more of those with a large window
+WIDEN_S = 0.25  # between two calls of `FlowWindow.widen`
+USUAL_SIZE = 1_000  # what a connection takes
+MIN_SIZE = 64
+MAX_SIZE = 4 * USUAL_SIZE  # a request spends several turns of the event loop outside of the connection
+UPLOADS_SIZE = 16  # the first and smallest size for uploads, each of which holds several copies of its value
+LONG_CALLS_SIZE = 128  # the first size for transactions and jobs, whose later requests multiply the load
+GROWTH = 1 / 4  # for each quick answer; the delay that it causes shows only a round trip later
+STALLED_SHARE = 1 / 8  # of the window; a flow with fewer answers in `WIDEN_S` is stalled
+
+UPLOADS = "uploads"
+COUNTS = "counts"
+TRANSACTIONS = "transactions"
+JOBS = "jobs"  # of producers and consumers
+
+
+class FlowKey(NamedTuple):
+    """Calls of one kind to one table. They wait for each other, and for no others."""
+
+    table: str
+    kind: str  # the path of the call's first request, or one of the names above
+
+
+class BegunFlow(NamedTuple):
+    """On a connection, the requests of calls that have begun queue apart from those of new calls."""
+
+    key: FlowKey | None
+    path: str
+
+
+class Sent(NamedTuple):
+    """The start of a request."""
+
+    at_s: float
+    answers: int  # `FlowWindow.answers` at that time
+    has_begun: bool  # its call had, before this request
+
+
+class FlowWindow:
+    def __init__(self, key: FlowKey) -> None:
+        first_sizes = {UPLOADS: UPLOADS_SIZE, TRANSACTIONS: LONG_CALLS_SIZE, JOBS: LONG_CALLS_SIZE}
+        self.size: float = first_sizes.get(key.kind, USUAL_SIZE)
+        self.answers = 0
+        self._min_size = min(self.size, MIN_SIZE)
+        self._fastest_s = math.inf
+        self._answers_then = 0  # at the last `widen`
+        self._has_queued = False  # a request has, since then
+
+    def note_answer(self, sent: Sent, now_s: float, *, is_full: bool) -> None:
+        """`is_full`: calls are waiting. Otherwise a quick answer says nothing about a larger window."""
+        took_s = now_s - sent.at_s
+        self.answers += 1
+        self._fastest_s = min(self._fastest_s, took_s)
+        tolerated_s = self._fastest_s + (LATER_DELAY_S if sent.has_begun else FIRST_DELAY_S)
+        if took_s > tolerated_s:
+            self._has_queued = True
+            self._resize((self.answers - sent.answers) / took_s * tolerated_s)
+        elif is_full:
+            self._resize(self.size + GROWTH)
+
+    def note_refusal(self) -> None:
+        """The cluster is overloaded."""
+        self._has_queued = True
+        self._resize(self.size - 1)
+
+    def widen(self) -> None:
+        """Called periodically while calls wait. If few requests were answered and none has queued, the open ones may be
+        waiting for a lock or a lost shard, and must not hold up the others."""
+        is_stalled = not self._has_queued and self.answers - self._answers_then < self.size * STALLED_SHARE
+        if is_stalled and self.size < USUAL_SIZE:
+            self.size = min(USUAL_SIZE, 2 * self.size)
+        self._answers_then = self.answers
+        self._has_queued = False
+
+    def _resize(self, size: float) -> None:
+        self.size = max(self._min_size, min(size, MAX_SIZE))
