@@ -102,8 +102,9 @@ async def test_snapshots_finish_before_new_ones_open(client, gateway, start):
 
     await start(read() for _ in range(3 * WINDOW))
     assert gateway.methods == ["Open"] * WINDOW
-    for method in ("Scan", "Close", "Open", "Scan"):
+    for method in ("Scan", "Close", *("Open", "Scan", "Close") * 2):
         assert await gateway.answer() == [method] * WINDOW
+    assert await gateway.answer() == []
 
 
 async def test_transactions_finish_before_new_functions_run(client, gateway, start):

@@ -23,7 +23,7 @@ from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_runtime.tls.process_tls import Tls, TlsError
 
 from flotta._async.connection import AsyncConnection
-from flotta._async.primitives import Event, from_any_thread
+from flotta._async.primitives import Event, Interrupt, from_any_thread
 from flotta._core.attempts import Attempts
 from flotta._observers.running_calls import note_retries
 from flotta.transport.calls import SHORT, Kind, Rpc
@@ -106,8 +106,11 @@ class AsyncChannels:
                 await connection.call(call)
                 if call.reply is not None:
                     return call
-            except BaseException:
-                self._give_up(connection, call)
+            except BaseException as error:
+                if isinstance(error, Interrupt) and call.on_late_reply is not None and call.stream is not None:
+                    connection.linger(call, partial(self._end_late, connection, call))
+                else:
+                    self._give_up(connection, call)
                 raise
             failure = self._give_up(connection, call)
             if (
@@ -165,6 +168,12 @@ class AsyncChannels:
             return False
         note_retries()
         return True
+
+    def _end_late(self, connection: AsyncConnection, call: Rpc) -> None:
+        if call.reply is None:
+            self._give_up(connection, call)
+        elif call.on_late_reply is not None:
+            call.on_late_reply(call.reply)
 
     def _give_up(self, connection: AsyncConnection, call: Rpc) -> RpcError:
         failure = call.failure or connection.cancel(call)

@@ -29,6 +29,7 @@ from flotta.transport.liveness import TICK_S
 from flotta.transport.socket_watcher import SocketWatcher
 from flotta.transport.wire import BaseConnection, Job, Wire
 
+LINGER_S = 0.5
 _LONE_REPLIES_MIN = 8  # more than a request handler usually has between two `gather`s, whose calls belong together
 _TIMER_SLACK_S = 2e-6  # for each open call: the timer visits them all, which must leave time to serve them
 
@@ -66,6 +67,22 @@ class AsyncConnection(BaseConnection):
             await call.waiter
         finally:
             self._deadlines.pop(call, None)
+
+    def linger(self, call: Rpc, done: Callable[[], None]) -> None:
+        """Wait up to `LINGER_S` for a call whose task was cancelled, and then call `done`."""
+
+        def end(_: object) -> None:
+            self._deadlines.pop(call, None)
+            done()
+
+        if call.is_done() or self.core.ended:
+            done()
+            return
+        call.waiter = self._loop.create_future()
+        call.waiter.add_done_callback(end)
+        self._deadlines[call] = until_s = min(call.deadline_s, time.monotonic() + LINGER_S)
+        if until_s < self._timer_s:
+            self._set_timer(until_s)
 
     async def wait(self, call: Rpc, is_ready: Callable[[], bool], until_s: float) -> None:
         """Return when a stream is ready, the connection has ended, or the time is over."""

@@ -25,6 +25,8 @@ T = TypeVar("T")
 RUNS_IN_TURNS = True  # spawned work starts only after all tasks that are ready have run
 Lock = asyncio.Lock
 current_caller = asyncio.current_task
+Interrupt = asyncio.CancelledError
+_DETACHED: set[asyncio.Task[object]] = set()
 
 
 def current_owner() -> object:
@@ -82,6 +84,13 @@ async def run_all(work: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     if len(work) < 2:
         return [await one() for one in work]
     return list(await asyncio.gather(*(one() for one in work)))
+
+
+def detach(work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    """Clean up after an `Interrupt`, in the background. The work must have a short deadline."""
+    task = background_context().run(asyncio.create_task, work())
+    _DETACHED.add(task)
+    task.add_done_callback(_DETACHED.discard)
 
 
 class Event:

@@ -17,6 +17,7 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.observed_methods import many_rows, observed, one_row
+from flotta._async.primitives import Interrupt, detach
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
@@ -38,6 +39,7 @@ _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
 _SCAN_EXTENDED = _SNAPSHOTS["ScanExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
 _SCAN_FROM = _SNAPSHOTS["ScanFrom"]._replace(parse=ScanReply, feature=CURSORS)
+LATE_CLOSE_MS = 1_000
 T = TypeVar("T")
 
 
@@ -61,17 +63,36 @@ class AsyncSnapshotPager(AsyncPager):
 
 
 async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts: Attempts) -> dict[str, pb.Snapshot]:
+    """A snapshot of each table. Those that arrive just after a cancellation are closed."""
     is_simple = len(request.tables) == 1 and not request.strict  # older gateways can open that, too
     method, sent = (
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
     send = partial(calls.cluster.exchange, method, sent, attempts, table=calls.table)
+    attempts.on_late_reply = lambda reply: _close_later(calls, _snapshots_in(method.parse(reply)))
     response = await calls.retry_on_overload(send, attempts)
     raise_unless_read(response.status)
-    return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
+    return dict(zip(request.tables, _snapshots_in(response), strict=True))
+
+
+def _snapshots_in(response: pb.OpenResponse | pb.OpenTablesResponse) -> list[pb.Snapshot]:
+    return [response.snapshot] if isinstance(response, pb.OpenResponse) else list(response.snapshots)
 
 
 async def close_all(calls: AsyncCalls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:
+    closing = list(snapshots)
+    try:
+        await _close(calls, closing, attempts)
+    except Interrupt:
+        _close_later(calls, closing)
+        raise
+
+
+def _close_later(calls: AsyncCalls, snapshots: Sequence[pb.Snapshot]) -> None:
+    detach(partial(_close, calls, snapshots, Attempts(LATE_CLOSE_MS)))
+
+
+async def _close(calls: AsyncCalls, snapshots: Sequence[pb.Snapshot], attempts: Attempts) -> None:
     attempts.has_begun = True
     try:
         for snapshot in snapshots:

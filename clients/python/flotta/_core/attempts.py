@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from random import SystemRandom
 
 from flotta_cluster.backoff import backoff
@@ -40,6 +41,7 @@ class Attempts:
     """Whether the call has sent a request or run a function, or continues one that has: it reads the next page, or
     keeps or returns what the client holds. It needs no admission, and its requests do not wait behind new calls."""
     flow: FlowKey | None = None  # in which its requests are counted; None: they are not, unless the client is busy
+    on_late_reply: Callable[[bytes], object] | None = None  # as in `Rpc`
 
     def __init__(self, timeout_ms: float, clock: Clock = SYSTEM_CLOCK) -> None:
         self.timeout_s = timeout_ms / 1000

@@ -26,7 +26,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError
 from flotta._core.attempts import Attempts
 from flotta._observers.running_calls import note_retries
 from flotta._sync.connection import Connection
-from flotta._sync.primitives import Event, from_any_thread
+from flotta._sync.primitives import Event, Interrupt, from_any_thread
 from flotta.transport.calls import SHORT, Kind, Rpc
 from flotta.transport.dial import dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
@@ -107,8 +107,11 @@ class Channels:
                 connection.call(call)
                 if call.reply is not None:
                     return call
-            except BaseException:
-                self._give_up(connection, call)
+            except BaseException as error:
+                if isinstance(error, Interrupt) and call.on_late_reply is not None and call.stream is not None:
+                    connection.linger(call, partial(self._end_late, connection, call))
+                else:
+                    self._give_up(connection, call)
                 raise
             failure = self._give_up(connection, call)
             if (
@@ -166,6 +169,12 @@ class Channels:
             return False
         note_retries()
         return True
+
+    def _end_late(self, connection: Connection, call: Rpc) -> None:
+        if call.reply is None:
+            self._give_up(connection, call)
+        elif call.on_late_reply is not None:
+            call.on_late_reply(call.reply)
 
     def _give_up(self, connection: Connection, call: Rpc) -> RpcError:
         failure = call.failure or connection.cancel(call)

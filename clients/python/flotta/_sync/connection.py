@@ -62,6 +62,10 @@ class Connection(BaseConnection):
         self._wire.jobs.append((self.core.submit, call))
         self._run(call, call.is_done, call.deadline_s)
 
+    def linger(self, call: Rpc, done: Callable[[], None]) -> None:
+        """Call `done` at once, because no other thread would read the reply of an interrupted call."""
+        done()
+
     def wait(self, call: Rpc, is_ready: Callable[[], bool], until_s: float) -> None:
         """Return when a stream is ready, the connection has ended, or the time is over."""
         self._run(call, is_ready, until_s, read=True)

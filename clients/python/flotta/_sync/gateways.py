@@ -213,6 +213,7 @@ class Gateways(ClientState):
                 authorization = auth_metadata(self._token) if self._authorization is None else self._authorization
                 call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, flow)
                 call.may_fail_over = is_safe
+                call.on_late_reply = attempts.on_late_reply
                 if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                     call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
                 try:

@@ -28,6 +28,7 @@ RUNS_IN_TURNS = False  # spawned work may start at once
 Lock = threading.RLock  # a signal handler may call while its own thread has it
 current_owner = os.getpid  # all connections that are made now belong to the process
 run_in_thread = start_thread
+Interrupt = KeyboardInterrupt
 _STOP_TIMEOUT_S = 5.0
 
 
@@ -101,6 +102,11 @@ def run_all(work: Sequence[Callable[[], T]]) -> list[T]:
     if errors:
         raise errors[0]
     return [results[position] for position in range(len(work))]
+
+
+def detach(work: Callable[[], object]) -> None:
+    """Clean up after an `Interrupt`, in the background, if a thread can be had. The work must have a short deadline."""
+    start_thread(work)
 
 
 def spawn(work: Callable[[], object], _on_cancel: Callable[[], object]) -> object:

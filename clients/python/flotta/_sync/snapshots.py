@@ -25,6 +25,7 @@ from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.observed_methods import many_rows, observed, one_row
+from flotta._sync.primitives import Interrupt, detach
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
@@ -39,6 +40,7 @@ _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
 _SCAN_EXTENDED = _SNAPSHOTS["ScanExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
 _SCAN_FROM = _SNAPSHOTS["ScanFrom"]._replace(parse=ScanReply, feature=CURSORS)
+LATE_CLOSE_MS = 1_000
 T = TypeVar("T")
 
 
@@ -62,17 +64,36 @@ class SnapshotPager(Pager):
 
 
 def open_tables(calls: Calls, request: pb.OpenTablesRequest, attempts: Attempts) -> dict[str, pb.Snapshot]:
+    """A snapshot of each table. Those that arrive just after a cancellation are closed."""
     is_simple = len(request.tables) == 1 and not request.strict  # older gateways can open that, too
     method, sent = (
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
     send = partial(calls.cluster.exchange, method, sent, attempts, table=calls.table)
+    attempts.on_late_reply = lambda reply: _close_later(calls, _snapshots_in(method.parse(reply)))
     response = calls.retry_on_overload(send, attempts)
     raise_unless_read(response.status)
-    return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
+    return dict(zip(request.tables, _snapshots_in(response), strict=True))
+
+
+def _snapshots_in(response: pb.OpenResponse | pb.OpenTablesResponse) -> list[pb.Snapshot]:
+    return [response.snapshot] if isinstance(response, pb.OpenResponse) else list(response.snapshots)
 
 
 def close_all(calls: Calls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:
+    closing = list(snapshots)
+    try:
+        _close(calls, closing, attempts)
+    except Interrupt:
+        _close_later(calls, closing)
+        raise
+
+
+def _close_later(calls: Calls, snapshots: Sequence[pb.Snapshot]) -> None:
+    detach(partial(_close, calls, snapshots, Attempts(LATE_CLOSE_MS)))
+
+
+def _close(calls: Calls, snapshots: Sequence[pb.Snapshot], attempts: Attempts) -> None:
     attempts.has_begun = True
     try:
         for snapshot in snapshots:

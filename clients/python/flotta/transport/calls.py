@@ -42,6 +42,7 @@ class Rpc:
     submitted_s = 0.0
     trailers: Mapping[str, str] = {}
     waiter: Any = None  # wakes the caller
+    on_late_reply: Callable[[bytes], object] | None = None  # gets a reply that was under way at a cancellation
     source: Callable[[], bytes | None] | None = None  # of a stream with many requests: returns the next one
 
     def __init__(
@@ -76,6 +77,7 @@ class Rpc:
         call = Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.flow)
         call.may_fail_over = self.may_fail_over
         call.failover_delay_s = self.failover_delay_s
+        call.on_late_reply = self.on_late_reply
         return call
 
 
