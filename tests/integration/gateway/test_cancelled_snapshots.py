@@ -39,7 +39,8 @@ async def test_cancelled_snapshot_is_closed(tmp_path, monkeypatch, method, stage
         await cluster.create(2, 1)
         views = cluster.nodes["node-1"].handler.parts["views"]
         async with flotta.AsyncClient(f"127.0.0.1:{cluster.gateway.port}", timeout_ms=20_000) as client:
-            await client.put("row", "1")
+            await read()  # the connection learns that its pipeline takes these methods
+            await until(lambda: len(views) == 0)
             monkeypatch.setattr("flotta._async.connection.LINGER_S", 20)
             monkeypatch.setattr("flotta._async.snapshots.LATE_CLOSE_MS", 20_000)
             monkeypatch.setattr(AsyncConnection, "call", call_and_cancel)
