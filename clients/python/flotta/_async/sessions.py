@@ -22,6 +22,8 @@ from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
 from flotta.transport.pipeline import CALL_BYTES_MAX
 
+_DATA_TYPES = (bytes, str, bytearray, memoryview)  # `isinstance` takes several times as long for the union `Data`
+
 
 class AsyncKeyCalls(Generic[V]):
     """The calls for keys that tables and sessions have in common."""
@@ -145,7 +147,7 @@ class AsyncKeyCalls(Generic[V]):
         data = value if calls.values is None else calls.values.encode(key, value)
         if calls.values is not None and is_check_due(calls):
             timeout_ms = await check_class(calls, timeout_ms)
-        if isinstance(data, Data) and len(data) > CALL_BYTES_MAX:
+        if isinstance(data, _DATA_TYPES) and len(data) > CALL_BYTES_MAX:
             data = arguments.value(data)
             calls, timeout_ms = await calls.admit_upload(timeout_ms)
         if request_id:

@@ -8,6 +8,7 @@ function never shrinks it, and neither does a request that a lost shard leaves u
 from __future__ import annotations
 
 import math
+from functools import lru_cache
 from typing import NamedTuple
 
 LATER_DELAY_S = 0.5  # tolerated for a request of a call that has begun, beyond the fastest of its flow
@@ -39,6 +40,9 @@ class BegunFlow(NamedTuple):
 
     key: FlowKey | None
     path: str
+
+
+begun_flow = lru_cache(maxsize=256)(BegunFlow)  # a lookup is cheaper than a new named tuple
 
 
 class Sent(NamedTuple):

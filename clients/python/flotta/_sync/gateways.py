@@ -23,7 +23,7 @@ from google.protobuf.message import Message
 
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
-from flotta._core.flow_window import BegunFlow, FlowKey
+from flotta._core.flow_window import FlowKey, begun_flow
 from flotta._core.get_batches import serialised_gets
 from flotta._core.messages import Request, Response, response_of
 from flotta._core.pages import ScanReply
@@ -181,7 +181,7 @@ class Gateways(ClientState):
         has_begun = attempts.has_begun
         flow: Hashable = attempts.flow or (None if table == DEFAULT_TABLE else table)
         if has_begun:
-            flow = BegunFlow(attempts.flow, method.path)
+            flow = begun_flow(attempts.flow, method.path)
         attempts.has_begun = True
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)

@@ -18,6 +18,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import cross_shard
 from flotta._async.commits.blind_commits import commit_blind
+from flotta._async.connections import Cluster
 from flotta._async.open_calls import OpenCalls
 from flotta._async.transactions.contention import AsyncContention
 from flotta._async.transactions.kept_ttls import set_estimated_ttls
@@ -76,13 +77,15 @@ class AsyncFunctionRun(RunAccesses):
     earlier_conflicts = 0
     used_contention: AsyncContention | None = None  # None: no run of the call has needed it yet
 
-    def __init__(self, calls: AsyncCalls, attempts: Attempts, request_id: str, function: object) -> None:
+    def __init__(
+        self, calls: AsyncCalls, cluster: Cluster, attempts: Attempts, request_id: str, function: object
+    ) -> None:
         super().__init__()
         self.calls = calls
         self.attempts = attempts
         self.request_id = request_id  # it belongs to the table of `calls`
         self._function = function
-        self.cluster = calls.cluster
+        self.cluster = cluster
         self.kept_result = NO_RESULT if request_id else b""
         self.passed_on: Entry | None = None  # the key of the permit after the commit
         self.open_calls: OpenCalls = {}
@@ -103,7 +106,7 @@ class AsyncFunctionRun(RunAccesses):
 
     def next_run(self) -> AsyncFunctionRun:
         """After a conflict."""
-        run = AsyncFunctionRun(self.calls, self.attempts, self.request_id, self._function)
+        run = AsyncFunctionRun(self.calls, self.cluster, self.attempts, self.request_id, self._function)
         run.used_contention = self.contention
         run.earlier_conflicts = self.earlier_conflicts + 1
         run.was_bypassed = self.was_bypassed
@@ -117,7 +120,7 @@ class AsyncFunctionRun(RunAccesses):
     def may_delegate_dedup(self) -> bool:
         """Whether to let the shards drop duplicate jobs. If another shard must decide, that locks the deduplication key
         exclusively, so it is a last resort."""
-        if self.calls.cluster.older_tables.has_any(list(self.tables), time.monotonic()):
+        if self.cluster.older_tables.has_any(list(self.tables), time.monotonic()):
             return False
         has_other_home = bool(self.request_id or self.queries())
         return not has_other_home or self.earlier_conflicts >= CONFLICTS_TO_LOCK_DEDUP

@@ -63,7 +63,7 @@ async def transact(
         await cluster.admission.admit(FlowKey(calls.table, TRANSACTIONS), attempts)
     attempts.has_begun = True
     handled = sys.exception()
-    run = AsyncFunctionRun(calls, attempts, request_id, function)
+    run = AsyncFunctionRun(calls, cluster, attempts, request_id, function)
     batcher = cluster.batcher
     conflicts = 0
     losses = ""

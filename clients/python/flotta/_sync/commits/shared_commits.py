@@ -66,9 +66,9 @@ class SharedCommit(CallBatch[CommitMember], Generic[R]):
         shared = batcher.join((key, member.attempts.timeout_s), member, cls)
         if shared is None:
             return None
-        admission = member.calls.cluster.admission
         place = None
         if member.attempts.flow is not None:  # the shared request would count as only one
+            admission = member.calls.cluster.admission
             place = admission.take_place(member.attempts.flow, has_begun=member.attempts.has_begun)
         try:
             shared.ended.wait(math.inf)  # its requests have deadlines

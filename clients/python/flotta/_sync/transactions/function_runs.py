@@ -28,6 +28,7 @@ from flotta._core.transactions.txn_fields import name_large_value
 from flotta._sync.calls import Calls
 from flotta._sync.commits import cross_shard
 from flotta._sync.commits.blind_commits import commit_blind
+from flotta._sync.connections import Cluster
 from flotta._sync.open_calls import OpenCalls
 from flotta._sync.transactions.contention import Contention
 from flotta._sync.transactions.kept_ttls import set_estimated_ttls
@@ -77,13 +78,13 @@ class FunctionRun(RunAccesses):
     earlier_conflicts = 0
     used_contention: Contention | None = None  # None: no run of the call has needed it yet
 
-    def __init__(self, calls: Calls, attempts: Attempts, request_id: str, function: object) -> None:
+    def __init__(self, calls: Calls, cluster: Cluster, attempts: Attempts, request_id: str, function: object) -> None:
         super().__init__()
         self.calls = calls
         self.attempts = attempts
         self.request_id = request_id  # it belongs to the table of `calls`
         self._function = function
-        self.cluster = calls.cluster
+        self.cluster = cluster
         self.kept_result = NO_RESULT if request_id else b""
         self.passed_on: Entry | None = None  # the key of the permit after the commit
         self.open_calls: OpenCalls = {}
@@ -104,7 +105,7 @@ class FunctionRun(RunAccesses):
 
     def next_run(self) -> FunctionRun:
         """After a conflict."""
-        run = FunctionRun(self.calls, self.attempts, self.request_id, self._function)
+        run = FunctionRun(self.calls, self.cluster, self.attempts, self.request_id, self._function)
         run.used_contention = self.contention
         run.earlier_conflicts = self.earlier_conflicts + 1
         run.was_bypassed = self.was_bypassed
@@ -118,7 +119,7 @@ class FunctionRun(RunAccesses):
     def may_delegate_dedup(self) -> bool:
         """Whether to let the shards drop duplicate jobs. If another shard must decide, that locks the deduplication key
         exclusively, so it is a last resort."""
-        if self.calls.cluster.older_tables.has_any(list(self.tables), time.monotonic()):
+        if self.cluster.older_tables.has_any(list(self.tables), time.monotonic()):
             return False
         has_other_home = bool(self.request_id or self.queries())
         return not has_other_home or self.earlier_conflicts >= CONFLICTS_TO_LOCK_DEDUP

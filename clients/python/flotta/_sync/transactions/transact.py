@@ -64,7 +64,7 @@ def transact(
         cluster.admission.admit(FlowKey(calls.table, TRANSACTIONS), attempts)
     attempts.has_begun = True
     handled = sys.exception()
-    run = FunctionRun(calls, attempts, request_id, function)
+    run = FunctionRun(calls, cluster, attempts, request_id, function)
     batcher = cluster.batcher
     conflicts = 0
     losses = ""
