@@ -22,6 +22,9 @@ import pytest
 from flotta import primatomic
 from flotta._async.lock_heartbeat import HEARTBEAT_EVERY_S
 from flotta._core import lock_lease
+from flotta._sync.channels import Channels
+from flotta.transport.calls import Rpc
+from flotta.transport.status import lost
 from flotta_proto.primatomic import locks_pb2 as pb
 
 from tests.harness.manual_clock import ManualClock
@@ -77,6 +80,25 @@ def test_short_ttl_lock_is_renewed_regardless_of_earlier_locks(client: Noted, mo
         wait_until(lambda: not held.is_held or client.calls_to("KeepAlive short"), timeout_s=120)
         assert held.is_held
     client.close()
+
+
+@pytest.mark.parametrize("loses_an_answer", [False, True])
+def test_failed_try_ends_its_claim_if_a_copy_may_still_arrive(
+    monkeypatch: pytest.MonkeyPatch, loses_an_answer: bool
+) -> None:
+    methods: list[str] = []
+
+    def call(_channels: object, _address: str, rpc: Rpc, *_: object) -> Rpc:
+        methods.append(rpc.path.rpartition("/")[2])
+        if loses_an_answer and len(methods) == 1:
+            raise lost("the connection broke")
+        rpc.reply = b""  # not acquired
+        return rpc
+
+    monkeypatch.setattr(Channels, "call", call)
+    with primatomic.Client("127.0.0.1:1") as client:
+        assert client.acquire_lock("app", "jobs", timeout_ms=0) == 0
+    assert methods == (["AcquireLock", "AcquireLock", "ReleaseLock"] if loses_an_answer else ["AcquireLock"])
 
 
 def in_a_forked_child(work: Callable[[], object]) -> None:

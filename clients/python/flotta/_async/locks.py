@@ -216,8 +216,8 @@ class AsyncLocks(ABC):
         """Acquire a lock and include it in the heartbeat. False: it was not available in time. After an exception the
         caller must give it up."""
         if not await self._acquire(held, timeout_ms, write=write):
-            if timeout_ms:
-                await self._give_up(held)  # leave the queue
+            if timeout_ms or held.has_stray_request:
+                await self._give_up(held)  # leave the queue, and end the claim
             return False
         if held.left_s < held.life_s / 2:  # the wait has used up most of the lease, as far as this client can know
             lost = await self._keep_alive([held])
@@ -233,7 +233,7 @@ class AsyncLocks(ABC):
         until_s = None if timeout_ms is None else now_s() + timeout_ms / 1000
         method = "AcquireLock"
         kind = cast("Any", pb.AcquireLockRequest)
-        fields: dict[str, Any] = {"metadata": held.metadata, "ttl_ms": held.ttl_ms}
+        fields: dict[str, Any] = {"metadata": held.metadata, "ttl_ms": held.ttl_ms, "on_doubt": held.note_stray_request}
         if held.read_write:
             method = "AcquireRWLock"
             kind = pb.AcquireRWLockRequest

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import os
 import secrets
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
@@ -185,12 +186,14 @@ class AsyncClient(AsyncLocks):
         most_ms: float = math.inf,
         changes: bool = False,
         safe: bool = True,
+        on_doubt: Callable[[], object] | None = None,
         **fields: Any,
     ) -> Any:
         """Send a request until it is answered.
 
         `wait_ms`: time that the cluster may need besides the timeout. `most_ms`: limit for the whole call. `changes`:
         the request changes something, so a lost answer leaves its outcome in doubt. `safe`: it may be sent twice.
+        `on_doubt` is called if an answer was lost.
         """
         given = checked(**fields)
         try:
@@ -214,3 +217,6 @@ class AsyncClient(AsyncLocks):
             )
         except FlottaError as error:
             raise primatomic_error(error) from error
+        finally:
+            if attempts.in_doubt and on_doubt is not None:
+                on_doubt()

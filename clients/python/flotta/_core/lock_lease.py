@@ -36,6 +36,7 @@ class Lease:
         self.ttl_ms: int | None = None  # overrides the lock's own
         self.token = 0
         self.lost = False
+        self.has_stray_request = False  # an unanswered copy of its acquisition may still reach the cluster
         self.on_lost: list[Callable[[], object]] = []  # empty after the call, or after the release
         self.process = os.getpid()
         self.life_s = SILENT_S  # how long the lock lasts without a heartbeat
@@ -44,6 +45,9 @@ class Lease:
         self.confirmed_s = now_s()
         self.heartbeat_due_s = 0.0
         self.block: Block | None = None  # the `with` statement that holds the lock
+
+    def note_stray_request(self) -> None:
+        self.has_stray_request = True
 
     @property
     def is_orphaned(self) -> bool:

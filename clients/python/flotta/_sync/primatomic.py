@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import os
 import secrets
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
@@ -186,12 +187,14 @@ class Client(Locks):
         most_ms: float = math.inf,
         changes: bool = False,
         safe: bool = True,
+        on_doubt: Callable[[], object] | None = None,
         **fields: Any,
     ) -> Any:
         """Send a request until it is answered.
 
         `wait_ms`: time that the cluster may need besides the timeout. `most_ms`: limit for the whole call. `changes`:
         the request changes something, so a lost answer leaves its outcome in doubt. `safe`: it may be sent twice.
+        `on_doubt` is called if an answer was lost.
         """
         given = checked(**fields)
         try:
@@ -213,3 +216,6 @@ class Client(Locks):
             return cluster.exchange(methods[method], request, attempts, writes, waits=wait_ms > FIRST_WAIT_MS, **how)
         except FlottaError as error:
             raise primatomic_error(error) from error
+        finally:
+            if attempts.in_doubt and on_doubt is not None:
+                on_doubt()
