@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from flotta import AsyncClient, UnavailableError
+from flotta import AsyncClient, Get, UnavailableError
 from flotta._async import admission, client_state
 from flotta._async.channels import AsyncChannels
 from flotta._core import flow_window
@@ -20,11 +20,14 @@ from flotta._core.flow_window import (
 )
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import CALL_BYTES_MAX
-from flotta_proto.kvdb.gateway_pb2 import GetResponse, Status
+from flotta_proto.flotta.kv_pb2 import ScanResponse
+from flotta_proto.flotta.txn_pb2 import CommitResponse
+from flotta_proto.kvdb.gateway_pb2 import GetResponse, KeyValue, Status
 
 HOUR_MS = 3_600_000
 WINDOW = 4
 OK = GetResponse(status=Status(code=Status.OK)).SerializeToString()  # every response begins with its status
+IN_TWO_SHARDS = CommitResponse(status=Status(code=Status.INVALID_ARGUMENT, shard_id="shard-0"), shard_count=2)
 
 
 class Gateway:
@@ -155,6 +158,33 @@ async def test_later_page_passes_a_full_flow(client, gateway, start):
     await start(client.scan().first() for _ in range(2 * WINDOW))
     await start([client.scan(token=b"next").first()])
     assert len(gateway.open) == WINDOW + 1
+
+
+@pytest.mark.parametrize("knows_layout", [False, True])
+async def test_put_many_writes_its_shards_past_a_full_flow(client, gateway, start, knows_layout):
+    layout = CommitResponse()
+    layout.CopyFrom(IN_TWO_SHARDS)
+    if knows_layout:  # it begins with a dry run
+        client._calls.cluster.layouts["default"] = ("default", 2)
+        layout.status.code = Status.OK
+    await start([client.put_many({str(number): "bulk" for number in range(20)}, atomic=False)])
+    (first,) = gateway.open.values()
+    await start(client.touch("k", ttl_ms=1_000) for _ in range(2 * WINDOW))
+    first.set_result(layout.SerializeToString())
+    await settle()
+    assert sum(b"bulk" in rpc.message for rpc in gateway.open) == 2
+
+
+async def test_delete_range_deletes_its_pieces_past_a_full_flow(client, gateway, start):
+    await start(client.batch([Get("k")]) for _ in range(2 * WINDOW))
+    await start([client.delete_range(prefix="k")])
+    page = ScanResponse(status=Status(code=Status.OK), entries=[KeyValue(key=b"k", version=1)])
+    cleared = GetResponse(status=Status(code=Status.OK))
+    for response in (page, IN_TWO_SHARDS, cleared, page, IN_TWO_SHARDS):
+        *_, newest = gateway.open.values()
+        newest.set_result(response.SerializeToString())
+        await settle()
+    assert gateway.methods.count("Batch") == WINDOW + 1
 
 
 async def test_silent_table_delays_no_other_table_or_kind(client, gateway, start):

@@ -180,7 +180,7 @@ async def _delete_chunk(calls: AsyncCalls, keys: Sequence[bytes], attempts: Atte
         return count
     count = 0
     deletes = [Delete(key) for key in keys]
-    for result in await calls.batch(deletes, attempts.left_s() * 1000):
+    for result in await calls.continued(attempts.flow).batch(deletes, attempts.left_s() * 1000):
         if isinstance(result, FlottaError):
             raise result
         count += result is not None

@@ -95,6 +95,7 @@ def put_many(
     groups = _first_groups(calls, values, ttl, attempts)
     while groups:
         outcomes = run_all([partial(write, keys) for keys in groups[:SHARDS_AT_ONCE]])
+        attempts.has_begun = True  # each request has only marked its own copy
         if errors := [outcome for outcome in outcomes if isinstance(outcome, FlottaError)]:
             raise max(errors, key=lambda error: isinstance(error, OutcomeUnknownError))  # doubt must not be hidden
         groups = groups[SHARDS_AT_ONCE:] + [keys for split in outcomes if isinstance(split, list) for keys in split]
@@ -110,6 +111,7 @@ def _first_groups(calls: Calls, values: Mapping[bytes, bytes], ttl_ms: int, atte
         return [keys]  # the limit of a request applies to the whole call
     with nothing_written("nothing was written"):
         response = answer_to(calls, _dry_run(values, ttl_ms), copy.copy(attempts))
+        attempts.has_begun = True
         if response.status.code in (Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE):
             return [keys]  # their refusal names the right entry
         raise_unless_ok(response.status)

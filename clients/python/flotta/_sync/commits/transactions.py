@@ -181,7 +181,7 @@ def _delete_chunk(calls: Calls, keys: Sequence[bytes], attempts: Attempts) -> in
         return count
     count = 0
     deletes = [Delete(key) for key in keys]
-    for result in calls.batch(deletes, attempts.left_s() * 1000):
+    for result in calls.continued(attempts.flow).batch(deletes, attempts.left_s() * 1000):
         if isinstance(result, FlottaError):
             raise result
         count += result is not None
