@@ -217,7 +217,7 @@ async def test_new_consumer_takes_turns_with_producers(client, gateway, start):
 async def test_excess_times_out_unsent(client, gateway, start):
     await start(client.put("k", "v") for _ in range(WINDOW))
     attempts = Attempts(20)
-    with pytest.raises(UnavailableError, match="nothing was done"):
+    with pytest.raises(UnavailableError, match="the request was not sent"):
         await client.put("k", "v", timeout_ms=20)
     assert attempts.is_over()
     assert len(gateway.methods) == WINDOW

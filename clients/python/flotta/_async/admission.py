@@ -32,7 +32,8 @@ from flotta.errors import UnavailableError
 from flotta.transport.calls import CallQueue
 
 _EXPIRIES_PER_S = 100  # waiting calls whose deadlines are this close share a timer
-_NOT_ADMITTED = f"nothing was done: the call timed out while it waited behind other calls; {ADVICE}"
+# It speaks only of the request: a long operation, such as a rewrite, may have changed rows with earlier ones.
+_NOT_ADMITTED = f"the request was not sent: it timed out while it waited behind other calls; {ADVICE}"
 
 
 @dataclass(slots=True, eq=False)
