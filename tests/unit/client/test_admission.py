@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from flotta import AsyncClient, Get, UnavailableError
+from flotta import AsyncClient, Client, Get, UnavailableError
 from flotta._async import admission, client_state
 from flotta._async.channels import AsyncChannels
 from flotta._core import flow_window
@@ -18,6 +18,7 @@ from flotta._core.flow_window import (
     FlowWindow,
     Sent,
 )
+from flotta._sync.channels import Channels
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta_proto.flotta.kv_pb2 import ScanResponse
@@ -244,6 +245,21 @@ async def test_waiting_upload_has_no_request(client, gateway, start, monkeypatch
     monkeypatch.setattr(type(ids), "new", lambda _: made.append(None) or new_id())
     await start(client.put("k", bytes(CALL_BYTES_MAX + 1)) for _ in range(3 * UPLOADS_SIZE))
     assert len(made) == len(gateway.open) == UPLOADS_SIZE
+
+
+def test_uploads_of_two_tables_take_turns_in_the_blocking_client(monkeypatch):
+    flows = set()
+
+    def call(_channels, _address, rpc, *_):
+        flows.add(rpc.flow)
+        rpc.reply = OK
+        return rpc
+
+    monkeypatch.setattr(Channels, "call", call)
+    with Client("127.0.0.1:1") as client:
+        for table in ("one", "other"):
+            client.table(table).put("k", bytes(CALL_BYTES_MAX + 1))
+    assert len(flows) == 2
 
 
 async def test_stalled_flow_lets_further_calls_pass(client, gateway, start, monkeypatch):

@@ -180,7 +180,7 @@ class AsyncGateways(ClientState):
         has_begun = attempts.has_begun
         flow: Hashable = attempts.flow or (None if table == DEFAULT_TABLE else table)
         if has_begun:
-            flow = begun_flow(attempts.flow, method.path)
+            flow = begun_flow(flow, method.path)
         attempts.has_begun = True
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)

@@ -8,6 +8,7 @@ function never shrinks it, and neither does a request that a lost shard leaves u
 from __future__ import annotations
 
 import math
+from collections.abc import Hashable
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -38,7 +39,7 @@ class FlowKey(NamedTuple):
 class BegunFlow(NamedTuple):
     """On a connection, the requests of calls that have begun queue apart from those of new calls."""
 
-    key: FlowKey | None
+    key: Hashable  # a `FlowKey`, or the table of a call that has none
     path: str
 
 
