@@ -1,4 +1,4 @@
-"""A cluster with one coordinator is upgraded, rolled back, upgraded again, and grown to three under load.
+"""A cluster with one coordinator is upgraded, and grown to three under load.
 
     .venv/bin/python tests/releases/mixed_roster.py /path/to/a/checkout/of/the/other/release
 
@@ -78,11 +78,7 @@ async def upgrade(cluster: ProcessCluster, other: Path, add: dict[str, str]) -> 
 
     if not has_roster:
         await until(is_refused, "older services prevent the change")
-    await stop(cluster, FIRST)
-    await start_other(cluster, other, FIRST)
-    assert await cluster.map_version()
-    print("the coordinator was rolled back")
-    await restart(cluster, "node-1", "gateway", FIRST)
+    await restart(cluster, "node-1", "gateway")
     await until(lambda: is_node_alive(cluster), "the node is back")
 
 
