@@ -22,7 +22,7 @@ from flotta._sync.channels import Channels
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta_proto.flotta.kv_pb2 import ScanResponse
-from flotta_proto.flotta.txn_pb2 import CommitResponse
+from flotta_proto.flotta.txn_pb2 import CommitResponse, Txn
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, KeyValue, Status
 
 HOUR_MS = 3_600_000
@@ -237,14 +237,26 @@ async def test_call_that_is_cancelled_as_it_is_admitted_passes_its_place_on(clie
     assert len(gateway.methods) == 2 * WINDOW
 
 
-async def test_waiting_upload_has_no_request(client, gateway, start, monkeypatch):
+@pytest.mark.parametrize(("size", "window"), [(CALL_BYTES_MAX + 1, 128), (1 << 20, 16), (3 << 19, 16)])
+async def test_waiting_upload_has_no_request(client, gateway, start, monkeypatch, size, window):
     monkeypatch.setattr(client_state, "BUSY_FROM", 1_000)
     ids = client._calls.ids
     made = []
     new_id = ids.new
     monkeypatch.setattr(type(ids), "new", lambda _: made.append(None) or new_id())
-    await start(client.put("k", bytes(CALL_BYTES_MAX + 1)) for _ in range(3 * UPLOADS_SIZE))
-    assert len(made) == len(gateway.open) == UPLOADS_SIZE
+    await start(client.put("k", bytes(size)) for _ in range(2 * window))
+    assert len(made) == len(gateway.open) == window
+
+
+async def test_waiting_reservation_takes_no_place_of_transactions(client, gateway, start):
+    began = []
+
+    async def reserve(t):
+        began.append(t)
+        await t._run.contention.reservation.take({"default": Txn(success=[{"put": {"key": b"hot"}}])}, [], {}, 0)
+
+    await start(client.transact(reserve) for _ in range(3 * WINDOW))
+    assert gateway.methods == ["Reserve"] * len(began) == ["Reserve"] * 3 * WINDOW
 
 
 def test_uploads_of_two_tables_take_turns_in_the_blocking_client(monkeypatch):
@@ -265,7 +277,7 @@ def test_uploads_of_two_tables_take_turns_in_the_blocking_client(monkeypatch):
 async def test_stalled_flow_lets_further_calls_pass(client, gateway, start, monkeypatch):
     monkeypatch.setattr(admission, "WIDEN_S", 0)
     monkeypatch.setattr(flow_window, "USUAL_SIZE", USUAL_SIZE)
-    await start(client.put("k", bytes(CALL_BYTES_MAX + 1)) for _ in range(3 * UPLOADS_SIZE))
+    await start(client.put("k", bytes(1 << 20)) for _ in range(3 * UPLOADS_SIZE))
     assert len(gateway.open) == 3 * UPLOADS_SIZE
 
 

@@ -14,7 +14,7 @@ from flotta._async.connections import AsyncConnections, Cluster
 from flotta._async.gateways import AsyncGateways
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.flow_window import UPLOADS, FlowKey
+from flotta._core.flow_window import FlowKey, upload_flow
 from flotta._core.get_batches import gets_of
 from flotta._core.messages import (
     Request,
@@ -80,10 +80,10 @@ class AsyncCalls:
         calls._flow = flow
         return calls
 
-    async def admit_upload(self, timeout_ms: Duration | None) -> tuple[AsyncCalls, float]:
+    async def admit_upload(self, value_bytes: int, timeout_ms: Duration | None) -> tuple[AsyncCalls, float]:
         """Wait until a large value may be copied into its request. Returns the calls for that, and the time left."""
         attempts = self.attempts(timeout_ms)
-        await self.cluster.admission.admit(FlowKey(self.table, UPLOADS), attempts)
+        await self.cluster.admission.admit(upload_flow(self.table, value_bytes), attempts)
         return self.continued(attempts.flow), attempts.left_s() * 1000
 
     def encode(self, key: object, value: object) -> bytes:

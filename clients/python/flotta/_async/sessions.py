@@ -149,7 +149,7 @@ class AsyncKeyCalls(Generic[V]):
             timeout_ms = await check_class(calls, timeout_ms)
         if isinstance(data, _DATA_TYPES) and len(data) > CALL_BYTES_MAX:
             data = arguments.value(data)
-            calls, timeout_ms = await calls.admit_upload(timeout_ms)
+            calls, timeout_ms = await calls.admit_upload(len(data), timeout_ms)
         if request_id:
             request_id = calls.connections.scope_request_id(request_id)
         request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)

@@ -89,7 +89,8 @@ async def close_all(calls: AsyncCalls, snapshots: Iterable[pb.Snapshot], attempt
 
 
 def _close_later(calls: AsyncCalls, snapshots: Sequence[pb.Snapshot]) -> None:
-    detach(partial(_close, calls, snapshots, Attempts(LATE_CLOSE_MS)))
+    if any(snapshot.parts for snapshot in snapshots):  # a refusal has none
+        detach(partial(_close, calls, snapshots, Attempts(LATE_CLOSE_MS)))
 
 
 async def _close(calls: AsyncCalls, snapshots: Sequence[pb.Snapshot], attempts: Attempts) -> None:

@@ -18,7 +18,8 @@ WIDEN_S = 0.25  # between two calls of `FlowWindow.widen`
 USUAL_SIZE = 1_000  # what a connection takes
 MIN_SIZE = 64
 MAX_SIZE = 4 * USUAL_SIZE  # a request spends several turns of the event loop outside of the connection
-UPLOADS_SIZE = 16  # the first and smallest size for uploads, each of which holds several copies of its value
+UPLOADS_SIZE = 16  # the smallest size for uploads, each of which holds several copies of its value
+UPLOADS_BYTES = 16 << 20  # what a connection sends at a time
 LONG_CALLS_SIZE = 128  # the first size for transactions and jobs, whose later requests multiply the load
 GROWTH = 1 / 4  # for each quick answer; the delay that it causes shows only a round trip later
 STALLED_SHARE = 1 / 8  # of the window; a flow with fewer answers in `WIDEN_S` is stalled
@@ -34,6 +35,11 @@ class FlowKey(NamedTuple):
 
     table: str
     kind: str  # the path of the call's first request, or one of the names above
+    upload_bytes: int = 0  # a power of two; uploads of similar sizes share a flow
+
+
+def upload_flow(table: str, value_bytes: int) -> FlowKey:
+    return FlowKey(table, UPLOADS, 1 << (value_bytes - 1).bit_length())
 
 
 class BegunFlow(NamedTuple):
@@ -56,8 +62,7 @@ class Sent(NamedTuple):
 
 class FlowWindow:
     def __init__(self, key: FlowKey) -> None:
-        first_sizes = {UPLOADS: UPLOADS_SIZE, TRANSACTIONS: LONG_CALLS_SIZE, JOBS: LONG_CALLS_SIZE}
-        self.size: float = first_sizes.get(key.kind, USUAL_SIZE)
+        self.size: float = _first_size(key)
         self.answers = 0
         self._min_size = min(self.size, MIN_SIZE)
         self._fastest_s = math.inf
@@ -92,3 +97,9 @@ class FlowWindow:
 
     def _resize(self, size: float) -> None:
         self.size = max(self._min_size, min(size, MAX_SIZE))
+
+
+def _first_size(key: FlowKey) -> int:
+    if key.upload_bytes:
+        return max(UPLOADS_SIZE, UPLOADS_BYTES // key.upload_bytes)
+    return LONG_CALLS_SIZE if key.kind in (TRANSACTIONS, JOBS) else USUAL_SIZE

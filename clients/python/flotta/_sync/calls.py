@@ -13,7 +13,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.flow_window import UPLOADS, FlowKey
+from flotta._core.flow_window import FlowKey, upload_flow
 from flotta._core.get_batches import gets_of
 from flotta._core.messages import (
     Request,
@@ -81,10 +81,10 @@ class Calls:
         calls._flow = flow
         return calls
 
-    def admit_upload(self, timeout_ms: Duration | None) -> tuple[Calls, float]:
+    def admit_upload(self, value_bytes: int, timeout_ms: Duration | None) -> tuple[Calls, float]:
         """Wait until a large value may be copied into its request. Returns the calls for that, and the time left."""
         attempts = self.attempts(timeout_ms)
-        self.cluster.admission.admit(FlowKey(self.table, UPLOADS), attempts)
+        self.cluster.admission.admit(upload_flow(self.table, value_bytes), attempts)
         return self.continued(attempts.flow), attempts.left_s() * 1000
 
     def encode(self, key: object, value: object) -> bytes:

@@ -59,7 +59,7 @@ class Rewrite:
         if on_error is not None:
             arguments.callback("on_error", on_error, "that takes a key and an exception")
         self._calls = calls
-        self._raw_calls = calls.of_table(calls.table)
+        self._raw_calls = calls.of_table(calls.table).continued()
         self._converter = Converter(function, calls.values)
         self._on_error = on_error
         self._timeout_ms = timeout_ms

@@ -90,7 +90,8 @@ def close_all(calls: Calls, snapshots: Iterable[pb.Snapshot], attempts: Attempts
 
 
 def _close_later(calls: Calls, snapshots: Sequence[pb.Snapshot]) -> None:
-    detach(partial(_close, calls, snapshots, Attempts(LATE_CLOSE_MS)))
+    if any(snapshot.parts for snapshot in snapshots):  # a refusal has none
+        detach(partial(_close, calls, snapshots, Attempts(LATE_CLOSE_MS)))
 
 
 def _close(calls: Calls, snapshots: Sequence[pb.Snapshot], attempts: Attempts) -> None:

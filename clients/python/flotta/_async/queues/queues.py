@@ -492,10 +492,11 @@ class AsyncQueue(Generic[V]):
         self, pages: AsyncIterator[list[Entry]], build: _TxnBuilder, timeout_ms: Duration | None
     ) -> int:
         count = 0
+        calls = self._calls.continued()  # the first page was admitted
 
         async def change(rows: list[Entry]) -> None:
             nonlocal count
-            count += len(await commit_unchanged(self._calls, rows, build, self._calls.attempts(timeout_ms)))
+            count += len(await commit_unchanged(self._calls, rows, build, calls.attempts(timeout_ms)))
 
         with suppress(NoTableError):
             async for rows in pages:

@@ -16,6 +16,7 @@ from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN, point_k
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core.attempts import Attempts, time_for_rerun_s
+from flotta._core.flow_window import FlowKey
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.txn_accesses import Place, TableQueries
@@ -24,6 +25,8 @@ from flotta.errors import FlottaError, UnavailableError
 from flotta.transport.methods import service
 
 _RESERVE = service(pb, "CrossShard", "reservations")["Reserve"]
+# They wait for the functions of other transactions, which must neither fill nor shrink the window of new ones.
+_RESERVATIONS = FlowKey("", _RESERVE.path)
 RELEASE_MS = 100
 HOT_KEYS_MAX = 1_000
 
@@ -86,6 +89,7 @@ class Reservation:
         """If the wait would leave less than `spare_s`, the function runs without a reservation."""
         attempts = copy.copy(self._attempts)
         attempts.deadline_s -= spare_s
+        attempts.flow = _RESERVATIONS
         if self._is_refused or (spare_s and attempts.is_over()):
             return
         request.ticket = int.from_bytes(os.urandom(8)) | 1

@@ -491,10 +491,11 @@ class Queue(Generic[V]):
 
     def _change_all(self, pages: Iterator[list[Entry]], build: _TxnBuilder, timeout_ms: Duration | None) -> int:
         count = 0
+        calls = self._calls.continued()  # the first page was admitted
 
         def change(rows: list[Entry]) -> None:
             nonlocal count
-            count += len(commit_unchanged(self._calls, rows, build, self._calls.attempts(timeout_ms)))
+            count += len(commit_unchanged(self._calls, rows, build, calls.attempts(timeout_ms)))
 
         with suppress(NoTableError):
             for rows in pages:
