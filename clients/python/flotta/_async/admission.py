@@ -65,7 +65,7 @@ class _Flow:
 
 
 class Place(NamedTuple):
-    """Of one open request."""
+    """The place of one open request in its window."""
 
     flow: _Flow
     sent: Sent

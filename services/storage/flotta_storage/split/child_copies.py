@@ -110,7 +110,7 @@ class ChildCopies:
         return reports
 
     def behind(self, shard_ids: Iterable[str]) -> list[BehindReplica]:
-        """Those of the shards whose children could not start here at once."""
+        """The given shards whose children could not start here at once."""
         behind = []
         for shard_id in shard_ids:
             replica = self._replicas.of_shard(shard_id)

@@ -101,7 +101,7 @@ def running_function() -> RunningFunction | None:
 
 
 def enclosing_attempts() -> Attempts | None:
-    """Those of the transaction within whose function the caller is."""
+    """The attempts of the transaction within whose function the caller is."""
     function = _innermost()
     return None if function is None else function.attempts
 
