@@ -43,6 +43,7 @@ class AsyncCalls:
 
     _has_begun = False
     _flow: FlowKey | None = None
+    _plain: AsyncCalls | None = None
 
     def __init__(
         self,
@@ -72,6 +73,12 @@ class AsyncCalls:
     def of_table(self, name: str, values: Values | None = None) -> AsyncCalls:
         """Requests to another table, outside of the session."""
         return AsyncCalls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
+
+    def plain(self) -> AsyncCalls:
+        """Requests to the same table with values as bytes, outside of the session."""
+        if self._plain is None:
+            self._plain = self.of_table(self.table)
+        return self._plain
 
     def continued(self, flow: FlowKey | None = None) -> AsyncCalls:
         """A copy whose requests belong to a call that has begun (`Attempts.has_begun`), in this flow."""

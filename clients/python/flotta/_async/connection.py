@@ -38,6 +38,7 @@ class AsyncConnection(BaseConnection):
     def __init__(self, wire: Wire, kind: Kind) -> None:
         super().__init__(wire)
         self.is_usable = wire.core.is_usable
+        self._submit = wire.core.submit
         self._loop = asyncio.get_running_loop()
         self._deadlines: dict[Rpc, float] = {}  # of all that are awaited
         self._is_flushing = False
@@ -63,7 +64,7 @@ class AsyncConnection(BaseConnection):
             self._deadlines[call] = call.deadline_s
             if call.deadline_s < self._timer_s:
                 self._set_timer(call.deadline_s)
-            self.post(self.core.submit, call)
+            self.post(self._submit, call)
             await call.waiter
         finally:
             self._deadlines.pop(call, None)
@@ -105,7 +106,11 @@ class AsyncConnection(BaseConnection):
         if self._is_lone or (call.kind is not SHORT and call.stream is None):  # `is_usable` must count it
             self._is_lone = False
             self.work()
-        elif not self._is_flushing and not self._loop.is_closed():
+        elif not self._is_flushing:
+            self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        if not self._loop.is_closed():
             self._loop.call_soon(self.work)
             self._is_flushing = True
 
@@ -121,6 +126,8 @@ class AsyncConnection(BaseConnection):
                     self._is_lone = self._lone_replies >= _LONE_REPLIES_MIN
                 for call in finished:
                     _wake(call)
+                if len(finished) > 1:
+                    self._flush_soon()  # behind the callers, so that their next requests need not wait for another turn
                 if self._is_writing != bool(wire.unsent):
                     self._watch_writable()
                 if self._timer is None and not core.is_idle:

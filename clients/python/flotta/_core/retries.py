@@ -21,8 +21,9 @@ UnavailableError (`raise_in_doubt`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from flotta_cluster.older_peers import duplicate_index
@@ -87,13 +88,24 @@ def raise_in_doubt(response: WriteResponse) -> None:
         raise errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {status.message}")
 
 
-@contextmanager
-def nothing_written(words: str = "nothing was done") -> Iterator[None]:
-    """For reads: a read without an answer leaves no doubt about writes."""
-    try:
-        yield
-    except errors.OutcomeUnknownError as error:
-        raise errors.UnavailableError(f"{words}: {error}", shard_id=error.shard_id) from error
+class _NothingWritten:
+    """It has no state, so all calls share one: a generator would cost each of them three objects."""
+
+    def __init__(self, words: str) -> None:
+        self._words = words
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, errors.OutcomeUnknownError):
+            raise errors.UnavailableError(f"{self._words}: {error}", shard_id=error.shard_id) from error
+
+
+@cache
+def nothing_written(words: str = "nothing was done") -> AbstractContextManager[None, None]:
+    """A context manager for reads: a read without an answer leaves no doubt about writes."""
+    return _NothingWritten(words)
 
 
 def may_be_cut_off(reply: Any) -> bool:

@@ -44,6 +44,7 @@ class Calls:
 
     _has_begun = False
     _flow: FlowKey | None = None
+    _plain: Calls | None = None
 
     def __init__(
         self,
@@ -73,6 +74,12 @@ class Calls:
     def of_table(self, name: str, values: Values | None = None) -> Calls:
         """Requests to another table, outside of the session."""
         return Calls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
+
+    def plain(self) -> Calls:
+        """Requests to the same table with values as bytes, outside of the session."""
+        if self._plain is None:
+            self._plain = self.of_table(self.table)
+        return self._plain
 
     def continued(self, flow: FlowKey | None = None) -> Calls:
         """A copy whose requests belong to a call that has begun (`Attempts.has_begun`), in this flow."""

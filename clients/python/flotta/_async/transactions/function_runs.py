@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import threading
 import time
-from contextlib import nullcontext
 from dataclasses import replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING
@@ -104,6 +103,10 @@ class AsyncFunctionRun(RunAccesses):
                 self.used_contention = AsyncContention(self.calls, self.cluster, self.attempts, self._function)
             return self.used_contention
 
+    def reads_snapshot(self) -> bool:
+        """Whether all reads so far show one instant, and so need no validation."""
+        return self.used_contention is not None and self.used_contention.snapshot.is_consistent
+
     def next_run(self) -> AsyncFunctionRun:
         """After a conflict."""
         run = AsyncFunctionRun(self.calls, self.cluster, self.attempts, self.request_id, self._function)
@@ -165,10 +168,13 @@ class AsyncFunctionRun(RunAccesses):
             message = f"{problem}; the commit does not wait for it, or for any write that would follow it"
             warn(RuntimeWarning(with_code(message, WarningCode.UNFINISHED_READ)))
 
-    def new_attempts(self) -> Attempts:
-        """For one request. Requests run concurrently, so they share only the deadline."""
+    def check_time(self) -> None:
         if self.attempts.is_over():
             raise UnavailableError("nothing was done: the transaction timed out before it could commit")
+
+    def new_attempts(self) -> Attempts:
+        """For one request. Requests run concurrently, so they share only the deadline."""
+        self.check_time()
         return self.attempts.__copy__()
 
     async def confirm_result(self) -> bool:
@@ -187,7 +193,7 @@ class AsyncFunctionRun(RunAccesses):
         if self.commit_state is not CommitState.NOT_BEGUN:
             return self.commit_state is not CommitState.CONFLICT
         try:
-            txns = {} if self.contention.snapshot.is_consistent else self.txns(write=False)
+            txns = {} if self.reads_snapshot() else self.txns(write=False)
             return not (txns or self.request_id) or await self._check_reads(txns, error)
         except FlottaError as failure:
             failure.add_note(f"{_NOT_WRITTEN}; the function raised {type(error).__name__}, perhaps on outdated rows")
@@ -213,8 +219,7 @@ class AsyncFunctionRun(RunAccesses):
         """Write everything if all that was read is still the same. Returns whether it was."""
         txns: dict[str, pb.Txn] = {}
         try:
-            reads_snapshot = self.used_contention is not None and self.used_contention.snapshot.is_consistent
-            if not (reads_snapshot and self.only_reads()):
+            if not (self.reads_snapshot() and self.only_reads()):
                 txns = self.txns(write=True)
             if self.jobs is not None:
                 txns = self.jobs.begin_commit(txns)
@@ -260,24 +265,30 @@ class AsyncFunctionRun(RunAccesses):
         if not txns and not kept_result:
             return True
         writes = any(txn.success for txn in txns.values())
-        place = self.contention.hot_key
+        contention = self.used_contention
+        place = None if contention is None else contention.hot_key
         put: pb.PutStep | None = None  # of the key that is passed on
         if writes and place is not None and step_count(txns) < STEPS_MAX:
             step = self.written_in(place).get(place[1])
             if step is not None and step.HasField("put"):
                 put = step.put
                 txns[place[0]].success.add(get=pb.GetStep(key=put.key, keys_only=True))
-        if writes and (self._has_delegated_jobs() or any(self.tables[name].kept_expiries for name in txns)):
+        if writes and self._has_extended_puts(txns):
             response = await self._send_extended(txns, kept_result)
+        elif writes or kept_result:
+            response = await self._send_once(txns, kept_result)
         else:
-            with nullcontext() if writes or kept_result else nothing_written():
+            with nothing_written():
                 response = await self._send_once(txns, kept_result)
-        if writes:
+        if writes and (contention is not None or not response.succeeded):  # the next run needs to know of a queue
             self.contention.reservation.note_commit(txns, response)
         results = response.results if isinstance(response, pb.CommitResponse) else ()
         if put is not None and response.succeeded and results and results[-1].rows:
             self.passed_on = replace(entry_in(results[-1].rows[0], None), value=put.value)
         return response.succeeded
+
+    def _has_extended_puts(self, txns: dict[str, pb.Txn]) -> bool:
+        return self._has_delegated_jobs() or any(self.tables[name].kept_expiries for name in txns)
 
     def _has_delegated_jobs(self) -> bool:
         return self.jobs is not None and bool(self.jobs.delegated)
@@ -315,16 +326,18 @@ class AsyncFunctionRun(RunAccesses):
     async def _exchange(
         self, txns: dict[str, pb.Txn], attempts: Attempts, kept_result: bytes = b""
     ) -> pb.CommitResponse | pb.CrossShardResponse:
-        reservation = self.contention.reservation
-        ticket = reservation.ticket  # a check across shards locks too, and must not wait for its own ticket
+        ticket = 0
+        if self.used_contention is not None:
+            reservation = self.used_contention.reservation
+            ticket = reservation.ticket  # a check across shards locks too, and must not wait for its own ticket
+            txns = reservation.with_hot_key_first(txns)
         options = cross_shard.NO_OPTIONS
         if ticket or self.request_id or self.scanned:
             options = pb.CrossShardRequest(
                 scanned=self.listed_rows(), ticket=ticket, idempotency_key=self.request_id, answer=kept_result
             )
-        ordered = reservation.with_hot_key_first(txns)
         queries = self.queries_by_table() if txns else {}
-        response = await cross_shard.answer_to(self.calls, ordered, attempts, options, queries)
+        response = await cross_shard.answer_to(self.calls, txns, attempts, options, queries)
         if response.answer:
             earlier = AlreadyCommitted("a transaction with this request_id has already committed")
             earlier.kept_result = response.answer

@@ -26,7 +26,7 @@ from flotta._async.primitives import current_caller, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._core import arguments
-from flotta._core.messages import get_request, scan_request
+from flotta._core.messages import entry_of, get_request, scan_request
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
 from flotta._core.transactions.running_functions import RunningFunction, check_inner_writes, check_outside_reads
@@ -56,9 +56,8 @@ class AsyncTransaction(Generic[V]):
 
     def __init__(self, calls: AsyncCalls, run: AsyncFunctionRun) -> None:
         # Reads stay bytes, so that a change to a value changes no later read.
-        self._calls = calls.of_table(calls.table)
+        self._calls = calls.plain()
         self._typed_calls = calls
-        self._encode = calls.encode
         self._values = calls.values
         self._run = run
         self._lock = run.lock
@@ -123,30 +122,47 @@ class AsyncTransaction(Generic[V]):
             with self._lock:
                 self._run.check_open()
                 self._accesses.read_range_rows(keys)
-        snapshot = self._run.contention.snapshot
         cluster = self._run.cluster
         if cluster.permit_queues or cluster.hot_keys:
-            await self._wait_for_permit([key for key in keys if key not in self._read])
-        with self._lock:
-            self._run.check_open()
-            found = {key: written_entry(self._written[key]) for key in keys if own_writes and key in self._written}
-            missing = [key for key in dict.fromkeys(keys) if key not in found and key not in self._read]
-        entries = await snapshot.get(self._calls, missing) if snapshot.is_consistent else None
+            await self._wait_for_permit(keys)
+        found: dict[bytes, Entry | None] = {}
+        missing = self._find_known(keys, found, own_writes=own_writes)
+        entries = None
+        if self._run.reads_snapshot():
+            entries = await self._run.contention.snapshot.get(self._calls, missing)
         with nothing_written():
             if entries is None and len(missing) == 1:
-                entries = [await self._calls.get(get_request(missing[0]), self._left_ms())]
+                entries = [entry_of(await self._calls.send(get_request(missing[0]), "", self._left_ms()), None)]
             elif entries is None:
                 entries = await self._calls.get_many(missing, self._left_ms)
         with self._lock:
             self._run.check_open()
             for key, entry in zip(missing, entries, strict=True):
-                self._read.setdefault(key, entry)  # concurrent reads of a key all return the first answer
-            stored = [found[key] if key in found else self._read[key] for key in keys]
-        return [self._decoded(entry) if decode and entry is not None else entry for entry in stored]
+                found[key] = self._read.setdefault(key, entry)  # concurrent reads of a key all return the first answer
+        entries = list(map(found.__getitem__, keys))
+        return self._all_decoded(entries) if decode and self._values is not None else entries
+
+    def _find_known(self, keys: list[bytes], found: dict[bytes, Entry | None], *, own_writes: bool) -> list[bytes]:
+        """Add to `found` what this run has written or read. Returns the other keys, each once."""
+        missing = []
+        with self._lock:
+            self._run.check_open()
+            for key in dict.fromkeys(keys):
+                if own_writes and key in self._written:
+                    found[key] = written_entry(self._written[key])
+                elif key in self._read:
+                    found[key] = self._read[key]
+                else:
+                    missing.append(key)
+        return missing
+
+    def _all_decoded(self, entries: list[Entry | None]) -> list[Entry[Any] | None]:
+        return [None if entry is None else self._decoded(entry) for entry in entries]
 
     async def _wait_for_permit(self, keys: list[bytes]) -> None:
         began_s = time.monotonic()
-        entry = await self._run.contention.before_read(self._table, keys)
+        unread = [key for key in keys if key not in self._read]
+        entry = await self._run.contention.before_read(self._table, unread)
         with self._lock:
             self._run.took_s -= time.monotonic() - began_s
             if entry is not None:
@@ -157,7 +173,8 @@ class AsyncTransaction(Generic[V]):
         return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
 
     def _left_ms(self) -> float:
-        return self._run.new_attempts().left_s() * 1000
+        self._run.check_time()
+        return self._run.attempts.left_s() * 1000
 
     @tracked_read
     @observed("t.scan", rows=len)
@@ -228,7 +245,7 @@ class AsyncTransaction(Generic[V]):
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
         with KeyErrors(self._table, key) as name:
-            step = put_step(name, self._encode(name, value), arguments.ttl_ms(ttl_ms))
+            step = put_step(name, self._typed_calls.encode(name, value), arguments.ttl_ms(ttl_ms))
         with self._lock:
             earlier = self._written.get(name)
             self._write(name, step)
@@ -314,7 +331,7 @@ class AsyncTransaction(Generic[V]):
             else:
                 old = copy.deepcopy(default) if entry is None else entry.value
                 value = arguments.new_value(function, old)
-                data = self._encode(name, value)
+                data = self._typed_calls.encode(name, value)
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read
                     self._run.check_open()
@@ -324,7 +341,7 @@ class AsyncTransaction(Generic[V]):
                     else:
                         self._accesses.write(name, put_step(name, data, ttl or 0))
                     return cast("V", data if self._values is None else value)
-            self._run.new_attempts()  # raises after the deadline
+            self._run.check_time()
 
     @overload
     def enqueue(
