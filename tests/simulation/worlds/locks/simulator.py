@@ -20,5 +20,7 @@ SIMULATOR = Simulator(
         "servers_crashed": "crashes",
         "moves_planned": "planned moves",
         "moves_cancelled": "cancelled moves",
+        "locks_in_crowds": "locks acquired among rivals",
+        "waiters_cancelled": "cancelled waiters",
     },
 )

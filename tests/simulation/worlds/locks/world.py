@@ -1,7 +1,8 @@
 """The SDK's lock client against a simulated cluster, from one seed. `users.py` has the programs and the checks.
 
 Processes are paused, calls are lost, and gateways and storage nodes crash. In some seeds a namespace moves to a second
-site, or its move is cancelled. After the faults, every lock must become free.
+site, or its move is cancelled. After the faults, every lock must become free. One seed in four has a second run, on a
+healthy cluster (`crowds.py`).
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from tests.harness.sim.result import RunResult
 from tests.simulation.calm_cluster import CalmCluster, calm
 from tests.simulation.calm_site import CalmSite
 from tests.simulation.worlds.cluster.world import ClusterWorld
+from tests.simulation.worlds.locks.crowds import run_crowd
 from tests.simulation.worlds.locks.lossy_front import LOSSES, NO_HEARTBEATS, Faults, LossyFront
 from tests.simulation.worlds.locks.users import SHARED, LockChecks, LockUser
 from tests.simulation.worlds.sdk.process import ClientProcess, simulated_sdk
@@ -41,6 +43,7 @@ FREE_MS = 25_000  # for a client's silence, and then the wait of a new keeper
 RECOVERY_US = 5 * US_PER_S  # after a fault, until calls that it has hit are over
 FOREVER_US = 1 << 62
 CHECK_MS = 20
+CROWD_EVERY = 4  # seeds
 
 
 class LockWorld:
@@ -210,4 +213,7 @@ def run_locks(seed: int, echo: Callable[[str], None] | None = None) -> RunResult
     profile = replace(calm(shards=1, nodes=nodes, factor=nodes, leap_ms=LEAP_MS, gateways=2), seed=seed)
     with muted_logs():
         cluster = ClusterWorld(profile, echo)
-        return cluster.run_to_result(LockWorld(cluster).run)
+        result = cluster.run_to_result(LockWorld(cluster).run)
+    if result.violation or seed % CROWD_EVERY:
+        return result
+    return result.followed_by(run_crowd(seed, echo))
