@@ -50,6 +50,8 @@ from bench.throughput import batches, core, cross_shard, kvdb, regatta, request_
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
     "postgres": postgres.run,
+    "blocking": postgres.blocking,
+    "one-machine": postgres.one_machine,
     "conduit": conduit.run,
     "sharded": sharded.run,
     "gets": kvdb.gets,
@@ -86,7 +88,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
 PAGE_PARTS = ("conduit", "postgres", "everyday", "queue", "worker", "failover")  # docs/reference/performance.md
 MORE_PARTS = ("sharded", "gets", "requests", "sizes", "cross-shard", "scale-out")  # bench/README.md
 BENCH = (*PAGE_PARTS, *MORE_PARTS)
-COMPARING_PARTS = ("conduit", "cliffs", "write-cliffs")  # these take `--against`
+COMPARING_PARTS = ("conduit", "postgres", "blocking", "one-machine", "cliffs", "write-cliffs")  # for `--against`
 
 
 def make_parser() -> argparse.ArgumentParser:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
@@ -43,8 +44,9 @@ class WithClient(Programs):
         module: str = PROGRAMS,
         system: str = "",
         variables: Mapping[str, str] | None = None,
+        python: str = sys.executable,
     ) -> None:
-        super().__init__(service.name, folder, module, system or service.name, {"program": {}}, variables)
+        super().__init__(service.name, folder, module, system or service.name, {"program": {}}, variables, python)
         self._service = service
 
     def start(self) -> None:

@@ -113,8 +113,10 @@ class Programs(Target):
         system: str,
         arguments: Mapping[str, Mapping[str, Any]],
         variables: Mapping[str, str] | None = None,
+        python: str = sys.executable,
     ) -> None:
         super().__init__({})
+        self._python = python
         self._module = module
         self._variables = variables or {}
         self.name = name
@@ -130,7 +132,7 @@ class Programs(Target):
         """Start all programs at once, since each waits for the others."""
         for name, arguments in self._arguments.items():
             log = self._folder / f"{name}.log"
-            self.programs[name] = Program(log, self._module, self._system, arguments, self._variables)
+            self.programs[name] = Program(log, self._module, self._system, arguments, self._variables, self._python)
         self.pids = {name: program.pid for name, program in self.programs.items()}
         for program in self.programs.values():
             program.answer()

@@ -33,8 +33,8 @@ SETTINGS = {
     "jit": "off",
     "wal_sender_timeout": "0",  # the processes are paused between rounds
     "wal_receiver_timeout": "0",
-    "synchronous_standby_names": "'ANY 1 (*)'",
 }
+SYNCHRONOUS = {"synchronous_standby_names": "'ANY 1 (*)'"}
 
 
 class Postgres(Target):
@@ -77,11 +77,12 @@ def postgres(folder: Path, *, standbys: int = 2, certificates: Certificates | No
         data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flotta-postgres-")))
         _give_to_server(data)
         primary = data / "primary"
+        settings = SETTINGS | SYNCHRONOUS if standbys else SETTINGS
         if certificates is None:
-            _create(primary, SETTINGS, "--auth=trust")
+            _create(primary, settings, "--auth=trust")
             url = f"postgresql://{USER}@127.0.0.1:{port}/postgres"
         else:
-            url = _create_secured(primary, port, certificates)
+            url = _create_secured(primary, settings, port, certificates)
         pids = {"primary": stack.enter_context(_server(primary, port, folder))}
         _wait_for_answer(url, "SELECT 1", "1")
         for number in range(1, standbys + 1):
@@ -101,7 +102,7 @@ def _create(data: Path, settings: Mapping[str, str], *options: str) -> None:
         file.writelines(f"{name} = {value}\n" for name, value in settings.items())
 
 
-def _create_secured(data: Path, port: int, certificates: Certificates) -> str:
+def _create_secured(data: Path, settings: Mapping[str, str], port: int, certificates: Certificates) -> str:
     """Returns the URL, with which a client verifies the server's certificate."""
     copies = Certificates(*(Path(shutil.copy(path, data.parent)) for path in certificates))
     password = secrets.token_hex(16)
@@ -110,7 +111,7 @@ def _create_secured(data: Path, port: int, certificates: Certificates) -> str:
     for path in (*copies, password_file):
         _give_to_server(path)
     tls = {"ssl": "on", "ssl_cert_file": f"'{copies.cert}'", "ssl_key_file": f"'{copies.key}'"}
-    _create(data, SETTINGS | tls, "--auth=scram-sha-256", f"--pwfile={password_file}")
+    _create(data, {**settings, **tls}, "--auth=scram-sha-256", f"--pwfile={password_file}")
     rules = (f"hostssl {database} all 127.0.0.1/32 scram-sha-256\n" for database in ("all", "replication"))
     (data / "pg_hba.conf").write_text("".join(rules))
     options = urlencode({"sslmode": "verify-full", "sslrootcert": copies.ca}, quote_via=quote)

@@ -84,14 +84,14 @@ class Shop(Program, ABC):
             if order.number != number:
                 raise RuntimeError(f"row {number} is {order}")
 
-        return await _repeat(get, calls, in_flight)
+        return await repeat(get, calls, in_flight)
 
     async def put(self, load: int, calls: int, in_flight: int, value: str) -> Load:
         def put(caller: int) -> Awaitable[None]:
             number = self._random.randrange(ROWS)
             return self.put_row(caller, key_of(number), order_of(number))
 
-        return await _repeat(put, calls, in_flight)
+        return await repeat(put, calls, in_flight)
 
     async def insert(self, load: int, calls: int, in_flight: int, value: str) -> Load:
         return await self._insert_all(self.insert_order, calls, in_flight)
@@ -103,7 +103,7 @@ class Shop(Program, ABC):
             if len(orders) != PAGE_ROWS or orders[0].number <= orders[-1].number:
                 raise RuntimeError(f"the newest orders of {customer} are {[order.number for order in orders]}")
 
-        return await _repeat(page, calls, in_flight)
+        return await repeat(page, calls, in_flight)
 
     async def order_and_job(self, load: int, calls: int, in_flight: int, value: str) -> Load:
         return await self._insert_all(self.insert_order_and_job, calls, in_flight)
@@ -112,7 +112,7 @@ class Shop(Program, ABC):
         return await self._insert_all(self.insert_order_and_local_job, calls, in_flight)
 
     async def job(self, load: int, calls: int, in_flight: int, value: str) -> Load:
-        return await _repeat(lambda caller: self.pass_job(caller, order_of(caller)), calls, in_flight)
+        return await repeat(lambda caller: self.pass_job(caller, order_of(caller)), calls, in_flight)
 
     async def _insert_all(
         self, insert: Callable[[int, str, Order], Awaitable[None]], calls: int, in_flight: int
@@ -121,10 +121,10 @@ class Shop(Program, ABC):
             number = next(self._new_numbers)
             return insert(caller, key_of(number), order_of(number))
 
-        return await _repeat(insert_next, calls, in_flight)
+        return await repeat(insert_next, calls, in_flight)
 
 
-async def _repeat(operation: Callable[[int], Awaitable[object]], calls: int, in_flight: int) -> Load:
+async def repeat(operation: Callable[[int], Awaitable[object]], calls: int, in_flight: int) -> Load:
     free = list(range(in_flight))
 
     async def call(_key: bytes, _value: bytes) -> None:
@@ -226,6 +226,9 @@ CREATE TABLE jobs (id bigserial PRIMARY KEY, customer text, number bigint, note 
 CREATE INDEX ON outbox (id) WHERE held_until IS NULL;
 CREATE INDEX ON jobs (id) WHERE held_until IS NULL;
 """
+# Otherwise the plans that are cached for the empty table of jobs would read all of its dead rows.
+PLANNER_SETTINGS = {"enable_seqscan": "off", "enable_bitmapscan": "off"}
+GET = "SELECT customer, number, note FROM rows WHERE key = $1"
 PUT = "INSERT INTO rows VALUES ($1, $2, $3, $4) ON CONFLICT (key) DO UPDATE SET customer = $2, number = $3, note = $4"
 INSERT = "INSERT INTO orders VALUES ($1, $2, $3, $4)"
 INSERT_WITH_JOB = f"WITH placed AS ({INSERT}) INSERT INTO outbox (customer, number, note) VALUES ($2, $3, $4)"
@@ -236,6 +239,7 @@ UPDATE jobs SET held_until = now() + interval '30 seconds'
 WHERE id = (SELECT id FROM jobs WHERE held_until IS NULL ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)
 RETURNING id, customer, number, note
 """
+ACKNOWLEDGE = "DELETE FROM jobs WHERE id = $1"
 
 
 class OnPostgres(Shop):
@@ -254,46 +258,44 @@ class OnPostgres(Shop):
     async def _create(self, url: str) -> None:
         import asyncpg  # Flotta's program runs without it
 
-        # Otherwise the plans that are cached for the empty table of jobs would read all of its dead rows.
-        settings = {"enable_seqscan": "off", "enable_bitmapscan": "off"}
         for _ in range(CALLERS_MAX):
-            self._connections.append(await asyncpg.connect(url, ssl=False, server_settings=settings))
+            self._connections.append(await asyncpg.connect(url, ssl=False, server_settings=PLANNER_SETTINGS))
         first = self._connections[0]
         await first.execute(SCHEMA)
-        records = [(key_of(number), *_columns(order_of(number))) for number in range(ROWS)]
+        records = [(key_of(number), *columns_of(order_of(number))) for number in range(ROWS)]
         for table in ("rows", "orders"):
             await first.copy_records_to_table(table, records=records)
         await first.execute("ANALYZE rows, orders")
 
     async def get_row(self, caller: int, key: str) -> Order:
-        row = await self._connections[caller].fetchrow("SELECT customer, number, note FROM rows WHERE key = $1", key)
+        row = await self._connections[caller].fetchrow(GET, key)
         return Order(*row)
 
     async def put_row(self, caller: int, key: str, order: Order) -> None:
-        await self._connections[caller].execute(PUT, key, *_columns(order))
+        await self._connections[caller].execute(PUT, key, *columns_of(order))
 
     async def insert_order(self, caller: int, key: str, order: Order) -> None:
-        await self._connections[caller].execute(INSERT, key, *_columns(order))
+        await self._connections[caller].execute(INSERT, key, *columns_of(order))
 
     async def newest_orders(self, caller: int, customer: str) -> list[Order]:
         return [Order(*row) for row in await self._connections[caller].fetch(NEWEST, customer)]
 
     async def insert_order_and_job(self, caller: int, key: str, order: Order) -> None:
-        await self._connections[caller].execute(INSERT_WITH_JOB, key, *_columns(order))
+        await self._connections[caller].execute(INSERT_WITH_JOB, key, *columns_of(order))
 
     async def pass_job(self, caller: int, order: Order) -> Order:
         connection = self._connections[caller]
-        await connection.execute(ENQUEUE, *_columns(order))
+        await connection.execute(ENQUEUE, *columns_of(order))
         row = None
         async with asyncio.timeout(TAKE_MS_MAX / 1000):
             while row is None:  # others may have locked all the jobs of its snapshot
                 row = await connection.fetchrow(TAKE)
         job_id, *columns = row
-        await connection.execute("DELETE FROM jobs WHERE id = $1", job_id)
+        await connection.execute(ACKNOWLEDGE, job_id)
         return Order(*columns)
 
 
-def _columns(order: Order) -> tuple[str, int, str]:
+def columns_of(order: Order) -> tuple[str, int, str]:
     return order.customer, order.number, order.note
 
 

@@ -1,6 +1,7 @@
-"""The part `postgres`: rows, an index and jobs from a Python program, compared with PostgreSQL.
+"""Rows, an index and jobs from a Python program, compared with PostgreSQL.
 
-Both keep three copies, and commit when two are on disk.
+In the parts `postgres` and `blocking`, both systems keep three copies, and commit when two are on disk. In
+`one-machine`, both keep one.
 """
 
 from __future__ import annotations
@@ -9,21 +10,23 @@ import contextlib
 import os
 import signal
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from bench.clients.locks import WithClient, by_program, program_table
+from bench.harness.checkouts import OTHER, OURS, checkouts, python_of
 from bench.harness.machine import cpu_s
 from bench.harness.programs import Call, running
 from bench.harness.rounds import Bench, Cell, Plan
-from bench.harness.stats import Measure, ratios
+from bench.harness.stats import Measure, ratio_of_medians, ratios
 from bench.harness.systems import Target, flotta
 from bench.postgres.cluster import postgres
-from bench.reporting.records import Result
+from bench.reporting.records import Result, Table
 from bench.reporting.tables import by_cell, failures
 
 PROGRAMS = "bench.postgres.programs"
+BLOCKING_PROGRAMS = "bench.postgres.blocking_programs"
 SMOKE_CALLS = 64
 
 
@@ -62,6 +65,12 @@ ROWS = [
 ]
 
 
+BLOCKING_CELLS = {row.operation: row.cell for row in ROWS if row.cell.concurrency == 1} | {
+    "EVENTUAL get": Call("stale_read", 1),
+    "increment": Call("increment", 1),
+}
+
+
 class ServiceWithClient(WithClient):
     """Lets the service count and pause its own processes, since PostgreSQL's come and go."""
 
@@ -74,16 +83,50 @@ class ServiceWithClient(WithClient):
 
 
 def run(given: Namespace, folder: Path) -> Result:
+    return result_of(_measure(given, folder, PROGRAMS, [row.cell for row in ROWS], copies=3))
+
+
+def blocking(given: Namespace, folder: Path) -> Result:
+    measures = _measure(given, folder, BLOCKING_PROGRAMS, list(BLOCKING_CELLS.values()), copies=3)
+    return _blocking_result("blocking", "One blocking caller, three copies", measures)
+
+
+def one_machine(given: Namespace, folder: Path) -> Result:
+    measures = _measure(given, folder, BLOCKING_PROGRAMS, list(BLOCKING_CELLS.values()), copies=1)
+    return _blocking_result("one-machine", "One blocking caller, one copy", measures)
+
+
+def _measure(given: Namespace, folder: Path, module: str, workloads: Sequence[Cell], *, copies: int) -> list[Measure]:
     plan = Plan(given.rounds, given.seconds, SMOKE_CALLS if given.smoke else given.calls)
+    options = {"nodes": copies, "coordinators": min(copies, given.coordinators), "transport": given.transport}
     with contextlib.ExitStack() as stack:
-        ours = flotta(folder / "cluster", shards=1, coordinators=given.coordinators, transport=given.transport)
-        services: list[Target] = [stack.enter_context(ours), stack.enter_context(postgres(folder / "postgres"))]
+        clients = []
+        for name, checkout in checkouts(given).items():
+            cluster = stack.enter_context(flotta(folder / name, shards=1, checkout=checkout, **options))
+            cluster.name = name
+            python = python_of(checkout)
+            clients.append(ServiceWithClient(folder / f"{name}-client", cluster, module, OURS, python=python))
+        server = stack.enter_context(postgres(folder / "postgres", standbys=copies - 1))
+        clients.append(ServiceWithClient(folder / "postgres-client", server, module))
         cells: dict[str, tuple[Target, Sequence[Cell]]] = {}
-        for service in services:
-            client = ServiceWithClient(folder / f"{service.name}-client", service, PROGRAMS)
-            cells[service.name] = (stack.enter_context(running(client)), [row.cell for row in ROWS])
-        measures = Bench(folder, plan, {"program": by_program}).run(cells)
-    return result_of(measures)
+        for client in clients:
+            cells[client.name] = (stack.enter_context(running(client)), workloads)
+        return Bench(folder, plan, {"program": by_program}).run(cells)
+
+
+def _blocking_result(part: str, title: str, measures: list[Measure]) -> Result:
+    tables = [program_table(title, measures), _ratio_table(BLOCKING_CELLS, measures)]
+    return Result(part, tables, {}, measures, failures(measures))
+
+
+def _ratio_table(cells: Mapping[str, Cell], measures: list[Measure]) -> Table:
+    peers = list(dict.fromkeys(measure.system for measure in measures if measure.system != OURS))
+    rows = []
+    for label, cell in cells.items():
+        systems = by_cell(measures)[cell.name]
+        rates = {name: [measure.rate for measure in rounds] for name, rounds in systems.items()}
+        rows.append([label, *(ratio_of_medians(rates[OURS], rates[peer]).text() for peer in peers)])
+    return Table("Flotta's rate ÷ that of each other system (min–max)", ["operation", *peers], rows)
 
 
 def result_of(measures: list[Measure]) -> Result:
@@ -92,5 +135,7 @@ def result_of(measures: list[Measure]) -> Result:
         systems = by_cell(measures)[row.cell.name]
         if ratio := ratios(systems["flotta"], systems["postgres"], "rate"):
             facts[row.fact] = ratio
-    table = program_table("A program in Python, with Flotta and with PostgreSQL", measures)
-    return Result("postgres", [table], facts, measures, failures(measures))
+    tables = [program_table("A program in Python, with Flotta and with PostgreSQL", measures)]
+    if any(measure.system == OTHER for measure in measures):
+        tables.append(_ratio_table({row.label: row.cell for row in ROWS}, measures))
+    return Result("postgres", tables, facts, measures, failures(measures))

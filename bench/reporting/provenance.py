@@ -15,6 +15,8 @@ from bench.reporting.records import Run
 
 PEERS = {
     "postgres": ("PostgreSQL", "asyncpg"),
+    "blocking": ("PostgreSQL", "psycopg"),
+    "one-machine": ("PostgreSQL", "psycopg"),
     "conduit": ("PostgreSQL", "asyncpg", "FastAPI", "uvicorn"),
     "everyday": ("etcd", "grpcio"),
     "queue": ("Redis", "Celery"),

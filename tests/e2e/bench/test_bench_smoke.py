@@ -17,9 +17,11 @@ from bench.embedded.comparison import killed_and_started
 from bench.embedded.systems import one_node, sqlite
 from bench.harness.generators import Work, shuffled_keys
 from bench.harness.programs import Program, running
+from bench.postgres import run as postgres
 from bench.reporting.records import load
 from bench.request_path.links import TRANSPORTS, measure
 from tests.harness.cluster import process_cluster
+from tests.harness.cluster.dev_process import dev
 from tests.harness.processes import process_pool
 
 
@@ -53,6 +55,17 @@ def test_client_programs_start_and_compile_the_messages_of_etcd(tmp_path: Path, 
         program = Program(tmp_path / "log", module, "etcd", {}, {})
         stack.callback(program.kill)
         assert program.answer() == "ready"
+
+
+def test_blocking_program_runs_each_of_its_workloads(tmp_path: Path) -> None:
+    with dev(tmp_path) as server, contextlib.ExitStack() as stack:
+        assert server.announced()
+        program = Program(tmp_path / "program.log", postgres.BLOCKING_PROGRAMS, "flotta", {}, {})
+        stack.callback(program.kill)
+        assert program.answer() == "ready"
+        program.ask("connect", address=server.endpoints()["gateway"])
+        for cell in postgres.BLOCKING_CELLS.values():
+            assert program.ask(cell.operation, load=0, calls=3, in_flight=1, value="")["succeeded"] == 3
 
 
 @pytest.mark.system
