@@ -22,7 +22,7 @@ from flotta._sync.channels import Channels
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta_proto.flotta.kv_pb2 import ScanResponse
-from flotta_proto.flotta.txn_pb2 import CommitResponse, Txn
+from flotta_proto.flotta.txn_pb2 import CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, KeyValue, Status
 
 HOUR_MS = 3_600_000
@@ -253,7 +253,8 @@ async def test_waiting_reservation_takes_no_place_of_transactions(client, gatewa
 
     async def reserve(t):
         began.append(t)
-        await t._run.contention.reservation.take({"default": Txn(success=[{"put": {"key": b"hot"}}])}, [], {}, 0)
+        t.put("hot", b"")
+        await t._run.contention.reservation.take(t._run, t._run)
 
     await start(client.transact(reserve) for _ in range(3 * WINDOW))
     assert gateway.methods == ["Reserve"] * len(began) == ["Reserve"] * 3 * WINDOW

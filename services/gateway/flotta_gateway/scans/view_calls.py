@@ -67,7 +67,7 @@ def owner_of(client: str) -> int:
 
 
 def too_many_views() -> RateLimited:
-    text = "this client has too many open snapshots on a storage node: close some"
+    text = "this client has too many open snapshots on a storage node, or all clients together have: close some"
     return RateLimited(text, retry_after_ms=OVERLOAD_RETRY_AFTER_MS)
 
 

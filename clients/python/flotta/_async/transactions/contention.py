@@ -102,7 +102,7 @@ class AsyncContention:
         if lost.only_reads():
             await self.snapshot.open(name for name, table in lost.tables.items() if table.has_reads())
         elif conflicts >= CONFLICTS_TO_RESERVE or (self.reservation.has_queued and not lost.queries()):
-            await self.reservation.take(lost.txns(write=True), lost.listed_rows(), lost.queries_by_table(), lost.took_s)
+            await self.reservation.take(lost, before)
 
     async def end(self, run: RunAccesses, hot_entry: Entry | None, *, is_committed: bool) -> None:
         """`hot_entry`: the hot key as the last run has committed it, if that is known."""

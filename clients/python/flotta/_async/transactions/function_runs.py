@@ -329,6 +329,8 @@ class AsyncFunctionRun(RunAccesses):
         ticket = 0
         if self.used_contention is not None:
             reservation = self.used_contention.reservation
+            if reservation.ticket and self.commit_state is CommitState.IN_DOUBT:  # this is the commit
+                await reservation.release_if_outdated(self)
             ticket = reservation.ticket  # a check across shards locks too, and must not wait for its own ticket
             txns = reservation.with_hot_key_first(txns)
         options = cross_shard.NO_OPTIONS

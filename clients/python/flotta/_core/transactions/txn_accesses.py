@@ -195,6 +195,11 @@ class RunAccesses:
         """The writes to the table of `place`."""
         return self.tables[place[0]].written if place is not None and place[0] in self.tables else {}
 
+    def single_reads(self) -> set[Place]:
+        """The keys that were read by name, and not found by a scan or query."""
+        tables = self.tables.items()
+        return {(name, key) for name, table in tables for key in table.read if key not in table.range_rows}
+
     def contended(self, before: RunAccesses, *, only_written: bool = True) -> list[Place]:
         """Keys that this run has read, and that probably caused its conflict. With several reads, that shows only by
         comparison with those of the run `before`."""
@@ -211,6 +216,16 @@ class RunAccesses:
         places = [describe(*place) for place in self.contended(before, only_written=False)]
         places = places or [f"table {name}" for name, table in self.tables.items() if table.has_reads()]
         return f"others changed what was read, {conflicts} times in a row ({'; '.join(places[:3] or self.tables)})"
+
+
+def without_keys(txns: Mapping[str, pb.Txn], places: Collection[Place]) -> dict[str, pb.Txn]:
+    """The transactions without the version compares and the steps of these keys."""
+    kept = {}
+    for name, txn in txns.items():
+        compares = [one for one in txn.compares if one.target != _VERSION or (name, one.key) not in places]
+        steps = [step for step in txn.success if (name, step_key(step)) not in places]
+        kept[name] = pb.Txn(compares=compares, success=steps)
+    return kept
 
 
 def step_count(txns: dict[str, pb.Txn]) -> int:

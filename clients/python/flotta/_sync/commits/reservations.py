@@ -19,7 +19,8 @@ from flotta._core.attempts import Attempts, time_for_rerun_s
 from flotta._core.flow_window import FlowKey
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
-from flotta._core.transactions.txn_accesses import Place, TableQueries
+from flotta._core.transactions.txn_accesses import Place, RunAccesses, without_keys
+from flotta._core.transactions.txn_routing import step_key
 from flotta._sync.connections import Cluster
 from flotta.errors import FlottaError, UnavailableError
 from flotta.transport.methods import service
@@ -43,6 +44,7 @@ class Reservation:
         self._attempts = attempts
         self._code = code
         self._held: pb.CrossShardRequest | None = None
+        self._reads: set[Place] = set()  # the keys that `take` has reserved because they were read
         self._hold_ms = 0  # of the last request
         self._is_refused = False
         self._hot: Place | None = None
@@ -52,21 +54,35 @@ class Reservation:
     def ticket(self) -> int:
         return 0 if self._held is None else self._held.ticket
 
-    def take(
-        self,
-        txns: Mapping[str, pb.Txn],
-        scanned: Sequence[pb.CrossShardRequest.Rows],
-        queries: TableQueries,
-        run_s: float,
-    ) -> None:
-        """Reserve what a lost run has used, for twice as long as it took, or as the last reservation lasted."""
-        request = pb.CrossShardRequest(scanned=scanned)
+    def take(self, lost: RunAccesses, before: RunAccesses) -> None:
+        """Reserve what a lost run has used, for twice as long as it took, or as the last reservation lasted. If the run
+        `before` has read only some of its keys, the others are left out: the function chooses them anew each time."""
+        all_txns = lost.txns(write=True)
+        reads = lost.single_reads()
+        self._reads = (reads & before.single_reads()) or reads
+        txns = without_keys(all_txns, reads - self._reads)
+        queries = lost.queries_by_table()
+        if not any(txn.success for txn in txns.values()):  # a gateway reserves only for writers
+            name = next(name for name, txn in all_txns.items() if txn.success)
+            txns[name].success.append(all_txns[name].success[0])
+        request = pb.CrossShardRequest(scanned=lost.listed_rows())
         for name, txn in txns.items():
-            request.tables.add(name=name, txn=_writing([step.put.key or step.delete.key for step in txn.success]))
-            request.tables[-1].txn.compares.extend(txn.compares)
-            request.tables[-1].queries.extend(queries.get(name, ()))
-        hold_ms = max(HOLD_MS_MIN + int(2_000 * run_s), 2 * self._hold_ms)
-        self._reserve(request, hold_ms, time_for_rerun_s(run_s))
+            if txn.compares or txn.success or name in queries:
+                request.tables.add(name=name, txn=_writing([step_key(step) for step in txn.success]))
+                request.tables[-1].txn.compares.extend(txn.compares)
+                request.tables[-1].queries.extend(queries.get(name, ()))
+        hold_ms = max(HOLD_MS_MIN + int(2_000 * lost.took_s), 2 * self._hold_ms)
+        self._reserve(request, hold_ms, time_for_rerun_s(lost.took_s))
+
+    def release_if_outdated(self, run: RunAccesses) -> None:
+        """Before the commit of a run that has not read all reserved keys. The commit would end the reservation only in
+        its own shards, and may wait there for a transaction that waits for the rest."""
+        if self._held is None or self._reads <= run.single_reads():
+            return
+        names = {table.name for table in self._held.tables}.union(run.tables)
+        layout = self._cluster.layouts.get(min(names))
+        if len(names) > 1 or (layout is not None and layout[1] > 1):
+            self.release()
 
     def take_if_hot(self, table: str, keys: Sequence[bytes]) -> None:
         known = self._cluster.hot_keys
