@@ -7,7 +7,7 @@ Most calls take and return many items at once, and release the GIL. Ids are unsi
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, Literal, Self, final
+from typing import Any, Final, Literal, Self, final
 
 __all__ = [
     "APPLY_ANSWERED",
@@ -46,12 +46,12 @@ __all__ = [
     "BlockCounts",
     "CallRows",
     "ClientTls",
+    "DirectReads",
     "FailpointReached",
     "FastPathLanes",
     "FastPathRouter",
     "FileAppender",
     "FollowerStatus",
-    "GetRun",
     "GroupStatus",
     "HostFailed",
     "IndexEncoder",
@@ -209,8 +209,6 @@ class NodeScan:
     def index_id(self) -> int | None:
         """None: the order is that of the keys."""
     @property
-    def rows_max(self) -> int: ...
-    @property
     def is_plain_page(self) -> bool:
         """Whether it asks for the rows of a single range."""
 
@@ -358,27 +356,26 @@ class WriteRun:
         ValueError if `before` has not one row for each key."""
 
 @final
-class GetRun:
-    """Plain gets and scans of a gateway's frame with read barriers. Each part has the gets of one shard."""
+class DirectReads:
+    """Answers the plain gets, pages and counts of gateways. `owner` is always the node's `FastPathReads`. Only for the
+    thread that applies entries."""
 
-    @staticmethod
-    def of(frame: bytes) -> GetRun | None:
-        """None if the `flotta.storage.v1.OperationFrame` has no barriers, or requests besides gets and scans."""
-    @property
-    def barriers(self) -> dict[int, int]:
-        """By group: the index of the entry that its state must have applied."""
-    def parts(self) -> list[tuple[str, int, list[bytes]]]:
-        """(shard id, epoch of the request, stored keys) for each part."""
-    def replies(
-        self, place: int, rows: Sequence[bytes | None], revision: int, group_ms: int, wall_ms: int | None = None
-    ) -> tuple[list[bytes], int] | None:
-        """The `ReplyFrame`s for part number `place`, and the number of its keys without a row. `group_ms` is group
-        time, `wall_ms` the time by the clocks. None if a row has an unknown format, or may have expired by `wall_ms`.
-        ValueError if `rows` has not one row for each key."""
-    def scans(self) -> list[bytes]:
-        """The serialised `Operation` of each scan."""
-    def frame_of(self, parts: Sequence[int], scans: Sequence[int]) -> bytes:
-        """An `OperationFrame` with the parts and the scans at these places. It has barriers only if it has scans."""
+    def __new__(cls, *, has_spans: bool, uncounted_bytes: int) -> DirectReads:
+        """`has_spans`: traced requests are left. Replies go to their `Connection` instead of their link if more than
+        `uncounted_bytes` would be unsent there."""
+    def poll(
+        self,
+        owner: object,
+        hub: LinkHub,
+        take_events: Callable[[list[tuple[int, int, Any]], list[tuple[int, BaseException]]], None],
+    ) -> None:
+        """Poll the hub, and answer the reads of the owner's links. `take_events` gets the events that are left, if
+        any, and the link and the error of each frame that has failed."""
+    def take(self, owner: object, frame: bytes, connection: object) -> bytes:
+        """By hand: answer the reads of an `OperationFrame` to `connection`. Returns a frame of the other requests."""
+    def take_counts(self) -> tuple[dict[int, int], int, int]:
+        """Counts since the last call: frames by the number of reads taken from them, replies with OK, and replies with
+        NOT_FOUND."""
 
 @final
 class CallRows:

@@ -134,6 +134,9 @@ pub mod get_response {
 /// flotta.storage.v1.ReadGuarantee kvdb.gateway.ServedGuarantee
 pub mod guarantee {
     pub const LINEARIZABLE: u64 = 1;
+    pub const SESSION: u64 = 2;
+    pub const BOUNDED: u64 = 3;
+    pub const ANY: u64 = 4;
 }
 /// flotta.takeentry.v1.JobGrant
 pub mod job_grant {

@@ -23,6 +23,9 @@ class LiveView(View, Protocol):
     def stream(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[Row]:
         """Like `scan`, but cheap to begin, for the machine's own thread. The call freezes the state."""
 
+    def stream_keys(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[Row]:
+        """Like `stream`, for a native reader that needs many keys and no values."""
+
     def stream_ranges(self, ranges: KeyRanges) -> Iterator[Row]:
         """Like `stream`, for ranges with a single head."""
 

@@ -79,6 +79,7 @@ class Machine:
         self._kept = dict.fromkeys(registry.kept_rows) if is_lost else _kept(self._view, registry)
         self._header = header
         self.block_counts = BlockCounts()
+        self.version = 0  # grows with each write, restore and removal
         self.rows_written = 0  # puts and deletes since the machine was opened, of index rows too
         self.range_changes = 0  # range deletes and restores, which change an unknown number of rows
         self._index_given = header.index  # the part of the index that did not come from entries applied here
@@ -391,6 +392,7 @@ class Machine:
         if cleared:
             self._gaps.cleared(cleared)
             self.range_changes += 1
+        self.version += 1
         self.rows_written += len(puts) + len(deletes)
         self._gaps.wrote(puts, deletes)
         self.block_counts.wrote(puts, deletes, cleared)
@@ -471,6 +473,7 @@ class Machine:
         self.block_counts.replaced()
         self._header = header
         self._durable = DurableIndex(self._engine.writes(self._space), header.index)
+        self.version += 1
         drop(self._engine, self.name, old)
         self._failpoints.reach("machine.restore_dropped")
         if self._recorder is not None:
@@ -488,6 +491,7 @@ class Machine:
             self._sink = None
         # Histories and statistics outlive a replica. They must not keep its files on disk through this machine.
         self._view = RemovedView()
+        self.version += 1
         self.block_counts.replaced()
         self._durable.release()
         drop(self._engine, self.name, generations(self._engine, self.name))

@@ -5,8 +5,8 @@ Incoming links have a purpose. The acceptor of a purpose answers each HELLO with
 and a link made with `connect`, has an owner, which gets its events in order.
 
 Invariants:
-- Everything that arrived is handled within one turn (`turns.py`). After the turn, owners are asked for their frames,
-  and all frames leave in one call per round.
+- Everything that arrived is handled within one turn (`turns.py`), unless an `Interceptor` takes it before. After the
+  turn, owners are asked for their frames, and all frames leave in one call per round.
 - `down` is the last event of an owner and comes exactly once, whatever ended the link, except for `shut_down`.
 - A peer can end only its own link: an error of an owner while it handles a frame closes that link.
 - A process that never had a link exits if a peer answers in another protocol for `NOT_SPOKEN_SECONDS`: its cluster was
@@ -16,7 +16,8 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 import flotta_native
@@ -87,6 +88,11 @@ class LinkOwner(Protocol):
 Acceptor = Callable[[int, bytes, Any], None]
 """(link, hello, peer as the native code knows it). Calls `accept` or `refuse`, now or later."""
 
+TakeEvents = Callable[[Sequence[tuple[int, int, Any]], Sequence[tuple[int, BaseException]]], None]
+"""Takes events of the hub, and the errors of frames that could not be handled, each with its link."""
+Interceptor = Callable[[flotta_native.LinkHub, TakeEvents], None]
+"""Polls the hub, and passes on what it does not handle itself."""
+
 
 def hello_of(metadata: tuple[tuple[str, str], ...]) -> bytes:
     """The metadata of a call, as the first message of a link."""
@@ -148,6 +154,7 @@ class Links:
         self._failures: dict[str, tuple[float, bool]] = {}  # by address: the time, and whether the link had been up
         self._not_spoken_s: dict[str, float] = {}  # since when an address has answered in another protocol
         self._failure: asyncio.Future[None] | None = None
+        self._poll: Callable[[], None] = self._poll_hub
 
     async def run(self) -> None:
         """Handle events until cancelled. Raises StartupError in a cluster without links, and any error of the native
@@ -162,6 +169,12 @@ class Links:
         finally:
             loop.remove_reader(descriptor)
             self._failure = None
+
+    def intercept(self, interceptor: Interceptor) -> None:
+        """Let native code poll the hub. A wake-up whose events it handles alone then runs no Python code."""
+        self._poll = partial(interceptor, self.hub, self._take_events)
+        if self._failure is not None:
+            asyncio.get_running_loop().add_reader(self.hub.notify_fd(), self._poll)
 
     def serve(self, purpose: str, acceptor: Acceptor) -> None:
         self._acceptors[purpose] = acceptor
@@ -224,15 +237,31 @@ class Links:
     def __len__(self) -> int:
         return len(self._owners)
 
-    def _poll(self) -> None:
+    def _poll_hub(self) -> None:
+        try:
+            events = self.hub.poll()
+        except BaseException as error:
+            self._fail(error)
+        else:
+            self._take_events(events, ())
+
+    def _take_events(self, events: Sequence[tuple[int, int, Any]], errors: Sequence[tuple[int, BaseException]]) -> None:
         try:
             with self._turns:
-                for kind, link, data in self.hub.poll():
+                for link, failure in errors:
+                    if not isinstance(failure, Exception):
+                        raise failure
+                    self._close_failed(link, failure)
+                for kind, link, data in events:
                     self._take(kind, link, data)
         except BaseException as error:
-            if self._failure is None or self._failure.done():
-                raise
-            self._failure.set_exception(error)
+            self._fail(error)
+
+    def _fail(self, error: BaseException) -> None:
+        """End `run` with this error."""
+        if self._failure is None or self._failure.done():
+            raise error
+        self._failure.set_exception(error)
 
     def _take(self, kind: int, link: int, data: Any) -> None:
         if kind == flotta_native.LINK_FRAME:
@@ -290,9 +319,12 @@ class Links:
         try:
             action(*arguments)
         except Exception as error:
-            reason = f"{type(error).__name__}: {error}"
-            self._report(f"a link was closed because its message could not be handled: {reason}")
-            self.hub.close(link, reason)
+            self._close_failed(link, error)
+
+    def _close_failed(self, link: int, error: Exception) -> None:
+        reason = f"{type(error).__name__}: {error}"
+        self._report(f"a link was closed because its message could not be handled: {reason}")
+        self.hub.close(link, reason)
 
     def _flush(self) -> None:
         awake, self._awake = self._awake, {}

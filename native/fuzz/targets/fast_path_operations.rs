@@ -88,10 +88,10 @@ fn check_write(put: &FastPathWrite) {
 
 /// No get is lost, and each one reads its own key in its own shard and is answered under its own number.
 fn check_gets(frame: &[u8]) {
-    let Some(run) = GetRun::of(frame) else { return };
+    let Some(run) = GetRun::of(frame, false) else { return };
     let barriers: Vec<_> = bytes_of(frame, 2).map(|sent| (number_in(sent, 1), number_in(sent, 2))).collect();
     assert_eq!(run.barriers, barriers);
-    for operation in &run.scans {
+    for operation in run.scans.iter().map(|scan| scan.operation) {
         let Some(scan) = NodeScan::read(operation) else { continue };
         assert_eq!(
             (scan.shards[0].0.as_bytes(), scan.call),
@@ -99,13 +99,14 @@ fn check_gets(frame: &[u8]) {
         );
         assert_eq!(scan.rows_max as u64, number_in(&scan.range, 6));
     }
-    let mut count = run.scans.len();
+    let mut count = run.scans.len() + run.others.len();
     for (place, part) in run.parts.iter().enumerate() {
         let replies = part.replies(&vec![None; part.keys.len()], 1, 0, None).unwrap().remove(0);
         let gets = run.frame_of(&[place], &[]);
         let mut written = vec![0; replies.bytes()];
         replies.write_to(&mut written);
-        for ((get, reply), key) in bytes_of(&gets, 1).zip(bytes_of(&written, 1)).zip(&part.keys) {
+        let gets = bytes_of(&gets, 1).skip(run.others.len());
+        for ((get, reply), key) in gets.zip(bytes_of(&written, 1)).zip(&part.keys) {
             assert_eq!((part.shard_id.as_bytes(), part.epoch), (bytes_in(get, 3), number_in(get, 4)));
             assert_eq!((key, number_in(reply, 1)), (&data_key(bytes_in(get, 5)), number_in(get, 1)));
             count += 1;

@@ -39,7 +39,8 @@ pub fn check(row: &[u8]) {
 
 /// The row as a client sees it. `None`: it is invalid. `Some(None)`: it has expired.
 fn read_by_get(row: &[u8]) -> Option<Option<Vec<u8>>> {
-    let replies = GetRun::of(GET).unwrap().parts[0].replies(&[Some(row)], 5, NOW_MS, Some(NOW_MS))?.remove(0);
+    let run = GetRun::of(GET, false).unwrap();
+    let replies = run.parts[0].replies(&[Some(row)], 5, NOW_MS, Some(NOW_MS))?.remove(0);
     let mut frame = vec![0; replies.bytes()];
     replies.write_to(&mut frame);
     Some((replies.absent == 0).then(|| rebuild_row(bytes_in(&frame, 1), 4)))

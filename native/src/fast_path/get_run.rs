@@ -1,11 +1,12 @@
-//! Encodes the replies to the plain gets of a frame with read barriers, from the rows that Python has read.
+//! Sorts the plain reads of a frame, and encodes the replies to its gets from their rows.
 //!
-//! `reads/turn_reads.py` does the same for STRONG reads, in more steps and with more copies of a value.
+//! `reads/turn_reads.py` defines these replies, and makes them in more steps and with more copies of a value.
 
-use super::gets::{put_barrier, shard_of};
+use super::demand::Demand;
+use super::gets::{put_barrier, PlainRead};
 use crate::kv::stored::{data_key, Head, ROW_HEAD};
 use crate::proto::{put_bytes, put_head, put_number, Fields, Value};
-use crate::schema::{code, guarantee, operation, operation_frame, read_barrier, reply, reply_frame};
+use crate::schema::{code, operation_frame, read_barrier, reply, reply_frame};
 
 /// Limit for one part, whose rows are in memory together.
 const GETS_MAX: usize = 32;
@@ -17,24 +18,31 @@ struct Get {
     head_only: bool,
 }
 
-/// Gets of one shard with the same epoch.
-#[derive(Default)]
-pub struct Part {
-    pub shard_id: String,
+/// Gets of one shard with the same epoch and demand.
+pub struct Part<'a> {
+    pub shard_id: &'a str,
     pub epoch: u64,
+    pub demand: Demand,
     /// The keys under which the rows are stored.
     pub keys: Vec<Vec<u8>>,
     gets: Vec<Get>,
-    operations: Vec<u8>,
+    operations: Vec<&'a [u8]>,
+}
+
+pub struct Scan<'a> {
+    /// As received.
+    pub operation: &'a [u8],
+    pub demand: Demand,
 }
 
 #[derive(Default)]
-pub struct GetRun {
-    pub parts: Vec<Part>,
+pub struct GetRun<'a> {
+    pub parts: Vec<Part<'a>>,
+    pub scans: Vec<Scan<'a>>,
     /// Groups, each with the index of an entry that a state must have applied.
     pub barriers: Vec<(u64, u64)>,
-    /// The operations that are scans, as received.
-    pub scans: Vec<Vec<u8>>,
+    /// The operations that only Python can answer.
+    pub others: Vec<&'a [u8]>,
 }
 
 /// Serialised replies without their values, and the position of each value in them.
@@ -46,72 +54,76 @@ pub struct Replies<'a> {
     pub absent: usize,
 }
 
-impl GetRun {
-    /// Read a frame. `None`: the frame has no barrier, or something besides gets and scans.
-    pub fn of(frame: &[u8]) -> Option<GetRun> {
+impl<'a> GetRun<'a> {
+    /// Read a frame. `None`: it is all for Python. `has_spans`: traced requests are, too.
+    pub fn of(frame: &'a [u8], has_spans: bool) -> Option<GetRun<'a>> {
         let mut run = GetRun::default();
+        let mut operations = Vec::new();
         for field in Fields(frame) {
             match field? {
-                (operation_frame::OPERATIONS, Value::Bytes(operation)) => run.add(operation)?,
+                (operation_frame::OPERATIONS, Value::Bytes(operation)) => operations.push(operation),
                 (operation_frame::BARRIERS, Value::Bytes(barrier)) => {
                     run.barriers.push(read_barrier(barrier)?)
                 }
                 _ => return None,
             }
         }
-        (!run.barriers.is_empty()).then_some(run)
+        for operation in operations {
+            if run.add(operation, has_spans).is_none() {
+                run.others.push(operation);
+            }
+        }
+        (!run.parts.is_empty() || !run.scans.is_empty()).then_some(run)
     }
 
-    fn add(&mut self, operation: &[u8]) -> Option<()> {
-        let shard_id = std::str::from_utf8(shard_of(operation)?).ok()?;
-        let mut get = Get { call: 0, head_only: false };
-        let mut epoch = 0;
-        let mut key: &[u8] = &[];
-        for field in Fields(operation) {
-            match field? {
-                (operation::CALL, Value::Number(call)) => get.call = call,
-                (operation::EPOCH, Value::Number(number)) => epoch = number,
-                (operation::KEY, Value::Bytes(found)) => key = found,
-                (operation::HEAD_ONLY, Value::Number(flag)) => get.head_only = flag != 0,
-                (operation::SCAN, _) => {
-                    self.scans.push(operation.to_vec());
-                    return Some(());
-                }
-                _ => {}
-            }
-        }
-        if epoch == 0 || key.is_empty() {
+    /// The entry that a state of the group must have for the STRONG reads. `None`: they have had no barrier there.
+    pub fn barrier(&self, group: u64) -> Option<u64> {
+        let indexes = self.barriers.iter().filter(|(other, _)| *other == group).map(|(_, index)| *index);
+        indexes.max().filter(|index| *index > 0)
+    }
+
+    fn add(&mut self, operation: &'a [u8], has_spans: bool) -> Option<()> {
+        let read = PlainRead::of(operation)?;
+        let PlainRead { epoch, demand, .. } = read;
+        if (demand.is_strong() && self.barriers.is_empty()) || (has_spans && read.is_traced) {
             return None;
         }
-        let fits =
-            |part: &Part| part.shard_id == shard_id && part.epoch == epoch && part.gets.len() < GETS_MAX;
-        let place = match self.parts.iter().rposition(fits) {
-            Some(place) => place,
-            None => {
-                self.parts.push(Part { shard_id: shard_id.to_owned(), epoch, ..Part::default() });
-                self.parts.len() - 1
-            }
+        if read.is_scan {
+            self.scans.push(Scan { operation, demand });
+            return Some(());
+        }
+        if epoch == 0 || read.key.is_empty() {
+            return None;
+        }
+        let shard_id = std::str::from_utf8(read.shard_id).ok()?;
+        let fits = |part: &Part| {
+            (part.shard_id, part.epoch, part.demand) == (shard_id, epoch, demand)
+                && part.gets.len() < GETS_MAX
         };
+        let place = self.parts.iter().rposition(fits).unwrap_or_else(|| {
+            let (keys, gets, operations) = Default::default();
+            self.parts.push(Part { shard_id, epoch, demand, keys, gets, operations });
+            self.parts.len() - 1
+        });
         let part = &mut self.parts[place];
-        part.gets.push(get);
-        part.keys.push(data_key(key));
-        put_head(&mut part.operations, operation_frame::OPERATIONS, operation.len());
-        part.operations.extend_from_slice(operation);
+        part.gets.push(Get { call: read.call, head_only: read.head_only });
+        part.keys.push(data_key(read.key));
+        part.operations.push(operation);
         Some(())
     }
 
-    /// A frame of the parts and the scans at these places. It has the barriers only if it has scans.
+    /// A frame of the other operations, and of the parts and the scans at these places. It has the barriers only if it
+    /// has scans.
     pub fn frame_of(&self, parts: &[usize], scans: &[usize]) -> Vec<u8> {
-        let parts = parts.iter().filter_map(|place| self.parts.get(*place));
-        let mut frame: Vec<u8> = parts.flat_map(|part| &part.operations).copied().collect();
-        if scans.is_empty() {
-            return frame;
+        let gets = parts.iter().flat_map(|place| &self.parts[*place].operations);
+        let scanning = scans.iter().map(|place| &self.scans[*place].operation);
+        let mut frame = Vec::new();
+        for operation in self.others.iter().chain(gets).chain(scanning) {
+            put_head(&mut frame, operation_frame::OPERATIONS, operation.len());
+            frame.extend_from_slice(operation);
         }
-        for scan in scans.iter().filter_map(|place| self.scans.get(*place)) {
-            put_bytes(&mut frame, operation_frame::OPERATIONS, scan);
-        }
-        for (group, index) in &self.barriers {
-            put_barrier(&mut frame, *group, *index);
+        if !scans.is_empty() {
+            self.barriers.iter().for_each(|(group, index)| put_barrier(&mut frame, *group, *index));
         }
         frame
     }
@@ -129,7 +141,7 @@ fn read_barrier(message: &[u8]) -> Option<(u64, u64)> {
     Some(barrier)
 }
 
-impl Part {
+impl Part<'_> {
     /// Make the replies. `rows`: the rows of `keys`, in order. `group_ms`: the group time. `wall_ms`: the time
     /// of the clocks, if it is known. `None`: a row has an unknown format, or may have expired although the group time
     /// has not reached its end.
@@ -158,7 +170,7 @@ impl Part {
                 frames.push(Replies::default());
             }
             if let Some(last) = frames.last_mut() {
-                last.add(get, self.shard_id.as_bytes(), found, revision);
+                last.add(get, self, found, revision);
             }
         }
         Some(frames)
@@ -166,7 +178,7 @@ impl Part {
 }
 
 impl<'a> Replies<'a> {
-    fn add(&mut self, get: &Get, shard_id: &[u8], found: Option<(Head, &'a [u8])>, revision: u64) {
+    fn add(&mut self, get: &Get, part: &Part, found: Option<(Head, &'a [u8])>, revision: u64) {
         let mut before = Vec::with_capacity(24);
         let mut after = Vec::with_capacity(90);
         let mut value: &[u8] = &[];
@@ -189,9 +201,9 @@ impl<'a> Replies<'a> {
                 put_bytes(&mut before, reply::MESSAGE, b"key does not exist");
             }
         }
-        put_bytes(&mut after, reply::SHARD_ID, shard_id);
+        put_bytes(&mut after, reply::SHARD_ID, part.shard_id.as_bytes());
         put_number(&mut after, reply::REVISION, revision);
-        put_number(&mut after, reply::GUARANTEE, guarantee::LINEARIZABLE);
+        put_number(&mut after, reply::GUARANTEE, part.demand.guarantee);
         put_head(&mut self.around, reply_frame::REPLIES, before.len() + value.len() + after.len());
         self.around.extend_from_slice(&before);
         if !value.is_empty() {

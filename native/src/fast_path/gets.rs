@@ -1,14 +1,13 @@
-//! Plain gets that `lanes` takes at a storage node. The Raft host asks for their ReadIndex. When they can be answered,
-//! Python reads the rows, and `get_run` makes the replies. If the host cannot ask, or gets no answer, Python asks.
+//! Plain reads at a storage node. `lanes` takes the STRONG ones, and the Raft host asks for their ReadIndex. If the host
+//! cannot ask, or gets no answer, Python asks.
 //!
-//! STRONG scans get their ReadIndex in the same way.
-//!
-//! Invariant: a plain get asks for the newest value of a key, or for its head only.
+//! Invariant: a plain read is a get or a scan that has only the fields which `PlainRead::of` knows.
 
 use super::answers::Answer;
+use super::demand::{Demand, DemandFields};
 use super::ticket::Ticket;
 use crate::proto::{put_message, Fields, Value};
-use crate::schema::{consistency, kind, operation, operation_frame, read_barrier};
+use crate::schema::{kind, operation, operation_frame, read_barrier};
 
 const OTHER_SCANS: [u64; 4] =
     [kind::SCAN_INDEX, kind::SCAN_EXTENDED, kind::SCAN_SHARDS, kind::SCAN_SHARDS_EXTENDED];
@@ -48,37 +47,74 @@ pub fn put_barrier(frame: &mut Vec<u8>, group: u64, index: u64) {
     put_message(frame, operation_frame::BARRIERS, fields);
 }
 
-/// The first shard of an operation, if that is a plain get or a STRONG scan.
-pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
-    let mut kind = 0;
-    let mut shard_id = None;
-    let mut expected = kind::GET;
-    for field in Fields(operation) {
-        match field? {
-            (operation::KIND, Value::Number(number)) if OTHER_SCANS.contains(&number) => kind = kind::SCAN,
-            (operation::KIND, Value::Number(number)) => kind = number,
-            (operation::SHARD_ID, Value::Bytes(found)) => shard_id = Some(found),
-            (operation::CONSISTENCY, Value::Number(consistency)) if consistency <= consistency::STRONG => {}
-            (operation::MORE_SHARD_IDS, Value::Bytes(_)) | (operation::MORE_EPOCHS, _) => {}
-            (operation::SCAN, Value::Bytes(_)) => expected = kind::SCAN,
-            (
-                operation::CALL | operation::EPOCH | operation::DEADLINE_MS | operation::HEAD_ONLY,
-                Value::Number(_),
-            )
-            | (operation::KEY | operation::TRACEPARENT | operation::TRACESTATE, Value::Bytes(_)) => {}
-            _ => return None,
+pub struct PlainRead<'a> {
+    pub call: u64,
+    /// A scan may have more shards.
+    pub shard_id: &'a [u8],
+    pub epoch: u64,
+    pub demand: Demand,
+    pub is_scan: bool,
+    pub is_traced: bool,
+    pub key: &'a [u8],
+    pub head_only: bool,
+}
+
+impl<'a> PlainRead<'a> {
+    /// `None`: the operation is something else.
+    pub fn of(operation: &'a [u8]) -> Option<PlainRead<'a>> {
+        let mut read = PlainRead {
+            call: 0,
+            shard_id: b"",
+            epoch: 0,
+            demand: Demand::STRONG,
+            is_scan: false,
+            is_traced: false,
+            key: b"",
+            head_only: false,
+        };
+        let mut kind = 0;
+        let mut asked = DemandFields::default();
+        for field in Fields(operation) {
+            match field? {
+                (operation::CALL, Value::Number(call)) => read.call = call,
+                (operation::KIND, Value::Number(number)) if OTHER_SCANS.contains(&number) => {
+                    kind = kind::SCAN
+                }
+                (operation::KIND, Value::Number(number)) => kind = number,
+                (operation::SHARD_ID, Value::Bytes(shard_id)) => read.shard_id = shard_id,
+                (operation::EPOCH, Value::Number(epoch)) => read.epoch = epoch,
+                (operation::KEY, Value::Bytes(key)) => read.key = key,
+                (operation::HEAD_ONLY, Value::Number(flag)) => read.head_only = flag != 0,
+                (operation::CONSISTENCY, Value::Number(number)) => asked.consistency = number,
+                (operation::READ_MODE, Value::Number(number)) => asked.mode = number,
+                (operation::MAX_STALENESS_MS, Value::Number(number)) => asked.staleness_ms_max = number,
+                (operation::SESSION_REVISION, Value::Number(number)) => asked.session_revision = number,
+                (operation::SCAN, Value::Bytes(_)) => read.is_scan = true,
+                (operation::TRACEPARENT, Value::Bytes(_)) => read.is_traced = true,
+                (operation::MORE_SHARD_IDS | operation::TRACESTATE, Value::Bytes(_))
+                | (operation::DEADLINE_MS, Value::Number(_))
+                | (operation::MORE_EPOCHS, _) => {}
+                _ => return None,
+            }
         }
+        read.demand = Demand::of(&asked)?;
+        let expected = if read.is_scan { kind::SCAN } else { kind::GET };
+        // Python refuses a scan of several shards with a revision, whatever it demands.
+        let has_unused_revision = asked.session_revision != read.demand.session_revision;
+        (kind == expected && !read.shard_id.is_empty() && !has_unused_revision).then_some(read)
     }
-    if kind != expected {
-        return None;
-    }
-    shard_id
+}
+
+/// The first shard of an operation, if that is a plain STRONG read.
+pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
+    PlainRead::of(operation).filter(|read| read.demand.is_strong()).map(|read| read.shard_id)
 }
 
 #[cfg(test)]
 pub mod tests {
     use super::*;
     use crate::proto::{put_bytes, put_number};
+    use crate::schema::consistency;
 
     pub fn gets(link: u64) -> FastPathGets {
         FastPathGets { operations: b"\x0a\x01x".to_vec(), ..FastPathGets::new(vec![4], link) }
@@ -95,7 +131,7 @@ pub mod tests {
     }
 
     #[test]
-    fn gets_with_other_options_fall_back_to_python() {
+    fn only_plain_strong_reads_get_a_barrier() {
         let get = |more: &[(u64, u64)]| {
             let mut operation = Vec::new();
             put_bytes(&mut operation, 3, b"s");
@@ -110,7 +146,7 @@ pub mod tests {
             Some(&b"s"[..])
         );
         assert_eq!(shard_of(&[get(&[(2, kind::SCAN)]), b"\xf2\x01\x00".to_vec()].concat()), Some(&b"s"[..]));
-        for other in [(2, 2), (2, kind::SCAN), (10, 2), (11, 1), (12, 5), (14, 9), (99, 1)] {
+        for other in [(2, 2), (2, kind::SCAN), (10, 2), (10, 3), (11, 3), (12, 1 << 32), (14, 9), (99, 1)] {
             assert_eq!(shard_of(&get(&[other])), None, "{other:?}");
         }
         assert_eq!(shard_of(b"\x10\x01"), None, "no shard");

@@ -5,8 +5,8 @@
 //! (`log_tail`). It gives refused writes to Python. A lane closes after a second, because its clock drifts.
 //! Python closes all lanes at each new map, since that may have other options for tables.
 //!
-//! The host answers puts and `put_txns` whose result is certain. Other requests need one turn of Python instead of two.
-//! Python answers such *undecided* writes once it has applied them, and gets after the host has done their ReadIndex.
+//! The host answers puts and `put_txns` whose result is certain. Python answers the other, *undecided* writes once it
+//! has applied them. STRONG reads go to `py::direct_reads` after the host has done their ReadIndex.
 
 use super::answers::{ClientCall, Plan};
 use super::gets::{shard_of, FastPathGets};

@@ -14,8 +14,10 @@
 //! `host` passes them to Raft:
 //! - `log_tail` decides, with `recent_ids` and `recent_locks`, whether a put's result is certain. If so, `answers`
 //!   prepares the reply. The same goes for `put_txns`.
-//! - Gets and scans wait for their read barriers. Then Python reads the rows of gets, and `get_run` encodes the replies.
-//!   `node_scan` parses scans, and `py::scan_reader` reads them.
+//! - STRONG gets and scans wait for their read barriers.
+//!
+//! `py::direct_reads` then answers them, and reads with a weaker `demand`. `get_run` sorts a frame's reads and encodes
+//! the replies to gets. `node_scan` parses scans, and `py::scan_reader` reads them.
 //!
 //! Invariant: the router answers a call only if each of its requests succeeded or found no such key. Any other call
 //! goes to Python with the attempts so far. Only Python decides to retry.
@@ -29,6 +31,7 @@ pub mod commit_request;
 pub mod context;
 pub mod counts;
 pub mod delivery;
+pub mod demand;
 pub mod get_run;
 pub mod gets;
 pub mod host;

@@ -1,8 +1,8 @@
 //! `FastPathLanes`: gives the Raft host most writes and plain gets of shards that Python has opened
 //! (`fast_path/lanes.rs`).
 //!
-//! The host answers the puts whose result is certain. Python answers the other writes, and the gets after the host has
-//! done their read barriers. `flotta_native.pyi` documents the arguments and results.
+//! The host answers the puts whose result is certain. Python answers the other writes, and `direct_reads` the gets after
+//! the host has done their read barriers. `flotta_native.pyi` documents the arguments and results.
 
 use super::fatal_error;
 use super::host::RaftHost;

@@ -51,7 +51,7 @@ fn checked_greeting<'a>(name: &str, bytes: &'a Bound<'_, PyBytes>) -> PyResult<&
     Ok(bytes)
 }
 
-fn event_tuple<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, PyTuple>> {
+pub fn event_tuple<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, PyTuple>> {
     let (kind, data) = match &event.what {
         EventKind::Hello { purpose, hello } => {
             let data = (purpose, PyBytes::new(py, hello), event.link.peer.clone());

@@ -5,8 +5,8 @@ mod appender;
 mod block_counter;
 mod block_counts;
 mod changes;
+mod direct_reads;
 mod disk;
-mod get_run;
 mod hash;
 mod host;
 mod index;
@@ -18,6 +18,7 @@ mod parts;
 mod polled;
 mod proposals;
 mod quota;
+mod read_lane;
 mod rounds;
 mod router;
 mod row_reads;
@@ -158,6 +159,6 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<quota::Quota>()?;
     module.add_class::<router::FastPathRouter>()?;
     module.add_class::<lanes::FastPathLanes>()?;
-    module.add_class::<get_run::GetRun>()?;
+    module.add_class::<direct_reads::DirectReads>()?;
     module.add_class::<host::RaftHost>()
 }

@@ -34,12 +34,7 @@ impl NodeScan {
     }
 
     #[getter]
-    fn rows_max(&self) -> usize {
-        self.0.rows_max
-    }
-
-    #[getter]
-    fn is_plain_page(&self) -> bool {
+    pub fn is_plain_page(&self) -> bool {
         self.0.form.has_rows() && self.0.head_count == 0
     }
 }

@@ -10,6 +10,7 @@
 //!   so a chunk that stops after either copy has the row.
 
 mod counting;
+pub mod first_step;
 
 use super::block_counter::{BlockCounter, SEEK_KEYS};
 use super::index::IndexEncoder;

@@ -111,7 +111,8 @@ class RequestPath:
             bytes_max=settings.operation_bytes_max,
             has_spans=tracer is not None,
         )
-        self._reads = FastPathReads(self._shards, self.telemetry, self._turns.soon)
+        self._reads = FastPathReads(self._shards, has_spans=tracer is not None)
+        network.links.intercept(partial(self._reads.native.poll, self._reads))
         serve_links(
             network.links,
             self.handler,
@@ -122,7 +123,7 @@ class RequestPath:
             self._puts,
             self._reads,
         )
-        self.telemetry.watch(budget, replicas, stamps, self._puts)
+        self.telemetry.watch(budget, replicas, stamps, self._puts, self._reads.native)
         self._history = HistoryUpkeep(settings, stamps.now_ms, metrics, account)
         if self._history.is_enabled:
             record_to_files(replicas, self._history.files, lambda: model.map.cluster_id)

@@ -467,10 +467,11 @@ def test_each_request_is_counted_once_on_either_path(node: Node) -> None:
     """Puts that come back from the host were counted when they came by the link."""
     metrics, stamps = Metrics("storage"), cast(Any, SimpleNamespace(problem=""))
     telemetry, budget = NodeMetrics(metrics), Budget(100, 1 << 20)
-    telemetry.watch(budget, ReplicaTable(), stamps, node.puts)
+    telemetry.watch(budget, ReplicaTable(), stamps, node.puts, native.DirectReads(has_spans=False, uncounted_bytes=0))
     links = cast(Any, SimpleNamespace(hub=node.hub, wake=lambda link: None))
     handler = cast(Any, SimpleNamespace(handle=lambda requests, *_: telemetry.frame(len(requests))))
-    link = _RequestLink(node.pair.served, links, handler, Connections(budget, telemetry), node.puts, None)
+    reads = cast(Any, SimpleNamespace())
+    link = _RequestLink(node.pair.served, links, handler, Connections(budget, telemetry), node.puts, reads)
     node.open_lane()
     node.host.propose_many([(GROUP, 5, b"\x01" + bytes(8) + b"\x0akv.split@1")])
     node.applied(2)

@@ -49,6 +49,20 @@ def install(machine: Machine, content: bytes, source: Machine) -> None:
     sink.commit(source.applied_index(), source.applied_term(), source.members())
 
 
+def test_version_grows_with_each_change_of_the_rows(registry: Registry) -> None:
+    machine = Machine.create_empty(SimEngine(), "m", registry)
+    source = filled()
+    changes = (
+        lambda: install(machine, stream(source), source),
+        lambda: machine.apply_many([put(52, b"0", b"a")]),
+        machine.destroy,
+    )
+    for change in changes:
+        before = machine.version
+        change()
+        assert machine.version > before
+
+
 def test_rows_kept_in_memory_match_the_state(crashable: Crashable, registry: Registry) -> None:
     def check(machine: Machine) -> list[bytes | None]:
         row = [machine.view().get(key) for key in KEPT]

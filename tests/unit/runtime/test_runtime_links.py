@@ -189,6 +189,17 @@ async def test_frame_error_closes_only_that_link(setup: Setup) -> None:
     assert setup.reports == ["a link was closed because its message could not be handled: ValueError: no such message"]
 
 
+async def test_an_interceptor_decides_what_owners_get(setup: Setup) -> None:
+    owner = Owner()
+    link, bad_link = (setup.links.connect("b:1", "x", b"", owner, 500) for _ in range(2))
+    setup.links.intercept(lambda hub, take_events: take_events(hub.poll()[1:], [(bad_link, ValueError("a bug"))]))
+    setup.hub.frame(link, b"taken")
+    setup.hub.frame(link, b"left")
+    await setup.settle()
+    assert owner.heard == [("frame", b"left")]
+    assert setup.hub.closed == {bad_link: "ValueError: a bug"}
+
+
 async def test_a_failure_of_the_native_side_ends_the_task() -> None:
     setup = Setup()
     running = asyncio.create_task(setup.links.run())

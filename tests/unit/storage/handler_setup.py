@@ -148,8 +148,8 @@ class Silent:
     def answered(self, replies: Sequence[pb.Reply]) -> None:
         self.replies = replies
 
-    def done(self, requests: int, absent: int = 0) -> None:
-        self.completed += requests + absent
+    def done(self, requests: int) -> None:
+        self.completed += requests
 
 
 class Setup:
@@ -184,7 +184,7 @@ class Setup:
         self.reads = TurnReads(work, self.turn.append)
         self.passes: list[Callable[[], None]] = []
         self.scans = ShardScanner(work, self.passes.append)
-        self.fast_path = FastPathReads(work, self.observer, self.turn.append)
+        self.fast_path = FastPathReads(work)
         self.fast_path.attach(self.scans)
         calls = Calls(work, None, at_once)
         later: Any = self.timers.append

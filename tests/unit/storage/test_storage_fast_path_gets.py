@@ -1,23 +1,24 @@
-"""Plain gets that have their barriers are answered as the request handler answers them."""
+"""Direct reads are answered as the request handler answers them."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import product
 from unittest import mock
 
 import pytest
 from flotta_consensus.api import EntryKind, LogEntry
-from flotta_native import GetRun
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.kvdb.gateway_pb2 import STRONG, Status
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, STRONG, Status
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import FRAME_BYTES, JOINED_BYTES, Connection
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS
 from flotta_storage.scans.scan_requests import PASS_MS, RUNNING_MAX
+from flotta_storage.serving.fast_path_reads import FastPathReads
 
 from tests.unit.storage.handler_setup import Setup, Silent, get, put
 
@@ -35,7 +36,12 @@ class Gets:
     def take(self, requests: Sequence[pb.Operation], index: int = 0) -> tuple[list[pb.Reply], list[pb.Operation]]:
         """The replies, and what is left for the request handler."""
         barrier = pb.ReadBarrier(group_id=100, index=index or self.setup.groups.machine.applied_index())
-        frame = pb.OperationFrame(operations=requests, barriers=[barrier])
+        return self.take_frame(pb.OperationFrame(operations=requests, barriers=[barrier]))
+
+    def take_without_barrier(self, *requests: pb.Operation) -> tuple[list[pb.Reply], list[pb.Operation]]:
+        return self.take_frame(pb.OperationFrame(operations=requests))
+
+    def take_frame(self, frame: pb.OperationFrame) -> tuple[list[pb.Reply], list[pb.Operation]]:
         left = self.gets.take(frame.SerializeToString(), self.connection)
         found = list[pb.Reply]()
         while serialised := self.connection.take_serialised():
@@ -77,12 +83,112 @@ def test_what_needs_a_decision_is_left_to_the_request_handler() -> None:
     assert link.take([short]) == ([], [short]), "group time has to be moved on first"
     assert link.take([plain], applied + 1) == ([], [plain]), "the state may miss something"
     assert setup.groups.caught_up == [100]
-    assert link.take([plain, put(b"k", call=9, shard_id=SHARD, epoch=1)])[0] == []
+    assert link.take_without_barrier(plain) == ([], [plain])
+    of_another_group = pb.OperationFrame(operations=[plain], barriers=[pb.ReadBarrier(group_id=101, index=1)])
+    assert link.take_frame(of_another_group) == ([], [plain])
     setup.budget.bytes = setup.budget.bytes_max + 1
     assert link.take([plain]) == ([], [plain]), "unread answers use the whole budget"
     setup.budget.bytes = 0
     link.gets.detach()
     assert link.take([plain]) == ([], [plain])
+
+
+def reads_with(**fields: int) -> list[pb.Operation]:
+    """A get of a row, one of none, one of a row that has expired by the clock alone, a page and a count."""
+    reads = gets_of([b"k", b"absent", b"short"], **fields)
+    for count_only in (False, True):
+        scan = pb.ScanRange(rows_max=9, bytes_max=999, count_only=count_only)
+        reads.append(pb.Operation(call=len(reads), kind=pb.SCAN, shard_id=SHARD, epoch=1, scan=scan, **fields))
+    return reads
+
+
+def test_weaker_reads_are_answered_exactly_if_the_request_handler_needs_no_barrier() -> None:
+    setup = Setup()
+    link = Gets(setup)
+    setup.run(put(b"k"), put(b"short", ttl_ms=500))
+    setup.clock.advance(501)
+    (replica,) = setup.replicas
+    revision = replica.applied_revision()
+    guarantees = set()
+    options = product(range(4), range(4), (0, 50), (0, revision, revision + 1), (None, 50, 51))
+    for consistency, read_mode, staleness_ms, session_revision, age_ms in options:
+        setup.groups.fresh = None if age_ms is None else setup.groups.now_ms() - age_ms
+        requests = reads_with(
+            consistency=consistency,
+            read_mode=read_mode,
+            max_staleness_ms=staleness_ms,
+            session_revision=session_revision,
+        )
+        found, left = link.take_without_barrier(*requests)
+        link.connection.sent()
+        expected = list[pb.Reply]()
+        with mock.patch.object(setup.groups, "read_barrier_with"):
+            setup.handler.handle(requests, setup.into(expected))
+            setup.run_passes()
+        setup.budget.requests = setup.budget.bytes = 0  # of the reads that wait for a barrier
+        expected = [reply for reply in expected if reply.code in (Status.OK, Status.NOT_FOUND)]
+        has_unused_revision = session_revision and read_mode != READ_YOUR_WRITES
+        assert found == ([] if has_unused_revision else expected), requests[0]
+        assert left == ([] if found else requests)
+        guarantees |= {reply.guarantee for reply in found}
+    assert guarantees == {pb.SESSION, pb.BOUNDED, pb.ANY}
+
+
+def test_a_weaker_read_sees_the_entries_that_catching_up_applies() -> None:
+    setup = Setup()
+    link = Gets(setup)
+    machine = setup.groups.machine
+    (eventual,) = gets_of([b"k"], consistency=EVENTUAL)
+    assert link.take_without_barrier(eventual)[0][0].code == Status.NOT_FOUND
+    payload = write_payload(setup.stamps.now_ms(), b"k", b"new", False, 1, 0, 0, False, "")
+    entry = LogEntry(machine.applied_index() + 1, 2, EntryKind.NORMAL, payload)
+    with mock.patch.object(setup.groups, "catch_up", side_effect=lambda _: machine.apply_many([entry])):
+        found, _ = link.take_without_barrier(eventual, eventual)
+    assert [(reply.value, reply.revision) for reply in found] == [(b"new", machine.revision(entry.index))] * 2
+
+
+def test_other_requests_of_a_frame_are_left() -> None:
+    link = Gets(Setup())
+    (eventual,) = gets_of([b"k"], consistency=EVENTUAL)
+    others = [put(b"k", call=8, shard_id=SHARD, epoch=1), get(call=9, shard_id=SHARD, epoch=1)]
+    found, left = link.take_without_barrier(others[0], eventual, others[1])
+    assert ([reply.call for reply in found], left) == ([0], others)
+
+
+@pytest.mark.parametrize("has_spans", [False, True])
+def test_traced_reads_are_left_if_the_node_makes_spans(has_spans: bool) -> None:
+    setup = Setup()
+    link = Gets(setup)
+    link.gets = FastPathReads(setup.shards, has_spans=has_spans)
+    link.gets.attach(setup.scans)
+    traced = get(shard_id=SHARD, epoch=1, consistency=EVENTUAL, traceparent="00-trace")
+    assert link.take_without_barrier(traced)[1] == [traced] * has_spans
+
+
+def test_an_open_lane_notices_that_a_row_expires() -> None:
+    setup = Setup()
+    link = Gets(setup)
+    setup.run(put(b"short", ttl_ms=5_000))
+    requests = reads_with()[2:]
+    for step_ms, left in ((0, []), (4_500, []), (499, []), (1, requests)):
+        setup.clock.advance(step_ms)
+        assert link.take(requests)[1] == left
+
+
+@pytest.mark.parametrize("event", ["remove", "clear", "restore", "detach"])
+def test_no_lane_keeps_the_rows_of_a_replaced_replica(event: str) -> None:
+    setup = Setup()
+    link = Gets(setup)
+    link.take(gets_of([b"k"]))
+    assert link.gets.lanes
+    events = {
+        "remove": lambda: setup.replicas.remove(100),
+        "clear": setup.replicas.clear,
+        "restore": lambda: setup.replicas.ledger_changed(100),
+        "detach": link.gets.detach,
+    }
+    events[event]()
+    assert not link.gets.lanes
 
 
 def test_get_of_a_handed_over_key_is_left_to_the_request_handler() -> None:
@@ -144,16 +250,13 @@ def test_answers_count_until_they_are_sent() -> None:
     assert (setup.budget.bytes, link.connection.take_serialised()) == (0, b"")
 
 
-def test_rows_that_do_not_match_the_frame_are_an_error() -> None:
-    barriers = [pb.ReadBarrier(group_id=100, index=5)]
-    run = GetRun.of(pb.OperationFrame(operations=gets_of([b"k"]), barriers=barriers).SerializeToString())
-    assert run is not None and (run.barriers, run.parts()) == ({100: 5}, [(SHARD, 1, [b"dk"])])
-    with pytest.raises(ValueError, match="for each of the keys"):
-        run.replies(0, [], 5, 5)
-    with pytest.raises(IndexError):
-        run.replies(1, [None], 5, 5)
-    assert run.replies(0, [b"\x02 a row of another format, long enough for one"], 5, 5) is None
-    assert GetRun.of(b"") is None and GetRun.of(b"\x0a") is None
+def test_a_row_of_another_format_and_a_malformed_frame_are_left() -> None:
+    setup = Setup()
+    link = Gets(setup)
+    requests = gets_of([b"k"])
+    with mock.patch.object(setup.groups.machine.view(), "multi_get", return_value=[b"\x02" + bytes(60)]):
+        assert link.take(requests) == ([], requests)
+    assert link.gets.take(b"\x0a", link.connection) == b"\x0a"
 
 
 def test_scans_that_are_left_keep_their_frame_barriers() -> None:
@@ -226,6 +329,7 @@ def test_scans_that_cannot_be_read_now_are_left_to_the_request_handler() -> None
     assert take_scans(link, scans_of(few), ahead=1) == ([], [0]), "the state may miss something"
     assert setup.groups.caught_up == [100]
     (replica,) = setup.replicas
+    replica.machine.version += 1  # as the entry of a seal does
     with mock.patch.object(Replica, "state", return_value=replace(replica.state(), stage=Stage.SEALED)):  # type: ignore[type-var]
         assert take_scans(link, scans_of(few)) == ([], [0])
     setup.budget.answered(0, 0, held=setup.budget.bytes_max // 2 + 1)
@@ -235,17 +339,15 @@ def test_scans_that_cannot_be_read_now_are_left_to_the_request_handler() -> None
 @pytest.mark.parametrize(
     ("rows", "value_bytes", "answered"), [(1, 1, 128), (STEP_ROWS // 2, 1, 16), (1, STEP_BYTES // 2, 16)]
 )
-def test_arriving_scans_take_a_bounded_number_of_steps_in_a_turn(rows: int, value_bytes: int, answered: int) -> None:
+def test_arriving_scans_take_a_bounded_number_of_steps_at_once(rows: int, value_bytes: int, answered: int) -> None:
     setup = Setup(bytes_max=64 << 20)
     link = Gets(setup)
     machine = setup.groups.machine
     for number in range(rows):
         payload = write_payload(1, b"%d" % number, bytes(value_bytes), False, 1, 0, 0, False, "")
         machine.apply_many([LogEntry(machine.applied_index() + 1, 2, EntryKind.NORMAL, payload)])
-    requests = scans_of(*[pb.ScanRange(rows_max=1_000, bytes_max=STEP_BYTES)] * 10)
-    assert sum(len(link.take(requests)[0]) for _ in range(20)) == answered
-    setup.end_turn()
-    assert len(link.take(requests)[0]) == len(requests)
+    requests = scans_of(*[pb.ScanRange(rows_max=1_000, bytes_max=STEP_BYTES)] * 200)
+    assert [len(link.take(requests)[0]) for _ in range(2)] == [answered] * 2
 
 
 def test_no_further_scan_of_a_frame_begins_after_the_time_of_a_pass() -> None:

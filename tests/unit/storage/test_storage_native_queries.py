@@ -127,6 +127,7 @@ def test_an_unusual_shard_is_left_to_the_request_handler():
     assert not node.take(query(), ahead=1)
     assert node.setup.groups.caught_up == [100]
     sealed = replace(node.replica.state(), stage=Stage.SEALED)
+    node.machine.version += 1  # as the entry of a seal does
     with mock.patch.object(Replica, "state", return_value=sealed):
         assert not node.take(query())
     assert node.take(query())

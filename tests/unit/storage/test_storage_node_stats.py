@@ -36,7 +36,7 @@ def test_statistics_survive_adding_and_removing_replicas() -> None:
     stats = NodeStats(telemetry, cast(Any, replicas), stamps)
     assert isnan(stats.measure(0)["clock_ahead_ms"])  # no peer to compare with
     replicas[:] = [replica(2, 80), replica(3, 20)]
-    telemetry.done(requests=300, absent=100)
+    telemetry.done(requests=400)
     peers.now_ms = (999_000, 999_900, 1_000_100)
     expected = {"requests": 40, "failed": 0, "applied": 5, "clock_ahead_ms": 100}
     assert stats.measure(10_000) == expected

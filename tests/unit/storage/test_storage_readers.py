@@ -1,4 +1,5 @@
-"""Generated scans, queries and counts give the same from the native reader, from Python's cursors and from SQLite.
+"""Generated scans, queries and counts give the same from the native reader, from Python's cursors and from SQLite. The
+native reader runs both in a chunk of Python, and as a direct read.
 
 The shards are on RocksDB, have expired rows, open parts and copies of each other's keys, as during a split or merge.
 They are written between the steps of each read. `make indexes-test` runs more seeds.
@@ -9,6 +10,7 @@ import sqlite3
 from collections import Counter
 from contextlib import closing
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from flotta_cluster.hashing import shard_index
@@ -24,7 +26,11 @@ from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.read_gate import open_view
+from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.requests.budget import Budget
 from flotta_storage.scans import chunks, scan_cursor
+from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.serving.fast_path_reads import FastPathReads
 
 from tests.harness.storage import python_reader
 from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of, document
@@ -105,6 +111,49 @@ class Table:
         return closing(db)
 
 
+class DirectReader(ShardScanner):
+    """Direct reads of a table, whose lanes last from one read to the next. It is also their connection."""
+
+    def __init__(self, table):
+        replicas = ReplicaTable()
+        for shard in table.shards:
+            replicas.add(shard.replica)
+        stamps = SimpleNamespace(of=lambda replica: replica.machine.group_time_ms() + self._ahead_ms)
+        shards = SimpleNamespace(replicas=replicas, budget=Budget(9, 1 << 20), stamps=stamps, groups=None)
+        super().__init__(shards, None)
+        self._reads = FastPathReads(shards)
+        self._reads.attach(self)
+
+    def begin(self, kind, scan, views, ahead_ms):
+        """Sets `part` if the scan ends in its first step, and `unfinished` if it needs more."""
+        self._ahead_ms = ahead_ms
+        self.part = None
+        self.unfinished = []
+        self.has_needed_chunk = False
+        step = chunks.StepLimits(chunks.STEP_ROWS, chunks.STEP_BYTES, chunks.STEP_KEYS, chunks.BLOCK_KEYS)
+        self._reads.limits = self._reads.limits._replace(step=step)
+        first, *others = (view.state.shard_id for view in views)
+        request = pb.Operation(
+            kind=kind, scan=scan, shard_id=first, epoch=1, more_shard_ids=others, more_epochs=[1] * len(others)
+        )
+        frame = pb.OperationFrame(operations=[request], barriers=[{"group_id": views[0].replica.group, "index": 1}])
+        self._reads.take(frame.SerializeToString(), self)
+
+    def open_at_once(self, request, replicas, guarantee, begun):
+        self.has_needed_chunk = begun is None
+        return super().open_at_once(request, replicas, guarantee, begun)
+
+    def adopt(self, operation, chunk, connection):
+        for view in chunk.views:
+            view.wall_ms()  # the writes between steps move this clock
+        self.unfinished = [chunk]
+        return True
+
+    def answer_frames(self, frames, requests):
+        (reply,) = pb.ReplyFrame.FromString(b"".join(frames)).replies
+        self.part = pb.ScanPart.FromString(reply.value)
+
+
 def draw_scan(random):
     """A scan, and the statement and parameters that select its rows."""
     scan = pb.ScanRange(reverse=random.random() < 0.5, rows_max=random.choice((1, 3, 17, 1_000)))
@@ -155,6 +204,11 @@ def read_to_end(table, opened):
     return results
 
 
+def is_complete(result):
+    is_overdue, locked, _ = result
+    return not is_overdue and locked is None
+
+
 def check(scan, selected, ahead_ms, result, *, is_merged):
     """Returns what the result shows."""
     is_overdue, locked, part = result
@@ -184,8 +238,10 @@ def check(scan, selected, ahead_ms, result, *, is_merged):
 def test_both_readers_agree_with_sqlite(tmp_path, monkeypatch, seed):
     random = Random(seed)
     seen = Counter()
+    seen_directly = Counter()
     with closing(RocksEngine(tmp_path / "db")) as engine:
         table = Table(SmallEngine(engine) if seed % 2 else engine, random)
+        direct = DirectReader(table)
         for _ in range(READS):
             table.write()
             for module in (chunks, scan_cursor, python_reader):
@@ -212,9 +268,19 @@ def test_both_readers_agree_with_sqlite(tmp_path, monkeypatch, seed):
             opened = [chunk_of(kind, scan, views)]
             if not is_merged:
                 opened.append(chunk_of(kind, scan, views, python_reader.PythonChunk))
-            native, *defined = read_to_end(table, opened)
-            assert defined in ([], [native]), scan
+            direct.begin(kind, scan, views, ahead_ms)
+            native, *others = read_to_end(table, opened + direct.unfinished)
+            if direct.part is not None:
+                others.append((False, None, direct.part))
+            elif not direct.unfinished:
+                assert not is_complete(native) or is_merged, "only a lock or an overdue row leaves a scan"
+            for result in others:
+                assert result == native or is_merged, scan
+                check(scan, selected, ahead_ms, result, is_merged=is_merged)
+            if direct.part is not None or direct.unfinished:
+                seen_directly[direct.has_needed_chunk, scan.count_only, bool(direct.unfinished)] += 1
             seen[check(scan, selected, ahead_ms, native, is_merged=is_merged)] += 1
             for view in views if is_snapshot else ():
                 view.rows.close()
     assert len(seen) == 5, seen
+    assert len(seen_directly) == 8, seen_directly

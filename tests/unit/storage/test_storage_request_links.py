@@ -13,9 +13,9 @@ from flotta_runtime.links import Links, hello_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access, token_metadata
 from flotta_storage.requests.budget import Budget
-from flotta_storage.requests.connection import STOPPING, Answer, Connections
+from flotta_storage.requests.connection import STOPPING, UNCOUNTED_BYTES, Answer, Connections
 from flotta_storage.serving.fast_path_reads import FastPathReads
-from flotta_storage.serving.request_links import PURPOSE, UNCOUNTED_BYTES, refusal, serve_links
+from flotta_storage.serving.request_links import PURPOSE, refusal, serve_links
 
 from tests.harness.network.fake_hub import FakeHub
 from tests.harness.waiting import until
@@ -55,7 +55,7 @@ class Setup:
         self.connections = Connections(self.budget, Silent())
         self.reports: list[str] = []
         handler: Any = self.handler
-        gets = FastPathReads(handler_setup.Setup().shards, Silent(), self.turns.soon)
+        gets = FastPathReads(handler_setup.Setup().shards)
         serve_links(
             *(
                 self.links,

@@ -267,6 +267,12 @@ class GapView:
         frozen = FrozenGaps(self._gaps, self)
         return self._view.scan(low, high, reverse=reverse, gaps=lambda: frozen)
 
+    def stream_keys(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[Row]:
+        """A scan that jumps over gaps also reads all values, so it is used only where it saves more than that costs."""
+        if self._gaps.worth_ns(low, high) > LONG_SEARCH_NS:
+            return self.stream(low, high, reverse=reverse)
+        return self._view.stream(low, high, partial(self._check_gap, self._gaps.writes), reverse=reverse)
+
     def stream_ranges(self, ranges: KeyRanges) -> Iterator[Row]:
         (head,) = ranges.heads
         return self.stream(*ranges.bounds_of(head), reverse=ranges.reverse)

@@ -88,7 +88,7 @@ class RemovedView:
     def _refuse(self, *args: object, **kwargs: object) -> NoReturn:
         raise StateCorrupt(errno.EIO, "the replica was removed")
 
-    get = multi_get = scan = stream = stream_ranges = due = _refuse
+    get = multi_get = scan = stream = stream_keys = stream_ranges = due = _refuse
 
 
 class CorruptView:

@@ -44,14 +44,14 @@ class OpenIndex(NamedTuple):
 
 
 class ShardView:
-    """The live state of a shard, as one kind of read sees it. Every get opens one, so it looks up little in advance."""
+    """The live state of a shard, as one kind of read sees it. It looks up little in advance."""
 
     __slots__ = (
-        "_indexes",
         "_stamp_ms",
         "_wall_ms",
         "checks_locks",
         "group_ms",
+        "indexes",
         "replica",
         "revision",
         "rows",
@@ -69,7 +69,7 @@ class ShardView:
         self.checks_locks = checks_locks  # the state has open parts, and the read may not pass their locks
         self._stamp_ms = stamp_ms
         self._wall_ms = 0
-        self._indexes: dict[int, OpenIndex] = {}
+        self.indexes: dict[int, OpenIndex] = {}  # those that `index` has opened
 
     def wall_ms(self) -> int:
         """A row that has expired by this time, but not by group time, may not be read yet. 0: no such time."""
@@ -83,14 +83,14 @@ class ShardView:
 
     def index(self, index_id: int) -> OpenIndex | None:
         """None if the state may lack some of its entries."""
-        if index_id not in self._indexes:
+        if index_id not in self.indexes:
             index = self._catalog().by_id.get(index_id)
             if index is None or index.phase is IndexPhase.FILLING:
                 return None
             spec = index.spec
             skips_queues = has_queue_entries(spec, self.state.table)
-            self._indexes[index_id] = OpenIndex(spec, encoder_of(spec), skips_queues, self._has_invalid_rows(spec))
-        return self._indexes[index_id]
+            self.indexes[index_id] = OpenIndex(spec, encoder_of(spec), skips_queues, self._has_invalid_rows(spec))
+        return self.indexes[index_id]
 
     def ledger(self) -> Ledger:
         return self.replica.ledger()

@@ -214,6 +214,7 @@ class ReplicaTable:
         return any(replica in known.voters or replica in known.outgoing for replica, known in members)
 
     def clear(self) -> None:
+        self.gate_changed()
         self._retired.clear()
         self._by_shard.clear()
         self._by_group.clear()

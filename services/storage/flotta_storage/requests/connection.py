@@ -1,6 +1,6 @@
 """Replies that wait to be sent: a `Connection` for each link of a gateway, and for each stream of a smart client.
 
-The native code sends its own replies to plain puts. Invariants:
+The native code sends its own replies to plain puts, and short ones to plain reads. Invariants:
 - Replies give back what their requests took of the budget. They count in it themselves until they are sent or about to
   be, or their connection is gone.
 - A frame has at most `FRAME_BYTES`, or one reply.
@@ -19,6 +19,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply, ReplyFrame
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 
 UNSENT_BYTES_MAX: Final = 32 << 20  # unsent bytes of one connection; above that, nothing more is read from it
+UNCOUNTED_BYTES: Final = 256 << 10  # unsent bytes of a link that do not count, because they are about to be written
 FRAME_BYTES: Final = 1 << 20
 JOINED_BYTES: Final = 128 << 10  # joining larger frames would cost more in copies than it saves in writes
 STOPPING: Final = "the storage node is stopping"
@@ -56,8 +57,8 @@ class FrameObserver(Protocol):
 
     def answered(self, replies: Sequence[Reply]) -> None: ...
 
-    def done(self, requests: int, absent: int = 0) -> None:
-        """The native half has answered `requests` with OK, and `absent` with NOT_FOUND."""
+    def done(self, requests: int) -> None:
+        """The Raft host has answered `requests` with OK."""
 
 
 class Connection:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_native import NodeScan, ScanReader
 from flotta_proto.flotta.storage_pb2 import ReadGuarantee, ScanRange
@@ -29,6 +29,16 @@ from flotta_storage.scans.special_keys import SPECIAL_KEYS_MAX, SpecialKeys, lis
 STEP_KEYS: Final = 2_048  # that are counted without their rows; about a millisecond
 BLOCK_KEYS: Final = 256  # a write makes the next count read this many again
 EXPIRED_KEYS_MAX: Final = 128  # of a shard, for a count in the order of keys
+
+
+class StepLimits(NamedTuple):
+    rows: int
+    bytes: int
+    keys: int
+    block_keys: int
+
+
+STEP_LIMITS: Final = StepLimits(STEP_ROWS, STEP_BYTES, STEP_KEYS, BLOCK_KEYS)
 
 
 class ChunkRefused(Exception):
@@ -122,8 +132,18 @@ class Chunk(ABC):
 class NativeChunk(Chunk):
     reader: ScanReader
 
-    def __init__(self, request: NodeScan, views: list[ShardView], guarantee: ReadGuarantee.ValueType) -> None:
+    def __init__(
+        self,
+        request: NodeScan,
+        views: list[ShardView],
+        guarantee: ReadGuarantee.ValueType,
+        begun: ScanReader | None = None,
+    ) -> None:
+        """`begun`: a reader that has taken a step in these states, which have no locks."""
         super().__init__(request, views)
+        if begun is not None:
+            self.reader = begun
+            return
         if len(views) > 1 and len({(view.state.table, view.state.shard_count) for view in views}) > 1:
             raise ChunkRefused("the shards differ in their table or shard count")
         special_keys = None
@@ -143,9 +163,8 @@ class NativeChunk(Chunk):
             if blocks is not None:
                 self.freeze()  # `blocker` may read several ranges
 
-    def step(self, divisor: int = 1) -> float:
-        """With `divisor`, it reads only that fraction of a step."""
-        return self.reader.step(self, STEP_ROWS, STEP_BYTES, STEP_KEYS, divisor)
+    def step(self) -> float:
+        return self.reader.step(self, STEP_ROWS, STEP_BYTES, STEP_KEYS, 1)
 
     def stream_span(self, place: int, low: bytes, high: bytes) -> Iterator[Row]:
         """For the reader: stored keys of one shard whose number it does not remember."""

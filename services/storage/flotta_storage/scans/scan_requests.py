@@ -8,7 +8,7 @@ Each request asks for one chunk, of one shard or merged from several. Invariants
 - A chunk waits for the locks of only one shard, because all its shards may never be free at once. It reports a lock in
   a second shard, and the gateway then asks each by itself. With `fails_if_stuck`, it waits for no stuck part.
 - A pass of the event loop begins no queued step after the work of one, and of one more for each `PASS_MS` that other
-  work took before it. A turn begins no arriving scan after the work of `ARRIVAL_STEPS`.
+  work took before it. A wake-up begins no arriving scan after the work of `ARRIVAL_STEPS`.
 - A lookup of a few keys in a snapshot is served at once, like gets, and ends after one step.
 - After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then. A part
   of a merged count is useless, so such a count does not begin then, and gets more time if it has begun.
@@ -21,11 +21,11 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
-from flotta_native import NodeScan
-from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, Operation, Reply
+from flotta_native import NodeScan, ScanReader
+from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, Operation, ReadGuarantee, Reply
 
 from flotta_storage.core.key_locks import ALL_KEYS, Footprint
 from flotta_storage.core.limits import Refusal, check_read, check_shard_id
@@ -39,10 +39,9 @@ from flotta_storage.requests.connection import Answer, Connection
 from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.chunks import Chunk, ChunkRefused, NativeChunk, open_chunk
+from flotta_storage.scans.chunks import STEP_LIMITS, Chunk, ChunkRefused, NativeChunk, StepLimits, open_chunk
 from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import MERGED_KINDS, check_scan_request
-from flotta_storage.scans.scan_cursor import STEP_ROWS
 from flotta_storage.waiting.parking import blocking_vote
 from flotta_storage.waiting.waiters import Blocked
 
@@ -55,8 +54,17 @@ SHORT_STEP_DIVISOR: Final = 4
 PASS_MS: Final = 4  # no further step begins after this time, because even a few rows can be large or hard to find
 STEPS_PER_PASS_MAX: Final = 16
 
-OpenView = Callable[[str, int], ShardView | Closed]
-"""Opens a shard for a STRONG read that was routed by this epoch."""
+
+class ArrivalLimits(NamedTuple):
+    """The work of scans that take their first step when they arrive (`serving/fast_path_reads.py`)."""
+
+    step: StepLimits
+    steps_max: float  # in one wake-up
+    step_cost_min: float
+    time_ms: int  # for the scans of one frame
+
+
+ARRIVAL_LIMITS: Final = ArrivalLimits(STEP_LIMITS, ARRIVAL_STEPS, STEP_COST_MIN, PASS_MS)
 
 
 @dataclass(slots=True, eq=False)
@@ -90,7 +98,6 @@ class ShardScanner:
         self._later = later
         self._running: deque[_Scan] = deque()
         self._waiting: deque[_Scan] = deque()
-        self._arrival_steps = 0.0  # taken by `begin_at_once` in this turn
         self._scheduled = False
         self._closed = False
 
@@ -120,40 +127,41 @@ class ShardScanner:
                         open_lane(replica)
                     self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
 
-    def begin_at_once(
-        self, operations: Sequence[bytes], open_shard: OpenView, connection: Connection
-    ) -> tuple[list[int], int]:
-        """Take the first steps of serialised STRONG scans that have had their barriers. Returns the places of those
-        that are left for `take`, and how many of the others have their reply already."""
-        if not self._shards.budget.has_room_for_rows(0):
-            return list(range(len(operations))), 0
-        until_ms = self._groups.now_ms() + PASS_MS if len(operations) > 1 else 0
-        opened: dict[tuple[str, int], ShardView] = {}
-        left = []
-        frames = []
-        for place, operation in enumerate(operations):
-            if place and self._groups.now_ms() >= until_ms:
-                self._arrival_steps = ARRIVAL_STEPS
-            chunk = self._first_step(operation, open_shard, opened) if self._arrival_steps < ARRIVAL_STEPS else None
-            if chunk is None:
-                left.append(place)
-                continue
-            if chunk.reader.ended:
-                frames.append(chunk.reader.serialised(as_frame=True))
-                chunk.close()
-            elif not self._adopt(Operation.FromString(operation), chunk, connection.answer):
-                chunk.close()
-                left.append(place)
-                continue
-            for view in chunk.views:
-                view.replica.reads += 1
-        if frames:
-            connection.answer_frames(frames, len(frames))
-        return left, len(frames)
+    def open_at_once(
+        self,
+        request: NodeScan,
+        replicas: Sequence[Replica],
+        guarantee: ReadGuarantee.ValueType,
+        begun: ScanReader | None,
+    ) -> NativeChunk:
+        """A chunk for an arriving scan, whose replicas have its epochs and give its guarantee. Raises ChunkRefused or
+        StateCorrupt."""
+        stamp_ms = self._shards.stamps.of if guarantee == LINEARIZABLE else None
+        views = []
+        for replica in replicas:
+            view = open_view(replica, 0, stamp_ms, passes_locks=guarantee == ANY)
+            if isinstance(view, Closed):
+                raise ChunkRefused(view.value)
+            views.append(view)
+        return NativeChunk(request, views, guarantee, begun)
 
-    def end_turn(self) -> None:
-        """Call this after the last `begin_at_once` of a turn."""
-        self._arrival_steps = 0
+    def first_step_divisor(self) -> int:
+        """For a long scan that arrives now. Its first step is short if `adopt` would discard it."""
+        return 1 if self._has_free_place() else SHORT_STEP_DIVISOR
+
+    def adopt(self, operation: bytes, chunk: Chunk, connection: Connection) -> bool:
+        """Let a chunk that has begun at once take its further steps in the queue. False: there is no capacity."""
+        request = Operation.FromString(operation)
+        size = scan_bytes(request)
+        if not self._has_free_place() or not self._shards.budget.take_of_half(size):
+            return False
+        epochs = {view.replica: view.state.epoch for view in chunk.views}
+        scan = self._new_scan(request, epochs, connection.answer, size)
+        chunk.freeze()
+        scan.chunk = chunk
+        self._running.append(scan)
+        self._schedule()
+        return True
 
     def add_kept(self, view: ClientView, request: Operation, size: int, answer: Answer) -> None:
         """Begin a checked scan of a view that a client has opened. The reply ends this use of the view."""
@@ -221,49 +229,8 @@ class ShardScanner:
         elif not scan.barriers_left:
             self._queue(scan)
 
-    def _first_step(
-        self, operation: bytes, open_shard: OpenView, opened: dict[tuple[str, int], ShardView]
-    ) -> NativeChunk | None:
-        """None: the scan has to wait or to be refused. `opened`: by shard and epoch, the views of the frame so far."""
-        if (request := NodeScan.of(operation)) is None:
-            return None
-        views = []
-        for shard in request.shards:
-            if shard not in opened:
-                view = open_shard(*shard)
-                if not isinstance(view, ShardView):
-                    return None
-                opened[shard] = view
-            views.append(opened[shard])
-        may_be_discarded = request.rows_max >= STEP_ROWS and not self._has_free_place()
-        chunk = None
-        try:
-            chunk = NativeChunk(request, views, LINEARIZABLE)
-            self._arrival_steps += max(STEP_COST_MIN, chunk.step(SHORT_STEP_DIVISOR if may_be_discarded else 1))
-            reader = chunk.reader
-            is_blocked = reader.checks_locks and reader.ended and chunk.blocker() is not None
-            if reader.overdue_shard is None and not is_blocked:
-                return chunk
-        except (ChunkRefused, StateCorrupt, ValueError):  # `_advance` meets it again, and reports it
-            self._arrival_steps += 1
-        if chunk is not None:
-            chunk.close()
-        return None
-
     def _has_free_place(self) -> bool:
         return len(self._running) + len(self._waiting) < RUNNING_MAX
-
-    def _adopt(self, request: Operation, chunk: Chunk, answer: Answer) -> bool:
-        """Let a chunk that has begun at once take its further steps in the queue."""
-        size = scan_bytes(request)
-        if not self._has_free_place() or not self._shards.budget.take_of_half(size):
-            return False
-        scan = self._new_scan(request, {view.replica: view.state.epoch for view in chunk.views}, answer, size)
-        chunk.freeze()
-        scan.chunk = chunk
-        self._running.append(scan)
-        self._schedule()
-        return True
 
     def _queue(self, scan: _Scan) -> None:
         if self._closed:

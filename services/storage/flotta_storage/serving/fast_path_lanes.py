@@ -2,7 +2,7 @@
 Python. The Raft host answers puts, and transactions of a few puts, whose result is certain. The other writes are
 *undecided*: Python answers them once it has applied them.
 
-The host also does the read barriers of most plain gets, whose rows Python then reads
+The host also does the read barriers of most plain gets and scans, which are then answered directly
 (`serving/fast_path_reads.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane
 closes after a second at the latest, unless Python renews it because it is in use. The shard's write gate decides
 whether it opens, and what it takes (`core/write_gate.py`).

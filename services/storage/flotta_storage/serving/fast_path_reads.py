@@ -1,110 +1,75 @@
-"""Plain gets and STRONG scans whose read barriers the Raft host has done already. They begin in the turn in which they
-arrive, and the native code builds their replies.
+"""Python's side of direct reads: the gets, pages and counts that the native code answers without a turn
+(`native/src/py/direct_reads.rs`). That code uses the public attributes and methods here.
 
 A read that has to wait or to be refused is left to the request handler, which defines the right replies; tests compare
 both.
+
+Invariant: no lane outlives its replica's place in the table or a restore, because it would keep their files on disk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from functools import partial
-from typing import Final
-
 from flotta_consensus.api import StateCorrupt
-from flotta_native import GetRun
+from flotta_native import DirectReads
 
-from flotta_storage.core.keys import DATA_PREFIX
-from flotta_storage.reads.turn_reads import Later
-from flotta_storage.replicas.read_gate import Closed, ShardView, open_view
-from flotta_storage.requests.connection import Connection, FrameObserver
+from flotta_storage.replicas.read_gate import Closed, open_view
+from flotta_storage.replicas.read_lane import ReadLane
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests.connection import UNCOUNTED_BYTES, Connection
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.scan_requests import ShardScanner
-
-_BEHIND: Final = Closed.BEHIND
+from flotta_storage.scans.chunks import ChunkRefused
+from flotta_storage.scans.scan_requests import ARRIVAL_LIMITS, ShardScanner
 
 
 class FastPathReads:
-    """Leaves all reads to the request handler before `attach` and after `detach`. `later` decides when a turn ends."""
+    """Leaves all reads to the request handler before `attach` and after `detach`, and with `has_spans` traced ones."""
 
-    def __init__(self, shards: ShardAccess, observer: FrameObserver, later: Later) -> None:
+    refusals = (ChunkRefused, StateCorrupt, ValueError)  # the request handler meets these again, and reports them
+
+    def __init__(self, shards: ShardAccess, *, has_spans: bool = False) -> None:
         self._shards = shards
-        self._observer = observer
-        self._later = later
-        self._scanner: ShardScanner | None = None
+        self.native = DirectReads(has_spans=has_spans, uncounted_bytes=UNCOUNTED_BYTES)
+        self.budget = shards.budget
+        self.limits = ARRIVAL_LIMITS
+        self.scanner: ShardScanner | None = None
+        self.connections: dict[int, Connection] = {}  # by link, of the gateways that check credentials
+        self.lanes: dict[str, ReadLane] = {}  # by shard; some are outdated
+        shards.replicas.gate_watchers.append(self._gate_changed)
+        shards.replicas.ledger_watchers.append(self._close_lane)  # also called for a new replica, and after a restore
 
     def attach(self, scanner: ShardScanner) -> None:
-        self._scanner = scanner
+        self.scanner = scanner
 
     def detach(self) -> None:
-        self._scanner = None
+        self.scanner = None
+        self.lanes.clear()
 
     def take(self, frame: bytes, connection: Connection) -> bytes:
-        """Take the reads of a frame, and return those that the request handler has to answer; empty: none is left.
-        A frame that also has other requests is returned whole."""
-        scanner = self._scanner
-        if scanner is None or (run := GetRun.of(frame)) is None:
-            return frame
-        barriers = run.barriers
-        has_caught_up = False
-        parts_left = []
-        answered = 0
-        absent = 0
-        for place, (shard_id, epoch, keys) in enumerate(run.parts()):
-            view = self._open(barriers, shard_id, epoch)
-            if view is _BEHIND and not has_caught_up:
-                self._catch_up(barriers)
-                has_caught_up = True
-                view = self._open(barriers, shard_id, epoch)
-            if not isinstance(view, ShardView) or (made := self._reply_to_gets(run, place, view, keys)) is None:
-                parts_left.append(place)
-                continue
-            frames, missing = made
-            view.replica.reads += len(keys)
-            answered += len(keys)
-            absent += missing
-            connection.answer_frames(frames, len(keys))
-        taken = answered
-        scans_left: list[int] = []
-        if scans := run.scans():
-            self._catch_up(barriers)
-            self._later(scanner.end_turn)
-            scans_left, ended = scanner.begin_at_once(scans, partial(self._open, barriers), connection)
-            taken += len(scans) - len(scans_left)
-            answered += ended
-        if taken:
-            self._observer.frame(taken)
-            self._observer.done(answered - absent, absent)
-        return run.frame_of(parts_left, scans_left) if parts_left or scans_left else b""
+        """Take the reads of a frame that has not come from a hub, and return the requests that are left."""
+        return self.native.take(self, frame, connection)
 
-    def _catch_up(self, barriers: Mapping[int, int]) -> None:
-        """This can change any replica, so it invalidates all views."""
-        for group, index in barriers.items():
-            replica = self._shards.replicas.of_group(group)
-            if replica is not None and replica.machine.applied_index() < index:
-                self._shards.groups.catch_up(group)
-
-    def _open(self, barriers: Mapping[int, int], shard_id: str, epoch: int) -> ShardView | Closed:
+    def open_lane(self, shard_id: str) -> ReadLane | None:
+        self.lanes.pop(shard_id, None)
         replica = self._shards.replicas.of_shard(shard_id)
-        if replica is None:
-            return Closed.MOVED
-        return open_view(replica, epoch, self._shards.stamps.of, barrier=barriers.get(replica.group, 0))
+        if replica is None or isinstance(view := open_view(replica, 0), Closed):
+            return None
+        lane = self.lanes[shard_id] = ReadLane(view, self._shards.stamps.of)
+        return lane
 
-    def _reply_to_gets(
-        self, run: GetRun, place: int, view: ShardView, keys: Sequence[bytes]
-    ) -> tuple[list[bytes], int] | None:
-        """The frames of the replies, and the number of absent keys; None: the request handler has to decide."""
-        holds = view.replica.holds
-        if self._shards.budget.full:
-            return None
-        if holds.committing and any(holds.committers_of(key[len(DATA_PREFIX) :]) for key in keys):
-            return None
-        try:
-            if view.checks_locks and any(view.writers_of([key[len(DATA_PREFIX) :] for key in keys])):
-                return None
-            rows = view.rows.multi_get(keys)
-        except StateCorrupt:
-            return None
-        made = run.replies(place, rows, view.revision, view.group_ms)
-        # Most rows never expire, so the time is looked up only if one may.
-        return made or run.replies(place, rows, view.revision, view.group_ms, view.wall_ms())
+    def catch_up(self, *groups: int) -> None:
+        self._shards.groups.catch_up(*groups)
+
+    def staleness_ms(self, group: int) -> int | None:
+        """The time since the group's newest completed read barrier began."""
+        barrier_ms = self._shards.groups.last_barrier_ms(group)
+        return None if barrier_ms is None else self.now_ms() - barrier_ms
+
+    def now_ms(self) -> int:
+        return self._shards.groups.now_ms()
+
+    def _gate_changed(self, replica: Replica | None) -> None:
+        if replica is None:
+            self.lanes.clear()
+
+    def _close_lane(self, replica: Replica) -> None:
+        self.lanes.pop(replica.shard_id, None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
-from flotta_native import FastPathLanes
+from flotta_native import DirectReads, FastPathLanes
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.metrics import SIZE_BUCKETS, BeforeScrape, Metrics
@@ -29,6 +29,7 @@ class NodeMetrics:
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics
         self._puts: FastPathLanes | None = None
+        self._reads: DirectReads | None = None
         self._counted = 0  # requests of the next frame that an earlier frame has counted
         metrics.registry.register(BeforeScrape(self._fetch))  # before the metrics that it changes
         self._frame_size = metrics.loop_histogram(
@@ -54,9 +55,8 @@ class NodeMetrics:
         for code, count in Counter(codes).items():
             self._answered[code].value += count
 
-    def done(self, requests: int, absent: int = 0) -> None:
+    def done(self, requests: int) -> None:
         self._ok.value += requests
-        self._answered[Status.NOT_FOUND].value += absent
 
     def answers(self) -> Mapping[int, int]:
         """The number of requests answered, by `Status.Code`."""
@@ -65,16 +65,22 @@ class NodeMetrics:
 
     def _fetch(self) -> None:
         """Count the frames that the native half has answered alone."""
-        if self._puts is None:
+        if self._puts is None or self._reads is None:
             return
-        frames, lost, unknown = self._puts.take_counts()
-        for requests, times in frames.items():
+        put_frames, lost, unknown = self._puts.take_counts()
+        read_frames, found, absent = self._reads.take_counts()
+        for requests, times in (*put_frames.items(), *read_frames.items()):
             self._frame_size.observe(requests, times)
+        self._ok.value += found
+        self._answered[Status.NOT_FOUND].value += absent
         self._answered[Status.UNAVAILABLE].value += lost
         self._answered[Status.TIMEOUT].value += unknown
 
-    def watch(self, budget: Budget, replicas: ReplicaTable, stamps: Stamps, puts: FastPathLanes) -> None:
+    def watch(
+        self, budget: Budget, replicas: ReplicaTable, stamps: Stamps, puts: FastPathLanes, reads: DirectReads
+    ) -> None:
         self._puts = puts
+        self._reads = reads
         gauge = self._metrics.gauge
         gauge("flotta_storage_operations_in_work", "Requests admitted and not yet answered.").set_function(
             lambda: budget.requests + puts.in_work()[0]

@@ -1,8 +1,8 @@
 """Native links of gateways: frames of requests in, frames of replies out, without a task in between.
 
-Frames go to the request handler as they are polled, and all replies of a turn leave in one call. `FastPathLanes` and
-`FastPathReads` answer plain puts and reads before it, if they can. The handler gets the rest, which may include plain
-puts and reads. Invariants:
+Frames go to the request handler as they are polled, and all replies of a turn leave in one call. Before that, the
+native code behind `FastPathLanes` and `FastPathReads` answers plain puts and reads, if it can. The handler gets the
+rest, which may include plain puts and reads. Invariants:
 - A link is accepted only with the internal token. A gateway sends no request before that, so a refused link leaves none
   in doubt.
 - Replies that the native side has not sent yet count in the node's budget if more than `UNCOUNTED_BYTES` of a link
@@ -21,12 +21,11 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner, Links, metadata_of
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access
 
-from flotta_storage.requests.connection import STOPPING, Connections
+from flotta_storage.requests.connection import STOPPING, UNCOUNTED_BYTES, Connections
 from flotta_storage.serving.closed_tables import Handler, checks_credentials
 from flotta_storage.serving.fast_path_reads import FastPathReads
 
 PURPOSE: Final = "requests"
-UNCOUNTED_BYTES: Final = 256 << 10  # unsent bytes of a link that do not count, because they are about to be written
 _LOOK_AGAIN_SECONDS: Final = 0.01
 
 
@@ -61,10 +60,11 @@ def serve_links(
         reason = refusal(hello, access, leaving=connections.leaving)
         if reason is None:
             checks = checks_credentials(metadata_of(hello).items())
+            owner = _RequestLink(link, links, handler if checks else unchecked, connections, puts, reads)
             if checks:
                 puts.add_link(link)
-            chosen = handler if checks else unchecked
-            links.accept(link, b"", _RequestLink(link, links, chosen, connections, puts, reads if checks else None))
+                reads.connections[link] = owner.connection
+            links.accept(link, b"", owner)
             return
         links.refuse(link, reason)
         if reason is not STOPPING:
@@ -81,7 +81,7 @@ class _RequestLink(LinkOwner):
         handler: Handler,
         connections: Connections,
         puts: FastPathLanes,
-        reads: FastPathReads | None,
+        reads: FastPathReads,
     ) -> None:
         self._link = link
         self._puts = puts
@@ -90,47 +90,44 @@ class _RequestLink(LinkOwner):
         self._handler = handler
         self._connections = connections
         self._wake = partial(links.wake, link)
-        self._connection = connections.open(self._wake)
+        self.connection = connections.open(self._wake)
         self._given: pb.ReplyFrame | bytes | None = None  # the last frame that the native side was given
         self._timer: asyncio.TimerHandle | None = None
 
     def frame(self, data: bytes) -> None:
-        if self._reads is not None:
-            data = self._reads.take(data, self._connection)
-            if not data:
-                return
         frame = pb.OperationFrame.FromString(data)
         if frame.counted:
-            self._connection.counted(frame.counted)
-        self._handler.handle(frame.operations, self._connection.answer, self._link, frame.barriers)
+            self.connection.counted(frame.counted)
+        self._handler.handle(frame.operations, self.connection.answer, self._link, frame.barriers)
 
     def next_frame(self) -> bytes:
-        if serialised := self._connection.take_serialised():
+        if serialised := self.connection.take_serialised():
             self._given = serialised
             return serialised
-        self._given = frame = self._connection.take()
+        self._given = frame = self.connection.take()
         if frame is not None:
             return frame.SerializeToString()
         unsent = self._hub.unsent_bytes(self._link)
-        self._connection.sent(left=unsent if unsent > UNCOUNTED_BYTES else 0)
-        if self._connection.unsent_bytes:
+        self.connection.sent(left=unsent if unsent > UNCOUNTED_BYTES else 0)
+        if self.connection.unsent_bytes:
             self._wake_later()
         return b""
 
     def not_taken(self) -> None:
         """The native side has refused the last frame: too much waits, or the link is down, and `down` follows."""
         if isinstance(self._given, bytes):
-            self._connection.put_back_serialised(self._given)
+            self.connection.put_back_serialised(self._given)
         elif self._given is not None:
-            self._connection.put_back(self._given)
+            self.connection.put_back(self._given)
         self._given = None
         self._wake_later()
 
     def down(self, reason: str) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._connections.close(self._connection)
+        self._connections.close(self.connection)
         self._puts.remove_link(self._link)  # it may have ended before it was accepted here
+        self._reads.connections.pop(self._link, None)
 
     def _wake_later(self) -> None:
         if self._timer is None:

@@ -98,7 +98,7 @@ class _Uncounted:
     def answered(self, replies: Sequence[Reply]) -> None:
         """Their answers."""
 
-    def done(self, requests: int, absent: int = 0) -> None:
+    def done(self, requests: int) -> None:
         """Requests that the native half has answered."""
 
 
@@ -272,7 +272,7 @@ class StorageProcess(ClusterNode):
         )
         self.handler = handler = RequestHandler(work, uncounted)
         self.connections = Connections(budget, uncounted)
-        self.gets = FastPathReads(work, uncounted, turns.soon)
+        self.gets = FastPathReads(work)
         shards = ShardsService(handler, handler, replicas, self.connections, self.stamps)
         add_ShardsServicer_to_server(shards, self.server)
         backups = BackupsService(replicas, hints, stamps.of)
