@@ -405,14 +405,14 @@ class CallRows:
 
 def simple_txn_keys(txn: bytes) -> list[bytes] | None:
     """The stored keys of a serialised `flotta.txn.v1.Txn`, each once. None unless it is *simple*: at most 1,024
-    compares of single keys, and puts and deletes of distinct keys that return no rows, in at most 1 MiB."""
+    compares of single keys, and puts, adds and deletes of distinct keys that return no rows, in at most 1 MiB."""
 
 def run_simple_txn(
     txn: bytes, read: Callable[[list[bytes]], Sequence[bytes | None]], revision: int, now_ms: int
 ) -> tuple[bytes, list[tuple[bytes, bytes | None]], list[tuple[bytes, bytes | None]]] | None:
     """Run a transaction on the rows that `read` returns, for a few keys at a time. Returns a part of its
     `CommitResponse` (empty if a compare does not hold), the changed rows, and the changes of the expiry index in order.
-    None if it is not simple, or its rows are malformed or exceed 16 MiB together."""
+    None if it is not simple, an add fails, or its rows are malformed or exceed 16 MiB together."""
 
 @final
 class TxnRuns:
@@ -745,7 +745,7 @@ class Quota:
 
 @final
 class FastPathRouter:
-    """Answers plain gets, puts, deletes and batches of a gateway without Python. It sends them to the leaders of their
+    """Answers gets, writes, batches and transactions of a gateway without Python. It sends them to the leaders of their
     shards by the links of a hub. Calls that it cannot finish come from `RpcServer.poll`, with the attempts so far.
 
     A router without a server is driven by hand in tests. Methods marked "By hand" are for that. `now_us` is then the
@@ -790,7 +790,7 @@ class FastPathRouter:
     ) -> None:
         """Set the routes of a table. A route is (the first bytes of each request, the leader's address or "", the
         addresses of all replicas, the number of shards, the Raft group). `places` has the position of the route for
-        each remainder of a key's hash. `is_mirror`: Python takes all calls with writes, because the table follows one
+        each remainder of a key's hash. `is_mirror`: Python takes all but gets and scans, because the table follows one
         of another cluster. `writable_id`: the table's id, if transactions across shards may write to it. `indexes`: the
         ready ones by name, each with its id, the paths and types of its fields, and its serialised definition."""
     def set_map_version(self, version: int) -> None:

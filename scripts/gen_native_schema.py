@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Writes the Rust code that follows from `proto/` and from the log's commands.
+"""Writes the Rust code that follows from `proto/`, the log's commands and the kinds of requests.
 
 - `native/src/messages/generated.rs`: typed views and builders. To use a message or a field, add it to `MESSAGES`.
-- `native/src/schema.rs`: field numbers, codes and commands. To use a number, write `operation::TTL_MS`.
+- `native/src/schema.rs`: field numbers, codes, commands and kinds. To use a number, write `operation::TTL_MS`.
 
 The files are committed, so that the crate builds without the rest of the repository. They have only the fields that the
 crate uses, so other changes to `proto/` cause no Rust build.
@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
 
+from flotta_cluster.permissions import Right
+from flotta_cluster.requests.request_kinds import KINDS
 from flotta_proto import POOL
 from flotta_storage.command_registry import COMMANDS
 from flotta_storage.core.log_commands import Effect, LogCommand
@@ -48,6 +50,7 @@ MESSAGES = {
 
 # Rust module: message or enum. If one piece of code serves several, they must agree on the numbers that it uses.
 TYPES = {
+    "add_step": "flotta.txn.v1.AddStep",
     "any_of": "flotta.indexes.v1.QueryRequest.AnyOf",
     "armada_key_value": "mvcc.v1.KeyValue",
     "armada_range": "regatta.v1.RangeResponse",
@@ -67,9 +70,12 @@ TYPES = {
     "database_round": "flotta.database.v1.Round",
     "decide": "flotta.crossshard.v1.Decide",
     "delete_request": "kvdb.gateway.DeleteRequest",
+    "delete_step": "flotta.txn.v1.DeleteStep",
     "durability": "kvdb.gateway.WriteDurability",
+    "get_all": "flotta.kv.v2.GetAllRequest",
     "get_request": "kvdb.gateway.GetRequest",
     "get_response": "kvdb.gateway.GetResponse",
+    "get_step": "flotta.txn.v1.GetStep",
     "guarantee": "flotta.storage.v1.ReadGuarantee kvdb.gateway.ServedGuarantee",
     "job_grant": "flotta.takeentry.v1.JobGrant",
     "key_request": "kvdb.gateway.GetRequest kvdb.gateway.PutRequest kvdb.gateway.DeleteRequest",
@@ -86,6 +92,7 @@ TYPES = {
     "piped_request": "flotta.pipeline.v1.Request",
     "piped_requests": "flotta.pipeline.v1.RequestFrame",
     "prepare": "flotta.crossshard.v1.Prepare",
+    "put_plain": "flotta.txn.v1.PutStep",
     "put_request": "kvdb.gateway.PutRequest",
     "put_step": "flotta.txn.v1.PutStep flotta.txn.v1.PutUnlessStep",
     "put_unless": "flotta.txn.v1.PutUnlessStep",
@@ -107,9 +114,11 @@ TYPES = {
     "step": "flotta.txn.v1.Step",
     "step_result": "flotta.txn.v1.StepResult",
     "table_batch": "flotta.kv.v2.BatchRequest",
+    "table_get": "flotta.kv.v2.GetRequest",
     "table_scan": "flotta.kv.v2.ScanRequest",
     "take_entry": "flotta.takeentry.v1.TakeEntry",
     "target": "flotta.txn.v1.Compare.Target",
+    "touch_step": "flotta.txn.v1.TouchStep",
     "txn": "flotta.txn.v1.Txn",
     "txn_item": "flotta.txn.v1.Compare flotta.txn.v1.PutStep flotta.txn.v1.PutUnlessStep flotta.txn.v1.DeleteStep",
     "txn_request": "flotta.txn.v1.CommitRequest",
@@ -172,6 +181,30 @@ def command_lines() -> list[str]:
     return lines
 
 
+def kind_lines() -> list[str]:
+    lines = [
+        "/// See `RequestKind` in `flotta_cluster/requests/request_kinds.py`.",
+        "pub struct KindRules {",
+        "    /// The permission to read is enough.",
+        "    pub only_reads: bool,",
+        "    pub is_write: bool,",
+        "}",
+        "/// An unknown kind is a write.",
+        "pub fn rules_of(kind: u64) -> KindRules {",
+        "    let (only_reads, is_write) = match kind {",
+    ]
+    for number, kind in sorted(KINDS.items()):
+        rules = str((kind.right is Right.READ, kind.is_write)).lower()
+        lines.append(f"        {number} => {rules},")
+    lines += [
+        "        _ => (false, true),",
+        "    };",
+        "    KindRules { only_reads, is_write }",
+        "}",
+    ]
+    return lines
+
+
 def schema_text() -> str:
     source = "".join(path.read_text("utf-8") for path in SCHEMA.parent.rglob("*.rs") if path != SCHEMA)
     used = set(re.findall(r"\b(\w+)::([A-Z_]+)\b", source))
@@ -185,6 +218,7 @@ def schema_text() -> str:
         lines += [f"    pub const {name}: u64 = {numbers[name]};" for name in numbers if (module, name) in used]
         lines += ["}"]
     lines += command_lines()
+    lines += kind_lines()
     return "\n".join(lines) + "\n"
 
 

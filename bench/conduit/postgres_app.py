@@ -1,6 +1,7 @@
 """Four of Conduit's endpoints on PostgreSQL, with the example's middleware, tokens, paging and JSON.
 
 Like the example, it loads the user of each request, stores each article's number of favorites, and caches nothing.
+Where the example reads the user together with other rows, this does too.
 """
 
 import os
@@ -24,10 +25,13 @@ PREVIEW = """
     EXISTS (SELECT FROM favorites WHERE user_id = $1 AND article_id = a.id) AS favorited,
     EXISTS (SELECT FROM follows WHERE user_id = $1 AND author_id = a.author_id) AS following
 """
-ARTICLE = f"SELECT {PREVIEW}, a.body FROM articles a JOIN users u ON u.id = a.author_id WHERE a.slug = $2"
+ARTICLE = f"""
+    SELECT me AS viewer, {PREVIEW}, a.body FROM users me
+    LEFT JOIN (articles a JOIN users u ON u.id = a.author_id) ON a.slug = $2 WHERE me.id = $1
+"""
 FAVORITE = """
     WITH added AS (
-        INSERT INTO favorites SELECT $1, id, created FROM articles WHERE slug = $2
+        INSERT INTO favorites SELECT me.id, a.id, a.created FROM users me, articles a WHERE me.id = $1 AND a.slug = $2
         ON CONFLICT DO NOTHING RETURNING article_id
     )
     UPDATE articles SET favorites_count = favorites_count + 1 WHERE id = (SELECT article_id FROM added)
@@ -107,15 +111,22 @@ async def feed(page: RequestedPage, me: CurrentUser) -> Json:
     return {"articles": [preview(row) for row in rows], "articlesCount": count}
 
 
-@app.get("/api/articles/{slug}")
-async def get_article(slug: str, me: CurrentUser) -> Json:
-    row = await app.state.pool.fetchrow(ARTICLE, me.id, slug)
+async def read_article(user_id: str, slug: str) -> Json:
+    row = await app.state.pool.fetchrow(ARTICLE, user_id, slug)
     if row is None:
+        raise HTTPException(401, "the token's user does not exist")
+    if row["slug"] is None:
         raise HTTPException(404, "article not found")
     return {"article": preview(row) | {"body": row["body"]}}
 
 
+@app.get("/api/articles/{slug}")
+async def get_article(slug: str, authorization: Annotated[str, Header()]) -> Json:
+    return await read_article(token_subject(authorization), slug)
+
+
 @app.post("/api/articles/{slug}/favorite")
-async def favorite(slug: str, me: CurrentUser) -> Json:
-    await app.state.pool.execute(FAVORITE, me.id, slug)
-    return await get_article(slug, me)
+async def favorite(slug: str, authorization: Annotated[str, Header()]) -> Json:
+    user_id = token_subject(authorization)
+    await app.state.pool.execute(FAVORITE, user_id, slug)
+    return await read_article(user_id, slug)

@@ -46,7 +46,7 @@ use flotta_native::kv::commit_messages::{read_finish, Decide, Part};
 use flotta_native::kv::stored::Outcome;
 use flotta_native::kv::writes::Run;
 use flotta_native::link::wire as link;
-use flotta_native::proto::{Fields, Value};
+use flotta_native::proto::{bytes_in, Fields, Value};
 use flotta_native::raft::frame::{self, Parsed};
 use flotta_native::raft::record;
 use flotta_native::raft::recover::recover;
@@ -278,6 +278,7 @@ pub fn fast_path_requests(input: &[u8]) {
         "/flotta.kv.v1.Kv/Batch",
         "/flotta.kv.v2.Kv/Put",
         "/flotta.txn.v1.Transactions/Commit",
+        "/flotta.kv.v2.Kv/GetAll",
     ];
     let Some((path, message)) = input.split_first() else { return };
     let Some(method) = Method::of(paths[usize::from(*path) % paths.len()]) else { return };
@@ -293,15 +294,14 @@ pub fn fast_path_requests(input: &[u8]) {
         assert!(Fields(&frame).all(|field| field.is_some()) && pages.bytes() > 0);
     }
     assert_eq!(pages.bytes(), 0);
-    let Some((_, requests)) = read(method, message, limits) else { return };
+    let Some(requests) = read(method, message, limits) else { return };
     for request in requests {
         let mut frame = Vec::new();
         request.put_into(&mut frame, b"\x1a\x01s\x20\x07", 5, 900);
         let mut fields = Fields(&frame);
         let Some(Some((1, Value::Bytes(operation)))) = fields.next() else { panic!("no operation") };
         assert!(fields.next().is_none());
-        let found = Fields(operation).find(|field| matches!(field, Some((5, _))));
-        assert_eq!(found, Some(Some((5, Value::Bytes(request.key)))));
+        assert_eq!(bytes_in(operation, 5), request.key);
         if let Some(put) = Put::read(operation) {
             assert_eq!((put.key, put.value, put.epoch), (request.key, request.value, 7));
         }

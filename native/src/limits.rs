@@ -31,8 +31,16 @@ pub const TTL_MS_MAX: u64 = 4_398_046_511_104;
 // flotta_cluster.requests.row_digest
 pub const DIGEST_BYTES: usize = 16;
 
+// flotta_cluster.requests.txn_checks
+pub const NUMBER_BYTES_MAX: usize = 20;
+pub const RANGES_MAX: usize = 1_000;
+pub const STEPS_MAX: usize = 10_000;
+
 // flotta_cluster.trace_context
 pub const STATE_CHARS_MAX: usize = 512;
+
+// flotta_cluster.values
+pub const NUMBER_MAX: i64 = 9_223_372_036_854_775_807;
 
 // flotta_gateway.core.scans
 pub const ALL_ROWS: u64 = 4_611_686_018_427_387_904;

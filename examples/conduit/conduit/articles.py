@@ -2,17 +2,17 @@
 
 import re
 import secrets
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Annotated
 from uuid import uuid4
 
-from fastapi import APIRouter, Body, Depends, HTTPException
-from flotta import AsyncTransaction, key
+from fastapi import APIRouter, Body, Depends, Header, HTTPException
+from flotta import AsyncTransaction, Entry, key
 from pydantic import BaseModel, Field
 
 from conduit import db, views
-from conduit.auth import CurrentUser, Viewer
+from conduit.auth import CurrentUser, token_subject, user_in
 from conduit.views import Json
 
 RESERVED_SLUGS = {"feed"}  # the path of another endpoint
@@ -36,14 +36,41 @@ class Edit(BaseModel):
     body: Text = ""
 
 
-async def find_id(slug: str) -> str:
-    entry = await db.slugs.get(slug)
-    if entry is None:
+@dataclass
+class Visit:
+    """The article that a request names, and the user who sends it."""
+
+    article_id: str
+    viewer: db.User | None
+
+
+@dataclass
+class UserVisit(Visit):
+    viewer: db.User
+
+
+def id_in(slug: Entry[str] | None) -> str:
+    if slug is None:
         raise HTTPException(404, "article not found")
-    return entry.value
+    return slug.value
 
 
-ArticleId = Annotated[str, Depends(find_id)]
+async def user_visit(slug: str, authorization: Annotated[str, Header()] = "") -> UserVisit:
+    if not authorization:
+        raise HTTPException(401, "log in first")
+    user, named = await db.client.get_all((db.users, token_subject(authorization)), (db.slugs, slug))
+    viewer = user_in(user)
+    return UserVisit(id_in(named), viewer)
+
+
+async def any_visit(slug: str, authorization: Annotated[str, Header()] = "") -> Visit:
+    if authorization:
+        return await user_visit(slug, authorization)
+    return Visit(id_in(await db.slugs.get(slug)), None)
+
+
+ByAnyone = Annotated[Visit, Depends(any_visit)]
+ByUser = Annotated[UserVisit, Depends(user_visit)]
 
 
 async def load(t: Transaction, article_id: str, author: db.User | None = None) -> db.Article:
@@ -91,58 +118,61 @@ async def create_article(article: Annotated[Draft, Body(embed=True)], me: Curren
 
 
 @router.get("/{slug}")
-async def get_article(article_id: ArticleId, viewer: Viewer) -> Json:
-    entry = await db.articles.get(article_id)
+async def get_article(visit: ByAnyone) -> Json:
+    entry = await db.articles.get(visit.article_id)
     if entry is None:
         raise HTTPException(404, "article not found")
-    return await views.article(entry.value, viewer)
+    return await views.article(entry.value, visit.viewer)
 
 
 @router.put("/{slug}")
-async def edit_article(me: CurrentUser, article_id: ArticleId, article: Annotated[Edit, Body(embed=True)]) -> Json:
+async def edit_article(visit: ByUser, article: Annotated[Edit, Body(embed=True)]) -> Json:
     changes = article.model_dump(exclude_unset=True) | {"updated": datetime.now(UTC)}
 
     async def edit(t: Transaction) -> db.Article:
-        await t.update(article_id, lambda stored: replace(stored, **changes))
-        return await load(t, article_id, author=me)  # if this raises, nothing is written
+        await t.update(visit.article_id, lambda stored: replace(stored, **changes))
+        return await load(t, visit.article_id, author=visit.viewer)  # if this raises, nothing is written
 
-    return await views.article(await db.articles.transact(edit), me)
+    return await views.article(await db.articles.transact(edit), visit.viewer)
 
 
 @router.delete("/{slug}", status_code=204)
-async def delete_article(me: CurrentUser, article_id: ArticleId) -> None:
+async def delete_article(visit: ByUser) -> None:
     async def delete(t: Transaction) -> None:
-        article = await load(t, article_id, author=me)
-        t.delete(article_id)
+        article = await load(t, visit.article_id, author=visit.viewer)
+        t.delete(article.id)
         t.table(db.slugs).delete(article.slug)
-        t.enqueue(db.deleted_articles, article_id)
+        t.enqueue(db.deleted_articles, article.id)
         t.enqueue(db.tag_changes, db.TagChange(article.tags, by=-1))
 
     await db.articles.transact(delete)
 
 
 @router.post("/{slug}/favorite")
-async def favorite(me: CurrentUser, article_id: ArticleId) -> Json:
+async def favorite(visit: ByUser) -> Json:
+    article_id = visit.article_id
+    pair = key(visit.viewer.id, tag=article_id)
+
     async def add(t: Transaction) -> db.Article:
-        article = await load(t, article_id)
-        favorites = t.table(db.favorites)
-        pair = key(me.id, tag=article_id)
-        if await favorites.get(pair) is None:
-            favorites.put(pair, db.Favorite(me.id, article_id, article.created))
+        article, existing = await t.get_all((db.articles, article_id), (db.favorites, pair))
+        if article is not None and existing is None:
+            t.table(db.favorites).put(pair, db.Favorite(visit.viewer.id, article_id, article.value.created))
             await t.update(article_id, lambda old: replace(old, favorites_count=old.favorites_count + 1))
         return await load(t, article_id)
 
-    return await views.article(await db.articles.transact(add), me)
+    return await views.article(await db.articles.transact(add), visit.viewer)
 
 
 @router.delete("/{slug}/favorite")
-async def unfavorite(me: CurrentUser, article_id: ArticleId) -> Json:
+async def unfavorite(visit: ByUser) -> Json:
+    article_id = visit.article_id
+    pair = key(visit.viewer.id, tag=article_id)
+
     async def remove(t: Transaction) -> db.Article:
-        favorites = t.table(db.favorites)
-        pair = key(me.id, tag=article_id)
-        if await favorites.get(pair) is not None:
-            favorites.delete(pair)
+        _, existing = await t.get_all((db.articles, article_id), (db.favorites, pair))
+        if existing is not None:
+            t.table(db.favorites).delete(pair)
             await t.update(article_id, lambda old: replace(old, favorites_count=old.favorites_count - 1))
         return await load(t, article_id)
 
-    return await views.article(await db.articles.transact(remove), me)
+    return await views.article(await db.articles.transact(remove), visit.viewer)

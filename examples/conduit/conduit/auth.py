@@ -8,6 +8,7 @@ from typing import Annotated
 
 import jwt
 from fastapi import Depends, Header, HTTPException
+from flotta import Entry
 
 from conduit import db
 
@@ -39,13 +40,16 @@ def token_subject(authorization: str) -> str:
     return str(claims["sub"])
 
 
-async def optional_user(authorization: Annotated[str, Header()] = "") -> db.User | None:
-    if not authorization:
-        return None
-    entry = await db.users.get(token_subject(authorization))
+def user_in(entry: Entry[db.User] | None) -> db.User:
     if entry is None:
         raise HTTPException(401, "the token's user does not exist")
     return entry.value
+
+
+async def optional_user(authorization: Annotated[str, Header()] = "") -> db.User | None:
+    if not authorization:
+        return None
+    return user_in(await db.users.get(token_subject(authorization)))
 
 
 Viewer = Annotated[db.User | None, Depends(optional_user)]

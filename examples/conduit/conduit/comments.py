@@ -9,8 +9,7 @@ from flotta import key
 from pydantic import BaseModel, Field
 
 from conduit import db, views
-from conduit.articles import ArticleId, Transaction, load
-from conduit.auth import CurrentUser, Viewer
+from conduit.articles import ByAnyone, ByUser, Transaction, load
 from conduit.views import Json
 
 router = APIRouter(prefix="/articles/{slug}/comments")
@@ -21,13 +20,16 @@ class NewComment(BaseModel):
 
 
 @router.get("")
-async def list_comments(article_id: ArticleId, viewer: Viewer) -> Json:
-    comments = [entry.value async for entry in db.comments.scan(key(tag=article_id))]
-    return {"comments": await views.comments(comments, viewer)}
+async def list_comments(visit: ByAnyone) -> Json:
+    comments = [entry.value async for entry in db.comments.scan(key(tag=visit.article_id))]
+    return {"comments": await views.comments(comments, visit.viewer)}
 
 
 @router.post("")
-async def add_comment(me: CurrentUser, article_id: ArticleId, comment: Annotated[NewComment, Body(embed=True)]) -> Json:
+async def add_comment(visit: ByUser, comment: Annotated[NewComment, Body(embed=True)]) -> Json:
+    article_id = visit.article_id
+    me = visit.viewer
+
     async def add(t: Transaction) -> db.Comment:
         article = await load(t, article_id)
         added = db.Comment(article.last_comment_id + 1, me.id, comment.body, datetime.now(UTC))
@@ -40,10 +42,10 @@ async def add_comment(me: CurrentUser, article_id: ArticleId, comment: Annotated
 
 
 @router.delete("/{comment_id}", status_code=204)
-async def delete_comment(me: CurrentUser, article_id: ArticleId, comment_id: int) -> None:
-    entry = await db.comments.get(key(comment_id, tag=article_id))
+async def delete_comment(visit: ByUser, comment_id: int) -> None:
+    entry = await db.comments.get(key(comment_id, tag=visit.article_id))
     if entry is None:
         raise HTTPException(404, "comment not found")
-    if entry.value.author_id != me.id:
+    if entry.value.author_id != visit.viewer.id:
         raise HTTPException(403, "only its author can delete a comment")
     await db.comments.delete(entry.key)

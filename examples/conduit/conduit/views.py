@@ -1,6 +1,6 @@
 """The JSON of responses. A list reads the related rows of all its items together."""
 
-import asyncio
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
@@ -9,34 +9,48 @@ from flotta import AsyncTable, key
 from conduit import db
 
 Json = dict[str, Any]
+Get = tuple[AsyncTable[Any], str | bytes]
 
 
 def timestamp(time: datetime) -> str:
     return time.isoformat(timespec="milliseconds")
 
 
-async def existing(table: AsyncTable[Any], keys: list[bytes]) -> list[Any]:
-    """The values of those keys that exist, in order."""
-    return [entry.value for entry in await table.get_many(keys) if entry is not None]
+def profile_gets(user_ids: Iterable[str], viewer: db.User | None) -> list[Get]:
+    """The users, and the rows that say whether the viewer follows them."""
+    gets: list[Get] = []
+    for user_id in user_ids:
+        gets.append((db.users, user_id))
+        if viewer is not None:
+            gets.append((db.follows, key(user_id, tag=viewer.id)))
+    return gets
 
 
-async def profiles(user_ids: set[str], viewer: db.User | None) -> dict[str, Json]:
-    follow_keys = [key(user_id, tag=viewer.id) for user_id in user_ids] if viewer else []
-    users, followed = await asyncio.gather(
-        existing(db.users, [user_id.encode() for user_id in user_ids]), existing(db.follows, follow_keys)
-    )
+async def existing(gets: list[Get]) -> list[Any]:
+    """The values of those rows that exist. They are read in one round trip."""
+    return [entry.value for entry in await db.client.get_all(*gets) if entry is not None]
+
+
+def profiles_in(rows: list[Any]) -> dict[str, Json]:
+    followed = {row for row in rows if isinstance(row, str)}
     return {
         user.id: {"username": user.username, "bio": user.bio, "image": user.image, "following": user.id in followed}
-        for user in users
+        for user in rows
+        if isinstance(user, db.User)
     }
 
 
+async def profiles(user_ids: set[str], viewer: db.User | None) -> dict[str, Json]:
+    return profiles_in(await existing(profile_gets(user_ids, viewer)))
+
+
 async def previews(articles: list[db.Article], viewer: db.User | None) -> list[Json]:
-    favorite_keys = [key(viewer.id, tag=article.id) for article in articles] if viewer else []
-    authors, favorites = await asyncio.gather(
-        profiles({article.author_id for article in articles}, viewer), existing(db.favorites, favorite_keys)
-    )
-    favorited = {favorite.article_id for favorite in favorites}
+    gets = profile_gets({article.author_id for article in articles}, viewer)
+    if viewer is not None:
+        gets += [(db.favorites, key(viewer.id, tag=article.id)) for article in articles]
+    rows = await existing(gets)
+    authors = profiles_in(rows)
+    favorited = {row.article_id for row in rows if isinstance(row, db.Favorite)}
     return [
         {
             "slug": article.slug,

@@ -42,12 +42,12 @@ def test_lists_show_the_newest_article_first(web, ann, bob):
     assert web.get("/tags").json() == {"tags": ["cats", "dogs"]}
 
 
-def test_list_makes_six_calls_however_long_it_is(web, ann, bob):
+def test_list_makes_four_calls_however_long_it_is(web, ann, bob):
     for author in (ann, bob, ann):
         publish(web, author, "One more")
         with observers.record_calls() as calls:
             web.get("/articles", headers=bob)
-        assert len(calls) == 6, calls
+        assert len(calls) == 4, calls
 
 
 @pytest.fixture
@@ -72,9 +72,7 @@ def test_request_is_one_trace(web, ann, exporter):
     assert {span.context.trace_id for span in spans} == {root.context.trace_id}
     assert sorted(span.name for span in spans if span.kind is trace.SpanKind.CLIENT) == [
         "get users",
-        "get_many favorites",
-        "get_many follows",
-        "get_many users",
+        "get_all",
         "index.count articles",
         "index.scan articles",
     ]

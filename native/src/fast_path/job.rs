@@ -157,7 +157,7 @@ impl<T> Job<T> {
         let mut bytes_max = PREFIX_BYTES;
         for part in &self.parts {
             let Some(Delivery::Replied(reply)) = &part.delivery else { return None };
-            let reply = Reply::read(reply)?;
+            let reply = Reply::read(reply).filter(|reply| reply.answers(part.kind))?;
             bytes_max += reply.response_bytes_max(&part.key);
             replies.push(reply);
         }

@@ -1,9 +1,9 @@
-//! The fast path: simple gets, writes, scans and transactions, served with little or no Python. Python defines their
+//! The fast path: gets, writes, scans and transactions, served with little or no Python. Python defines their
 //! behaviour, and handles every unusual case. The I/O is in `rpc::router_driver` and `link::lanes`.
 //!
 //! At a gateway, `router` handles a call from its arrival to its response:
-//! - `request` parses it, with `context` and `options`. `scan_call` does that for scans, with `page`, `page_merge`,
-//!   `scan_request` and `query`.
+//! - `request` parses it, with `context`, `options`, `txn_checks` and `canonical`. `scan_call` does that for scans,
+//!   with `page`, `page_merge`, `scan_request` and `query`.
 //! - `permissions`, `quota` and `rates` admit it. `counts` and `callers` record its metrics.
 //! - `routes` finds its shards, and `links` batches the requests for each node.
 //! - `job` tracks the `delivery` of each, and `reply` turns their replies into the response.
@@ -24,6 +24,7 @@
 
 pub mod answers;
 pub mod callers;
+pub mod canonical;
 pub mod commit_attempt;
 pub mod commit_part;
 pub mod commit_queries;
@@ -60,3 +61,4 @@ pub mod routes;
 pub mod scan_call;
 pub mod scan_request;
 pub mod ticket;
+pub mod txn_checks;

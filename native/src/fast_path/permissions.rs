@@ -40,7 +40,7 @@ impl Permissions {
         self.holders.clear();
     }
 
-    /// Cache the permission to read or, if `kind` is not a read, to write. `authorization`: what the client sends, which
+    /// Cache the permission that `kind` needs, to read or to write. `authorization`: what the client sends, which
     /// stays valid for `valid_us`.
     pub fn allow(
         &mut self,
@@ -61,7 +61,7 @@ impl Permissions {
             }
         };
         let grant = tables.entry(table.into()).or_default();
-        let end_us = if kind.is_read() { &mut grant.read_us } else { &mut grant.write_us };
+        let end_us = if kind.rules().only_reads { &mut grant.read_us } else { &mut grant.write_us };
         *end_us = now_us + valid_us.min(KNOWN_US);
         grant.meter = meter;
     }
@@ -76,7 +76,7 @@ impl Permissions {
             Some(authorization) => self.holders.get(authorization)?,
         };
         let grant = tables.get(table)?;
-        let end_us = if kind.is_read() { grant.read_us } else { grant.write_us };
+        let end_us = if kind.rules().only_reads { grant.read_us } else { grant.write_us };
         (now_us < end_us).then(|| Permit { meter: grant.meter.clone() })
     }
 }

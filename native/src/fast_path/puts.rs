@@ -124,7 +124,7 @@ impl<'a> Put<'a> {
         };
         let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
         match self.kind {
-            kind::TXN => SimpleTxn::read(self.value).is_some_and(txn_fits),
+            kind::TXN => SimpleTxn::read_with_adds(self.value).is_some_and(txn_fits),
             kind::PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
             kind::DECIDE => Decide::read(self.value)
                 .is_some_and(|decide| decide.queries.is_empty() && part_fits(decide.part)),

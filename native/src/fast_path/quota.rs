@@ -72,6 +72,10 @@ impl Meter {
         Meter { quota, offset_ms: now_ms - now_us as f64 / 1_000.0 }
     }
 
+    pub fn has_same_quota(&self, other: &Meter) -> bool {
+        Arc::ptr_eq(&self.quota, &other.quota)
+    }
+
     /// Whether all these requests would be admitted, one after the other.
     pub fn allows(&self, usages: impl IntoIterator<Item = Usage>, now_us: u64) -> bool {
         let now_ms = self.quota_ms(now_us);

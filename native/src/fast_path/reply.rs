@@ -1,5 +1,5 @@
-//! Turns the reply to a get, put or delete into the response, as `flotta_cluster/requests/replies.py` does. Python
-//! handles refusals and unusual replies.
+//! Turns the reply to a request into the response, as `flotta_cluster/requests/replies.py` and `faces/flotta/txns.py`
+//! do. Python handles refusals and unusual replies.
 
 use super::request::Kind;
 use crate::kv::scan::put_key_value;
@@ -51,6 +51,11 @@ impl<'a> Reply<'a> {
         self.code == code::OK
     }
 
+    /// Whether `put_into` can write the response to a request of this kind.
+    pub fn answers(&self, kind: Kind) -> bool {
+        self.is_done() || !is_commit(kind)
+    }
+
     pub fn response_bytes_max(&self, key: &[u8]) -> usize {
         key.len() + self.value.len() + self.message.len() + self.shard_id.len() + 150
     }
@@ -64,7 +69,7 @@ impl<'a> Reply<'a> {
             (status::SHARD_ID, Value::Bytes(self.shard_id)),
         ];
         put_message(out, key_response::STATUS, status);
-        if kind == Kind::Txn {
+        if is_commit(kind) {
             put_number(out, commit_response::SHARD_COUNT, shard_count);
             put_number(out, commit_response::TIME_MS, self.time_ms);
             out.extend_from_slice(self.value); // the other fields of the `CommitResponse`
@@ -88,6 +93,10 @@ impl<'a> Reply<'a> {
             put_number(out, write_response::TIME_MS, self.time_ms);
         }
     }
+}
+
+fn is_commit(kind: Kind) -> bool {
+    matches!(kind, Kind::Txn | Kind::ReadTxn)
 }
 
 #[cfg(test)]

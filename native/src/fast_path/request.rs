@@ -1,17 +1,19 @@
-//! Reads gets, puts, deletes and batches of clients, and writes them for a storage node.
+//! Reads gets, puts, deletes, batches and transactions of clients, and writes them for a storage node.
 //!
 //! Invariant: a call that is malformed, too large or unusual is `None`. Python reports the error, or serves the call.
 
 use super::context::{Caller, Context, Trace};
 use super::options::{ReadOptions, WriteOptions};
-use crate::kv::txn::SimpleTxn;
+use super::txn_checks::check_txn;
 use crate::limits::KEY_BYTES_MAX;
 use crate::proto::{bytes_field_len, number_field_len, once, put_bytes, put_head, put_number, Fields};
 use crate::schema::{
-    batch_item, batch_request, delete_request, get_request, key_request, kind, operation, operation_frame,
-    put_request, table_batch, txn_request,
+    batch_item, batch_request, delete_request, get_all, get_request, key_request, kind, operation,
+    operation_frame, put_request, rules_of, table_batch, table_get, txn_request, KindRules,
 };
 use std::collections::HashSet;
+
+pub const DEFAULT_TABLE: &str = "default";
 
 /// The numbers are those of `flotta.storage.v1.OperationKind`, and of the fields in a batch item.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -29,8 +31,9 @@ pub enum Kind {
     ScanIndex = kind::SCAN_INDEX,
     ScanExtended = kind::SCAN_EXTENDED,
     ScanShardsExtended = kind::SCAN_SHARDS_EXTENDED,
-    /// A simple transaction. Never in a batch.
+    /// A transaction in one shard. Never in a batch, nor are the following.
     Txn = kind::TXN,
+    ReadTxn = kind::READ_TXN,
     /// The steps of a transaction across shards.
     Prepare = kind::PREPARE,
     Decide = kind::DECIDE,
@@ -39,8 +42,17 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub fn is_read(self) -> bool {
-        matches!(self, Kind::Get | Kind::Scan)
+    pub fn rules(self) -> KindRules {
+        rules_of(self as u64)
+    }
+
+    fn of_method(name: &str) -> Option<Kind> {
+        match name {
+            "Get" => Some(Kind::Get),
+            "Put" => Some(Kind::Put),
+            "Delete" => Some(Kind::Delete),
+            _ => None,
+        }
     }
 
     fn of(number: u64) -> Option<Kind> {
@@ -55,35 +67,32 @@ pub struct Method {
     pub(super) kind: Option<Kind>,
     /// The message begins with the name of a table.
     pub(super) names_table: bool,
+    /// Each item of the batch is a get that names its table.
+    pub(super) spans_tables: bool,
 }
 
 impl Method {
     pub fn of(path: &str) -> Option<Method> {
-        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        let kind = match name {
-            "Get" => Some(Kind::Get),
-            "Put" => Some(Kind::Put),
-            "Delete" => Some(Kind::Delete),
-            "Scan" | "ScanExtended" | "ScanFrom" => Some(Kind::Scan),
-            "Query" | "QueryExtended" | "QueryFrom" if service == "flotta.indexes.v1.IndexQueries" => {
-                return Some(Method { kind: Some(Kind::ScanIndex), names_table: true });
+        let (kind, names_table) = match path.strip_prefix('/')?.split_once('/')? {
+            ("kvdb.gateway.KvGateway", name) => (Some(Kind::of_method(name)?), false),
+            ("flotta.kv.v1.Kv", "Batch") => (None, false),
+            ("flotta.kv.v1.Kv", "Scan") => (Some(Kind::Scan), false),
+            ("flotta.kv.v2.Kv", "GetAll") => {
+                return Some(Method { kind: None, names_table: false, spans_tables: true });
             }
-            "Commit" | "CommitQueried" | "CommitShared" => Some(Kind::Txn),
-            "Batch" => None,
+            ("flotta.kv.v2.Kv", "Batch") => (None, true),
+            ("flotta.kv.v2.Kv", "Scan" | "ScanExtended" | "ScanFrom") => (Some(Kind::Scan), true),
+            ("flotta.kv.v2.Kv", name) => (Some(Kind::of_method(name)?), true),
+            ("flotta.indexes.v1.IndexQueries", "Query" | "QueryExtended" | "QueryFrom") => {
+                (Some(Kind::ScanIndex), true)
+            }
+            ("flotta.txn.v1.Transactions", "Commit") => (Some(Kind::Txn), true),
+            ("flotta.txn.v1.CrossShard", "Commit" | "CommitQueried" | "CommitShared") => {
+                (Some(Kind::Decide), true)
+            }
             _ => return None,
         };
-        match (service, kind) {
-            ("flotta.txn.v1.CrossShard", Some(Kind::Txn)) => {
-                Some(Method { kind: Some(Kind::Decide), names_table: true })
-            }
-            (_, Some(Kind::Txn)) => {
-                (service == "flotta.txn.v1.Transactions").then_some(Method { kind, names_table: true })
-            }
-            ("kvdb.gateway.KvGateway", Some(Kind::Get | Kind::Put | Kind::Delete))
-            | ("flotta.kv.v1.Kv", None | Some(Kind::Scan)) => Some(Method { kind, names_table: false }),
-            ("flotta.kv.v2.Kv", _) => Some(Method { kind, names_table: true }),
-            _ => None,
-        }
+        Some(Method { kind, names_table, spans_tables: false })
     }
 
     pub fn is_scan(self) -> bool {
@@ -112,6 +121,8 @@ pub struct Limits {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
     pub kind: Kind,
+    /// Set for the requests that the router finds a shard for.
+    pub table: &'a str,
     pub key: &'a [u8],
     /// Of a scan: its serialised range.
     pub value: &'a [u8],
@@ -126,12 +137,12 @@ pub struct Request<'a> {
     pub write: WriteOptions,
 }
 
-/// The table, or `None` for the one of KvDB's clients, and the requests.
-pub type TableRequests<'a> = (Option<&'a str>, Vec<Request<'a>>);
-
-pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
+pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<Vec<Request<'_>>> {
     if method.kind == Some(Kind::Txn) {
-        return read_commit(message, limits);
+        return Some(vec![read_commit(message, limits)?]);
+    }
+    if method.spans_tables {
+        return read_get_all(message, limits);
     }
     let mut table = None;
     let mut requests = Vec::with_capacity(1);
@@ -154,12 +165,32 @@ pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableReque
     }
     let is_whole = table.is_some() == method.names_table && !requests.is_empty();
     let fits = if method.is_batch() { message.len() <= limits.batch_bytes_max } else { requests.len() == 1 };
-    (is_whole && fits && are_apart(&requests)).then_some((table, requests))
+    for request in &mut requests {
+        request.table = table.unwrap_or(DEFAULT_TABLE);
+    }
+    (is_whole && fits && are_apart(&requests)).then_some(requests)
+}
+
+/// Reads a `flotta.kv.v2.GetAllRequest`.
+fn read_get_all(message: &[u8], limits: Limits) -> Option<Vec<Request<'_>>> {
+    if message.is_empty() || message.len() > limits.batch_bytes_max {
+        return None;
+    }
+    let mut requests = Vec::new();
+    for field in Fields(message) {
+        let (number, item) = field?;
+        if number != get_all::ITEMS || requests.len() == limits.items_max {
+            return None;
+        }
+        let (table, get) = read_named(item.bytes()?, table_get::TABLE, table_get::GET)?;
+        requests.push(Request { table, ..Request::read(Kind::Get, get, limits)? });
+    }
+    Some(requests)
 }
 
 /// Reads a `flotta.txn.v1.CommitRequest`. The value of its request is the transaction.
-fn read_commit(message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
-    let mut table = None;
+fn read_commit(message: &[u8], limits: Limits) -> Option<Request<'_>> {
+    let mut table = "";
     let mut context = Context::default();
     let mut value: &[u8] = &[];
     let mut seen = 0;
@@ -168,22 +199,30 @@ fn read_commit(message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
         let (number, content) = field?;
         once(&mut seen, number)?;
         match number {
-            txn_request::TABLE => table = Some(std::str::from_utf8(content.bytes()?).ok()?),
+            txn_request::TABLE => table = std::str::from_utf8(content.bytes()?).ok()?,
             txn_request::CTX => context = Context::read(content.bytes()?)?,
             txn_request::TXN => value = content.bytes()?,
             txn_request::TICKET => ticket = content.number()?,
             _ => return None,
         }
     }
-    let txn = SimpleTxn::read(value).filter(|txn| txn.longest_value() <= limits.value_bytes_max)?;
+    let txn = check_txn(value, limits.value_bytes_max)?;
     let Context { request_id, caller, trace } = context;
-    let key = *txn.keys.first()?;
-    let request =
-        Request { kind: Kind::Txn, key, value, request_id, ticket, caller, trace, ..Request::default() };
-    if limits.has_spans && !trace.parent.is_empty() {
+    // Python drops the request id of a caller who may only read.
+    if (limits.has_spans && !trace.parent.is_empty()) || (!txn.writes && !request_id.is_empty()) {
         return None;
     }
-    Some((table, vec![request]))
+    Some(Request {
+        kind: if txn.writes { Kind::Txn } else { Kind::ReadTxn },
+        table: if table.is_empty() { DEFAULT_TABLE } else { table },
+        key: txn.first_key,
+        value,
+        request_id,
+        ticket,
+        caller,
+        trace,
+        ..Request::default()
+    })
 }
 
 /// Reads a message of exactly two fields: the name of a table, and then a message for that table.
@@ -263,7 +302,7 @@ impl<'a> Request<'a> {
 
     /// Whether the request may be sent again if nothing is known of the first attempt.
     pub fn is_retryable(&self) -> bool {
-        self.kind.is_read() || !self.request_id.is_empty()
+        !self.kind.rules().is_write || !self.request_id.is_empty()
     }
 
     pub fn bytes(&self) -> usize {
@@ -330,7 +369,7 @@ pub mod tests {
 
     fn one(path: &str, message: &[u8]) -> Option<Request<'static>> {
         let message = message.to_vec().leak();
-        read(Method::of(path).unwrap(), message, LIMITS).map(|(_, requests)| requests[0])
+        read(Method::of(path).unwrap(), message, LIMITS).map(|requests| requests[0])
     }
 
     const PUT: &str = "/kvdb.gateway.KvGateway/Put";
@@ -403,8 +442,8 @@ pub mod tests {
         let put = message(&[(2, b"key")]);
         let method = Method::of("/flotta.kv.v2.Kv/Put").unwrap();
         let named = message(&[(1, b"books"), (2, &put)]);
-        let (table, requests) = read(method, &named, LIMITS).unwrap();
-        assert_eq!((table, requests.len(), requests[0].key), (Some("books"), 1, &b"key"[..]));
+        let requests = read(method, &named, LIMITS).unwrap();
+        assert_eq!((requests[0].table, requests.len(), requests[0].key), ("books", 1, &b"key"[..]));
         for other in
             [message(&[(2, &put)]), message(&[(1, b"books")]), message(&[(1, b"a"), (2, &put), (2, &put)])]
         {

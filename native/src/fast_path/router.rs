@@ -1,9 +1,9 @@
 //! The path of a call through a gateway, in the order of the functions: `offer`, `take_frames`, `replied`,
 //! `take_done`. The router uses no clock, no socket and no thread.
 //!
-//! A call has one request, or several of different keys in a batch. The router answers a call when each request was
-//! done or found no such key. A call with any other reply, a lost link, a late reply or too long a response goes to
-//! Python with the attempts so far. Late replies follow it there (`overdue`).
+//! A call has one request, or several in a batch. The router answers a call when each request was done or found no such
+//! key. A call with any other reply, a lost link, a late reply or too long a response goes to Python with the attempts so
+//! far. Late replies follow it there (`overdue`).
 //!
 //! Invariants: each call is answered or given to Python once, unless its client or its deadline ends it first. Attempts
 //! of the router have odd numbers and those of Python even ones, so the number in a reply identifies which of them
@@ -21,6 +21,7 @@ use super::permissions::Permissions;
 use super::quota::{Meter, Usage};
 use super::rates::Rates;
 use super::reply::Reply;
+pub use super::request::DEFAULT_TABLE;
 use super::request::{read, Kind, Limits, Method, Request};
 use super::routes::Table;
 use crate::messages;
@@ -30,7 +31,6 @@ use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-pub const DEFAULT_TABLE: &str = "default";
 /// The router gives up before the deadline of the client, so that the client gets the reason instead of its
 /// own timeout: at least a twentieth of the remaining time earlier, or this much if that is less.
 const EARLY_US_MAX: u64 = 20_000;
@@ -142,15 +142,14 @@ impl<T> Router<T> {
         if method.is_scan() {
             return self.begin_scan(method, arrival, now_us);
         }
-        let (name, mut requests) = read(method, arrival.message, self.bounds.requests)?;
-        let name = name.unwrap_or(DEFAULT_TABLE);
+        let mut requests = read(method, arrival.message, self.bounds.requests)?;
         let allowed_us = self.allowed_us(arrival, requests.iter().map(Request::bytes).sum())?;
-        let table = self.tables.get_mut(name)?;
         let mut parts = Vec::with_capacity(requests.len());
         let mut bytes = 0;
-        let mut meter = None;
+        let mut charges = Charges::default();
         for request in &mut requests {
-            if table.is_mirror && !request.kind.is_read() {
+            let table = self.tables.get(request.table)?;
+            if table.is_mirror && request.kind != Kind::Get {
                 return None;
             }
             let route = table.route(request.key)?.clone();
@@ -161,7 +160,8 @@ impl<T> Router<T> {
             if !self.bounds.link_has_capacity(link, parts.len() + 1, bytes) {
                 return None;
             }
-            meter = self.permissions.find(arrival.authorization, name, request.kind, now_us)?.meter;
+            let permit = self.permissions.find(arrival.authorization, request.table, request.kind, now_us)?;
+            charges.add(permit.meter, request);
             parts.push(Part {
                 kind: request.kind,
                 key: match request.kind {
@@ -179,10 +179,14 @@ impl<T> Router<T> {
         let transfer_us = (bytes as u64 >> 16) * 64_000; // as in Python: about 1 s for each MiB
         let is_retryable = requests.first()?.is_retryable();
         let attempt_us = if is_retryable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
-        if !are_admitted(&mut self.rates, meter.as_ref(), &requests, now_us) {
+        if !are_admitted(&mut self.rates, &charges, &requests, now_us) {
             return None;
         }
-        table.requests += requests.len() as u64;
+        for run in requests.chunk_by(|one, next| one.table == next.table) {
+            if let Some(table) = self.tables.get_mut(run[0].table) {
+                table.requests += run.len() as u64;
+            }
+        }
         let time_us = allowed_us.min(attempt_us);
         for (place, (part, request)) in parts.iter_mut().zip(&requests).enumerate() {
             part.number = self.next_number;
@@ -308,7 +312,7 @@ impl<T> Router<T> {
     fn answer(&mut self, call: u64) {
         let Some(job) = self.jobs.get_mut(&call) else { return };
         let Some((response, found)) = job.response() else {
-            job.owner.begin_leaving(); // the response is too large, or the page is incomplete
+            job.owner.begin_leaving(); // for example, the response is too large, or the page is incomplete
             self.changed.push(call);
             return;
         };
@@ -461,30 +465,42 @@ impl<T> Router<T> {
     }
 }
 
+/// What the requests of a call count against each quota of its credential. Several tables may share a quota.
+#[derive(Default)]
+struct Charges(Vec<(Meter, Vec<Usage>)>);
+
+impl Charges {
+    fn add(&mut self, meter: Option<Meter>, request: &Request<'_>) {
+        let Some(meter) = meter else { return };
+        match self.0.iter_mut().find(|(known, _)| known.has_same_quota(&meter)) {
+            Some((_, usages)) => usages.push(usage_of(request)),
+            None => self.0.push((meter, vec![usage_of(request)])),
+        }
+    }
+}
+
 /// Count all these requests against the rates and the credential's limits, or else none. Python then looks at each
 /// request, as it does in a batch with several callers.
-fn are_admitted(rates: &mut Rates, meter: Option<&Meter>, asked: &[Request<'_>], now_us: u64) -> bool {
+fn are_admitted(rates: &mut Rates, charges: &Charges, asked: &[Request<'_>], now_us: u64) -> bool {
     let [first, others @ ..] = asked else { return false };
-    let usages = || asked.iter().map(usage_of);
-    if meter.is_some_and(|meter| !meter.allows(usages(), now_us)) {
+    if !charges.0.iter().all(|(meter, usages)| meter.allows(usages.iter().copied(), now_us)) {
         return false;
     }
     let is_within_rates = !rates.are_set()
         || (others.iter().all(|one| one.caller == first.caller)
             && rates.admit_all(first.caller, asked.len() as u64, now_us));
-    if let Some(meter) = meter.filter(|_| is_within_rates) {
-        meter.charge(usages(), now_us);
+    if is_within_rates {
+        charges.0.iter().for_each(|(meter, usages)| meter.charge(usages.iter().copied(), now_us));
     }
     is_within_rates
 }
 
 /// `Permissions.spend` in `permissions.py` defines it.
 fn usage_of(request: &Request<'_>) -> Usage {
-    match request.kind {
-        Kind::Put | Kind::Delete => [1, request.bytes() as u64, 1],
-        Kind::Txn => [1, request.bytes() as u64, Fields(request.value).count() as u64],
-        _ => [1, 0, 1],
-    }
+    let written = if request.kind.rules().only_reads { 0 } else { request.bytes() };
+    let keys =
+        if matches!(request.kind, Kind::Txn | Kind::ReadTxn) { Fields(request.value).count() } else { 1 };
+    [1, written as u64, keys as u64]
 }
 
 fn is_invalid_argument(delivery: &Delivery) -> bool {

@@ -1,4 +1,4 @@
-//! Simple transactions: compares of single keys, then puts and deletes of distinct keys that return no rows.
+//! Simple transactions: compares of single keys, then puts, adds and deletes of distinct keys that return no rows.
 //! Most commits of the SDK's `transact` are simple. `txn_steps.py` defines what they do.
 //!
 //! Invariant: a transaction that `txn_checks.py` refuses is not simple, except for the size of its values. Nor is one
@@ -7,12 +7,13 @@
 use super::entry::{blake2b, head, number};
 use super::stored::{data_key, expiry_key, Head, ROW_HEAD};
 use crate::limits::{
-    FINGERPRINT_BYTES, KEY_BYTES_MAX, SIMPLE_TXN_BYTES_MAX, SIMPLE_TXN_ITEMS_MAX, SIMPLE_TXN_READ_BYTES_MAX,
-    TTL_MS_MAX,
+    FINGERPRINT_BYTES, KEY_BYTES_MAX, NUMBER_BYTES_MAX, NUMBER_MAX, SIMPLE_TXN_BYTES_MAX,
+    SIMPLE_TXN_ITEMS_MAX, SIMPLE_TXN_READ_BYTES_MAX, TTL_MS_MAX,
 };
 use crate::proto::{bytes_of, put_bytes, put_head, put_message, put_number, Fields, Value};
 use crate::schema::{
-    commit_response, compare, put_step, put_unless, relation, step, step_result, target, txn, txn_item,
+    add_step, commit_response, compare, put_step, put_unless, relation, step, step_result, target, txn,
+    txn_item,
 };
 use std::collections::HashMap;
 
@@ -36,6 +37,8 @@ struct Step<'a> {
     value: &'a [u8],
     ttl_ms: u64,
     unless_key: &'a [u8],
+    /// Of an add, in zigzag encoding.
+    addend: u64,
 }
 
 #[derive(Default)]
@@ -67,8 +70,13 @@ pub struct Done {
 }
 
 impl<'a> SimpleTxn<'a> {
-    /// `message`: a `flotta.txn.v1.Txn`.
+    /// Like `read_with_adds`, for a part of a transaction across shards, which may not add.
     pub fn read(message: &'a [u8]) -> Option<Self> {
+        Self::read_with_adds(message).filter(|txn| txn.steps.iter().all(|step| step.kind != step::ADD))
+    }
+
+    /// `message`: a `flotta.txn.v1.Txn`.
+    pub fn read_with_adds(message: &'a [u8]) -> Option<Self> {
         if message.len() > SIMPLE_TXN_BYTES_MAX {
             return None;
         }
@@ -143,7 +151,9 @@ impl<'a> SimpleTxn<'a> {
     }
 
     pub fn longest_value(&self) -> usize {
-        self.steps.iter().map(|step| step.value.len()).max().unwrap_or(0)
+        let bytes =
+            |step: &Step<'_>| if step.kind == step::ADD { NUMBER_BYTES_MAX } else { step.value.len() };
+        self.steps.iter().map(bytes).max().unwrap_or(0)
     }
 
     fn serialised(&self, capacity: usize) -> Vec<u8> {
@@ -162,6 +172,7 @@ impl<'a> SimpleTxn<'a> {
         for step in &self.steps {
             part.clear();
             put_bytes(&mut part, txn_item::KEY, step.key);
+            put_number(&mut part, add_step::NUMBER, step.addend);
             put_bytes(&mut part, put_step::VALUE, step.value);
             put_number(&mut part, put_step::TTL_MS, step.ttl_ms);
             put_bytes(&mut part, put_unless::UNLESS_KEY, step.unless_key);
@@ -174,8 +185,8 @@ impl<'a> SimpleTxn<'a> {
         out
     }
 
-    /// `rows`: the stored rows of `keys`. `None`: Python has to decide, because a row has an unknown format, or the rows
-    /// are so long that the transaction may exceed its `READ_BYTES_MAX`.
+    /// `rows`: the stored rows of `keys`. `None`: Python has to decide, because a row has an unknown format, an add
+    /// fails, or the rows are so long that the transaction may exceed its `READ_BYTES_MAX`.
     pub fn run(&self, rows: &[Option<&[u8]>], revision: u64, now_ms: u64) -> Option<Done> {
         let read_bytes: usize = rows.iter().flatten().map(|row| row.len()).sum();
         if read_bytes > SIMPLE_TXN_READ_BYTES_MAX {
@@ -194,7 +205,7 @@ impl<'a> SimpleTxn<'a> {
             return Some(done);
         }
         put_number(&mut done.response, commit_response::SUCCEEDED, 1);
-        for Step { kind, key, place, value, ttl_ms, unless_key } in &self.steps {
+        for Step { kind, key, place, value, ttl_ms, unless_key, addend } in &self.steps {
             let before = living(*place);
             let is_skipped = match *kind {
                 step::DELETE => before.is_none(),
@@ -203,7 +214,13 @@ impl<'a> SimpleTxn<'a> {
             };
             let is_counted = matches!(*kind, step::DELETE | step::PUT_UNLESS) && !is_skipped;
             let count = Value::Number(u64::from(is_counted));
-            put_message(&mut done.response, commit_response::RESULTS, [(step_result::COUNT, count)]);
+            let sum = match *kind {
+                step::ADD => Some(sum_of(before.map_or(b"0", |(_, text)| text), *addend)?),
+                _ => None,
+            };
+            let number = Value::Number(sum.map_or(0, zigzag));
+            let result = [(step_result::COUNT, count), (step_result::NUMBER, number)];
+            put_message(&mut done.response, commit_response::RESULTS, result);
             if is_skipped {
                 continue;
             }
@@ -211,7 +228,7 @@ impl<'a> SimpleTxn<'a> {
                 done.index.push((expiry_key(head.expire_ms, key), None));
             }
             let expire_ms = match before {
-                Some((head, _)) if *kind == step::REWRITE => head.expire_ms,
+                Some((head, _)) if matches!(*kind, step::REWRITE | step::ADD) => head.expire_ms,
                 _ if *ttl_ms == 0 => 0,
                 _ => now_ms.checked_add(*ttl_ms)?,
             };
@@ -220,6 +237,8 @@ impl<'a> SimpleTxn<'a> {
             }
             let create_ms = before.map_or(now_ms, |(head, _)| head.create_ms);
             let head = Head { version: revision, create_ms, update_ms: now_ms, expire_ms };
+            let digits = sum.map(|sum| sum.to_string());
+            let value = digits.as_ref().map_or(*value, String::as_bytes);
             done.rows.push((data_key(key), (*kind != step::DELETE).then(|| head.row(value))));
         }
         if !done.rows.is_empty() {
@@ -272,13 +291,14 @@ impl<'a> Step<'a> {
         let first_field = Fields(message).next()?;
         let (kind, inner) = first_field?;
         let is_put = kind == step::PUT || is_extended_put(kind);
-        if !is_put && kind != step::DELETE {
+        if !is_put && !matches!(kind, step::DELETE | step::ADD) {
             return None;
         }
         let mut step = Step { kind, ..Step::default() };
         for field in Fields(inner.bytes()?) {
             match (kind, field?) {
                 (_, (txn_item::KEY, key)) => step.key = key.bytes()?,
+                (step::ADD, (add_step::NUMBER, number)) => step.addend = number.number()?,
                 (step::PUT_UNLESS, (put_unless::UNLESS_KEY, key)) => step.unless_key = key.bytes()?,
                 (_, (put_step::VALUE, value)) if is_put => step.value = value.bytes()?,
                 (_, (put_step::TTL_MS, ttl_ms)) if is_put => {
@@ -289,6 +309,23 @@ impl<'a> Step<'a> {
         }
         Some(step)
     }
+}
+
+/// `None`: the text is not a whole number of at most 19 digits, or the sum is out of range.
+fn sum_of(text: &[u8], addend: u64) -> Option<i64> {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    if digits.len() >= NUMBER_BYTES_MAX || !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let stored: i128 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    let addend = (addend >> 1) as i64 ^ -((addend & 1) as i64);
+    let sum = i64::try_from(stored + i128::from(addend)).ok()?;
+    (-NUMBER_MAX..=NUMBER_MAX).contains(&sum).then_some(sum)
+}
+
+/// A number as protobuf encodes a `sint64`.
+fn zigzag(number: i64) -> u64 {
+    ((number << 1) ^ (number >> 63)) as u64
 }
 
 fn is_extended_put(kind: u64) -> bool {
@@ -334,7 +371,7 @@ impl<'a> LoggedTxn<'a> {
         let fingerprint_bytes = if request_id.is_empty() { 0 } else { FINGERPRINT_BYTES };
         let (fingerprint, txn) = rest.split_at_checked(fingerprint_bytes)?;
         let epoch = number(args, EPOCH_AT);
-        Some(LoggedTxn { epoch, key, request_id, fingerprint, txn: SimpleTxn::read(txn)? })
+        Some(LoggedTxn { epoch, key, request_id, fingerprint, txn: SimpleTxn::read_with_adds(txn)? })
     }
 }
 

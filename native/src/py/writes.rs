@@ -168,7 +168,7 @@ pub fn written(py: Python<'_>, rows: Vec<crate::kv::txn::Written>) -> Written<'_
 
 #[pyfunction]
 pub fn simple_txn_keys<'py>(py: Python<'py>, txn: &[u8]) -> Option<Keys<'py>> {
-    Some(SimpleTxn::read(txn)?.keys.iter().map(|key| PyBytes::new(py, &data_key(key))).collect())
+    Some(SimpleTxn::read_with_adds(txn)?.keys.iter().map(|key| PyBytes::new(py, &data_key(key))).collect())
 }
 
 #[pyfunction]
@@ -179,7 +179,7 @@ pub fn run_simple_txn<'py>(
     now_ms: u64,
 ) -> PyResult<Option<(Bound<'py, PyBytes>, Written<'py>, Written<'py>)>> {
     let py = read.py();
-    let Some(txn) = SimpleTxn::read(txn) else { return Ok(None) };
+    let Some(txn) = SimpleTxn::read_with_adds(txn) else { return Ok(None) };
     let keys: Vec<_> = txn.keys.iter().map(|key| data_key(key)).collect();
     let mut reader = RowReader::new(read);
     let stored = reader.read(&keys);

@@ -46,6 +46,7 @@ DOCUMENTED = """
 VALID: dict[str, Any] = {
     "key": "mark2",
     "keys": ["mark2"],
+    "gets": [("rows", "mark2"), ("rows", "missing")],
     "value": "{}",
     "values": ["mark2"],
     "entries": {"mark2": "{}"},

@@ -103,6 +103,8 @@ async def _keys(cluster: MatrixCluster, service: str, method: str, kind: list[st
     if method == "Batch":  # the first item must not decide for the others
         fields = {"items": [{"get": {"key": ABSENT}}, {kind[1]: await _key_request(cluster, table, kind[1])}]}
         return fields if table == "default" else {"table": table, **fields}
+    if method == "GetAll":  # nor the first table
+        return {"items": [{"table": OPEN_TABLE, "get": {"key": ABSENT}}, {"table": TABLE, "get": {"key": ROW}}]}
     method = method.removesuffix("Extended").removesuffix("From")
     fields = {"prefix": ROW} if method == "Scan" else await _key_request(cluster, table, method.lower())
     return fields if table == "default" else {"table": table, method.lower(): fields}

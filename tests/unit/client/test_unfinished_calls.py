@@ -14,6 +14,7 @@ from tests.harness.client.fake_shard import FakeShard, async_table
 READS = {
     "get": lambda t: t.get("k"),
     "get_many": lambda t: t.get_many(["k"]),
+    "get_all": lambda t: t.get_all(("default", "k")),
     "scan": lambda t: t.scan(),
 }
 WRITES = {

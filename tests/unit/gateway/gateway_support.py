@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -12,6 +13,7 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.dispatch.storage_link import Attempt
 from flotta_gateway.dispatch.tenant_rates import TenantRates
@@ -57,10 +59,12 @@ class Node:
 class Observer:
     def __init__(self) -> None:
         self.turns: list[int] = []
+        self.tables = Counter[str]()
         self.counts: dict[tuple[int, int], int] = {}
 
     def turn(self, size: int, table: str) -> None:
         self.turns.append(size)
+        self.tables[table] += size
 
     def answered(self, kind: int, code: int, count: int) -> None:
         self.counts[kind, code] = self.counts.get((kind, code), 0) + count
@@ -78,8 +82,20 @@ def face_context(routing: Routing, scanner: Scanner, settings: GatewaySettings) 
     )
 
 
+def add_table(state: pb.ClusterState, name: str, table_id: str) -> None:
+    """It has two shards, one on each node."""
+    state.tables.add(table_id=table_id, name=name, num_shards=2)
+    for index in range(2):
+        record = state.shards[f"{table_id}-{index}"]
+        record.CopyFrom(pb.ShardRecord(shard_id=f"{table_id}-{index}", leader=f"node-{index}", epoch=3))
+        record.replicas.extend(("node-0", "node-1"))
+        record.detail.table = table_id
+        record.detail.shard_index = index
+        record.detail.shard_count = 2
+
+
 class Cluster:
-    """Two nodes, of which each leads every other shard, and a dispatcher before them."""
+    """Two nodes, of which each leads every other shard, and a dispatcher before them. `router` gets their map."""
 
     answered = True
     asked_ms = 0.0
@@ -89,6 +105,8 @@ class Cluster:
         admission: TenantRates | None = None,
         traces: CallTracer | None = None,
         permissions: Permissions | None = None,
+        router: FastPathRouter | None = None,
+        tables: Sequence[str] = (),
         **settings: Any,
     ) -> None:
         state = pb.ClusterState(map_version=1, cluster_id="c")
@@ -99,14 +117,23 @@ class Cluster:
             record = pb.ShardRecord(shard_id=f"shard-{number}", leader=f"node-{number % 2}", epoch=3)
             record.replicas.extend(("node-0", "node-1"))
             state.shards[record.shard_id].CopyFrom(record)
+        for number, name in enumerate(tables):
+            add_table(state, name, f"t{10_001 + number}")
         self.current = ShardMap().with_state(state)
         self.nodes = {address: Node(address) for address in NODES}
         self.clock = ManualClock(monotonic_ms=1_000)
         self.observer = Observer()
         links = cast("StorageLinks", self)
         chosen = GatewaySettings(internal_token="t", value_bytes_max=1_000, **settings)
+        fast_path = None
+        if router is not None:
+            permissions = permissions or Permissions()
+            fast_path = FastPathRequests(router, permissions)
+            fast_path.now_us = lambda: 0
+            fast_path.map_changed(self.current)
+            permissions.credentials.on_change.append(fast_path.permissions_changed)
         self.dispatcher = Dispatcher(
-            self, links, self.observer, self.clock, lambda: 0.5, chosen, admission, traces, permissions
+            self, links, self.observer, self.clock, lambda: 0.5, chosen, admission, traces, permissions, fast_path
         )
 
     def door(self, **settings: Any) -> FaceContext:

@@ -208,6 +208,7 @@ def test_other_finishes_leave_at_once():
         {"tables": []},
         {"tables": [TABLE, TABLE]},
         {"tables": [TABLE, {**TABLE, "name": "missing"}]},
+        {"tables": [{**TABLE, "txn": {"success": [{"add": {"key": b"a", "number": 1}}]}}]},
         {"tables": [{**TABLE, "txn": {"compares": TXN["compares"]}}]},
         {"tables": [{**TABLE, "txn": {**TXN, "success": [{"put": {"key": b"a", "value": bytes(1_001)}}]}}]},
     ],

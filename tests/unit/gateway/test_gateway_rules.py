@@ -42,6 +42,7 @@ BY_PERMISSION = {
     "/flotta.kv.v1.Kv/Batch",
     "/flotta.kv.v1.Kv/Scan",
     *(f"/flotta.kv.v2.Kv/{name}" for name in ("Get", "Put", "Delete", "Batch", "Scan", "ScanExtended", "ScanFrom")),
+    "/flotta.kv.v2.Kv/GetAll",
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("Create", "CreateWithTags", "Drop", "List", "SetOptions")),
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("CreateGrowing", "SetGrow", "CreateInZone", "SetLeaderZone")),
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("CreateWithOptions", "Alter")),

@@ -12,6 +12,7 @@ from typing import Any, cast
 import flotta_native as native
 import pytest
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.txn_checks import NUMBER_BYTES_MAX
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare
@@ -89,7 +90,9 @@ class Node:
         last = self.host.status()[0].last_index
         times = {"group_ms": GROUP_MS, "time_ms": GROUP_MS + 3, "stamp_ms": GROUP_MS + 5, "ids_until_ms": ids_until_ms}
         state: Any = {"epoch": 1, "applied": last, "revision_base": 100, "promoted_ms": promoted_ms, **times}
-        self.puts.open_lane("s", GROUP, unlocked=last, takes_txns=takes_txns, value_bytes_max=64, **state, **more)
+        self.puts.open_lane(
+            "s", GROUP, unlocked=last, takes_txns=takes_txns, **state, **{"value_bytes_max": 64, **more}
+        )
 
     def send(self, *operations: Operation) -> None:
         frame = OperationFrame(operations=operations).SerializeToString()
@@ -179,6 +182,9 @@ def simple_txn(value: bytes = b"v") -> bytes:
     return Txn(compares=[compare], success=steps).SerializeToString()
 
 
+INCREMENT = Txn(success=[{"add": {"key": b"k", "number": -3}}]).SerializeToString()
+
+
 def test_undecided_writes_are_logged_identically_and_answered_by_python(node: Node) -> None:
     node.open_lane()
     writes = [
@@ -189,9 +195,10 @@ def test_undecided_writes_are_logged_identically_and_answered_by_python(node: No
         write(DELETE, 5, if_version_equals=7, request_id="b"),
         write(TXN, 6, value=simple_txn()),
         write(TXN, 7, value=simple_txn(), request_id="c"),
+        write(TXN, 9, value=INCREMENT, request_id="d"),
     ]
     node.send(*writes)
-    for one, (_, index, _, request, kind, payload) in zip(writes, node.applied(8)[1:], strict=True):
+    for one, (_, index, _, request, kind, payload) in zip(writes, node.applied(9)[1:], strict=True):
         assert isinstance(payload, bytes) and (request, kind) == (0, native.APPLY_NORMAL)
         stamp_ms, conditions = int.from_bytes(payload[1:9], "big"), (one.if_version_equals, one.if_not_exists)
         expected = write_payload(
@@ -230,6 +237,9 @@ def test_writes_that_python_may_refuse_are_left_to_it(node: Node) -> None:
     node.open_lane(takes_txns=False)
     node.send(txn := write(TXN, 10, value=simple_txn()))
     assert node.handed_on() == [txn], "a replica may not know its entry"
+    node.open_lane(value_bytes_max=NUMBER_BYTES_MAX - 1)
+    node.send(increment := write(TXN, 11, value=INCREMENT))
+    assert node.handed_on() == [increment], "the sum may be too long"
 
 
 ATTEMPT = {"id": b"a" * 16, "home_group": GROUP}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from random import Random
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.txn_checks import check_txn, first_key, point_keys
+from flotta_cluster.values import NUMBER_MAX
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_native import run_simple_txn, simple_txn_keys
@@ -25,6 +27,7 @@ from google.protobuf.message import DecodeError
 
 KEYS = (b"a", b"b", b"c", b"d")
 VALUES = (b"", b"1", b"11", b"2")
+ADDENDS = (0, 1, -1, -11, NUMBER_MAX, -NUMBER_MAX - 1)
 
 
 def some_txn(rng: Random, revision: int) -> Txn:
@@ -43,6 +46,8 @@ def some_txn(rng: Random, revision: int) -> Txn:
         put = {"key": key, "value": rng.choice(VALUES), "ttl_ms": rng.choice((0, 0, 1, 2, 50))}
         if unless_key is not None:
             txn.success.add(put_unless={**put, "unless_key": unless_key})
+        elif rng.random() < 0.2:
+            txn.success.add(add={"key": key, "number": rng.choice(ADDENDS)})
         elif rng.random() < 0.25:
             txn.success.add(rewrite=put)
         elif rng.random() < 0.4:
@@ -57,7 +62,7 @@ class Notes(list):
         self.extend(notes)
 
 
-def history(seed: int) -> list[object]:
+def history(seed: int, make_txn: Callable[[Random, int], Txn] = some_txn) -> list[object]:
     """The outcomes, notes and rows after each batch of entries."""
     rng, notes, now_ms, seen = Random(seed), Notes(), 1_700_000_000_000, []
     rows = new_shard_rows("t1-0", "t1", 0, 1)
@@ -66,7 +71,7 @@ def history(seed: int) -> list[object]:
     for _ in range(150):
         first, entries = machine.applied_index() + 1, []
         for index in range(first, first + rng.randrange(1, 4)):
-            txn, now_ms = some_txn(rng, index), now_ms + rng.randrange(2)
+            txn, now_ms = make_txn(rng, index), now_ms + rng.randrange(2)
             request_id = rng.choice(("", f"id-{index}", f"id-{index - 1}"))
             payload = txn_payload(now_ms, 0, first_key(txn), request_id, txn.SerializeToString(), version=2)
             entries.append(LogEntry(index, 2, EntryKind.NORMAL, payload))
@@ -90,6 +95,24 @@ def test_the_native_code_does_what_python_does(seed: int, monkeypatch: pytest.Mo
     assert runs[True] > 50 and runs[False] > 50, "compares held, and failed"
     monkeypatch.setattr(txn_command, "run_simple_txn", lambda *arguments: None)
     assert native == history(seed)
+
+
+def test_adds_read_numbers_as_python_does(monkeypatch: pytest.MonkeyPatch) -> None:
+    numbers = [b"-0", b"007", b"%d" % NUMBER_MAX, b"%d" % -NUMBER_MAX, b"9" * 19, b"-" + b"9" * 19]
+    others = [b"", b"-", b"+1", b"--1", b" 1", b"1\n", b"1_0", b"0" * 20, "\u0661".encode()]
+
+    def put_or_add(rng: Random, revision: int) -> Txn:
+        if revision % 2:
+            return Txn(success=[{"put": {"key": b"a", "value": rng.choice(numbers + others), "ttl_ms": revision % 7}}])
+        return Txn(success=[{"add": {"key": b"a", "number": rng.choice(ADDENDS)}}])
+
+    add = Txn(success=[{"add": {"key": b"a"}}]).SerializeToString()
+    for text in numbers[:4] + others:
+        done = run_simple_txn(add, lambda keys, text=text: [encode_row(1, 1, 1, 0, text)], 2, 2)
+        assert (done is not None) == (text in numbers), text
+    native = [history(seed, put_or_add) for seed in range(3)]
+    monkeypatch.setattr(txn_command, "run_simple_txn", lambda *arguments: None)
+    assert native == [history(seed, put_or_add) for seed in range(3)]
 
 
 def test_simple_transactions_are_valid_and_unchanged_in_python() -> None:

@@ -1,4 +1,4 @@
-"""The requests of a batch of gets that differ only in their keys. Pure.
+"""The requests of a batch of gets that differ only in their keys and tables. Pure.
 
 `template` is their request without a key. Joining bytes costs a fraction of building a message for each.
 """
@@ -8,11 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flotta_cluster.wire import field_head, nested_head
+from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import BatchItem
 from flotta_proto.kvdb.gateway_pb2 import GetRequest
 
 _GET_FIELD = BatchItem.GET_FIELD_NUMBER
 _KEY_FIELD = GetRequest.KEY_FIELD_NUMBER
+_ITEMS_FIELD = kv_tables_pb2.GetAllRequest.ITEMS_FIELD_NUMBER
+_TABLE_FIELD = kv_tables_pb2.GetRequest.TABLE_FIELD_NUMBER
+_TABLE_GET_FIELD = kv_tables_pb2.GetRequest.GET_FIELD_NUMBER
 
 
 def serialised_gets(items_field: int, template: GetRequest, keys: Sequence[bytes]) -> bytes:
@@ -23,6 +27,21 @@ def serialised_gets(items_field: int, template: GetRequest, keys: Sequence[bytes
         fields = shared + field_head(_KEY_FIELD, length)
         heads[length] = nested_head(items_field, _GET_FIELD, len(fields) + length) + fields
     return b"".join([heads[len(key)] + key for key in keys])
+
+
+def serialised_table_gets(template: bytes, gets: Sequence[tuple[str, bytes]]) -> bytes:
+    """A `GetAllRequest` for these tables and keys. `template` is serialised."""
+    heads: dict[tuple[str, int], bytes] = {}
+    parts = []
+    for table, key in gets:
+        length = len(key)
+        if (head := heads.get((table, length))) is None:
+            name = table.encode()
+            get = template + field_head(_KEY_FIELD, length)
+            item = field_head(_TABLE_FIELD, len(name)) + name + field_head(_TABLE_GET_FIELD, len(get) + length) + get
+            head = heads[table, length] = field_head(_ITEMS_FIELD, len(item) + length) + item
+        parts.append(head + key)
+    return b"".join(parts)
 
 
 def gets_of(template: GetRequest, keys: Sequence[bytes]) -> list[GetRequest]:

@@ -23,15 +23,18 @@ from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError,
 from flotta._core.arguments import Token, secret, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
+from flotta._core.transactions.running_functions import note_read
 from flotta._core.values import values_of
+from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
 from flotta._sync.handles import TableOrName, name_of_table
-from flotta._sync.observed_methods import observed, on_cluster, on_named_table
+from flotta._sync.observed_methods import many_rows, observed, on_cluster, on_named_table
+from flotta._sync.table_gets import T1, T2, T3, T4, T5, T6, checked_gets, get_all
 from flotta._sync.tables import Table
 from flotta.errors import InvalidArgumentError, NoTableError
 from flotta.local_cluster import Named, named_in
-from flotta.models import Codec, Duration, QueueStats, TableInfo
+from flotta.models import Codec, Consistency, Data, Duration, Entry, QueueStats, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
@@ -191,6 +194,108 @@ class Client(Table[bytes]):
         """
         name = name_of_table(self._calls, name)
         return Table(self._calls.of_table(arguments.table(name), values_of(values, by_alias)))
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[Table[T1], Data],
+        get2: tuple[Table[T2], Data],
+        /,
+        *,
+        consistency: Consistency = ...,
+        max_staleness_ms: Duration = ...,
+        timeout_ms: Duration | None = ...,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[Table[T1], Data],
+        get2: tuple[Table[T2], Data],
+        get3: tuple[Table[T3], Data],
+        /,
+        *,
+        consistency: Consistency = ...,
+        max_staleness_ms: Duration = ...,
+        timeout_ms: Duration | None = ...,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[Table[T1], Data],
+        get2: tuple[Table[T2], Data],
+        get3: tuple[Table[T3], Data],
+        get4: tuple[Table[T4], Data],
+        /,
+        *,
+        consistency: Consistency = ...,
+        max_staleness_ms: Duration = ...,
+        timeout_ms: Duration | None = ...,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[Table[T1], Data],
+        get2: tuple[Table[T2], Data],
+        get3: tuple[Table[T3], Data],
+        get4: tuple[Table[T4], Data],
+        get5: tuple[Table[T5], Data],
+        /,
+        *,
+        consistency: Consistency = ...,
+        max_staleness_ms: Duration = ...,
+        timeout_ms: Duration | None = ...,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[Table[T1], Data],
+        get2: tuple[Table[T2], Data],
+        get3: tuple[Table[T3], Data],
+        get4: tuple[Table[T4], Data],
+        get5: tuple[Table[T5], Data],
+        get6: tuple[Table[T6], Data],
+        /,
+        *,
+        consistency: Consistency = ...,
+        max_staleness_ms: Duration = ...,
+        timeout_ms: Duration | None = ...,
+    ) -> tuple[
+        Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None, Entry[T6] | None
+    ]: ...
+
+    @overload
+    def get_all(
+        self,
+        *gets: tuple[TableOrName, Data],
+        consistency: Consistency = ...,
+        max_staleness_ms: Duration = ...,
+        timeout_ms: Duration | None = ...,
+    ) -> tuple[Entry[Any] | None, ...]: ...
+
+    @observed("get_all", on_cluster, rows=many_rows)
+    def get_all(
+        self,
+        *gets: tuple[TableOrName, Data],
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        timeout_ms: Duration | None = None,
+    ) -> tuple[Entry[Any] | None, ...]:
+        """Read keys of any tables in one round trip (preview). Each argument is a table and a key:
+        `user, order = client.get_all((users, "ann"), (orders, "7"))`. Returns the entry, or None, for each, with
+        the type of its table. If a get fails, its error is raised.
+
+        The keys are not read atomically; for that, use `get_all` in a transaction. More than 1,000 gets take several
+        requests. `consistency` and `max_staleness_ms` are as in `get`.
+        """
+        wanted = checked_gets(self._calls, gets)
+        note_keys(get.key for get in wanted)
+        for get in wanted:
+            note_read(get.calls, (get.key,))
+        return tuple(get_all(wanted, self._calls.attempts(timeout_ms), consistency, max_staleness_ms))
 
     @overload
     def queue(

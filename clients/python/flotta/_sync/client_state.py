@@ -26,6 +26,7 @@ class ClientState:
         self.permit_queues: dict[Hashable, PermitQueue] = {}
         self.hot_keys: dict[Hashable, int] = {}  # of `reservations`: how long to reserve each
         self.older_tables = OlderTables()
+        self.get_all_unknown_until_s = 0.0  # of `table_gets`
         self.expiries: dict[object, int] = {}  # of `update`
         self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table
 

@@ -1,6 +1,6 @@
 //! Sends the requests for a page of a scan. Python begins a failed page again, so it is left half of the call's time.
 
-use super::{are_admitted, Arrival, Router, DEFAULT_TABLE};
+use super::{are_admitted, Arrival, Charges, Router, DEFAULT_TABLE};
 use crate::fast_path::job::{Job, Part, Work};
 use crate::fast_path::page_merge::group_by_node;
 use crate::fast_path::request::{Kind, Method, Request};
@@ -45,7 +45,9 @@ impl<T> Router<T> {
             self.bounds.link_has_capacity(link, targets.len(), bytes).then(|| link.address.clone())
         });
         let addresses: Vec<_> = addresses.collect::<Option<_>>()?;
-        if !are_admitted(&mut self.rates, meter.as_ref(), &[request], now_us) {
+        let mut charges = Charges::default();
+        charges.add(meter.clone(), &request);
+        if !are_admitted(&mut self.rates, &charges, &[request], now_us) {
             return None;
         }
         self.bytes += bytes;

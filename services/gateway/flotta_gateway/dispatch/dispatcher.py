@@ -63,7 +63,9 @@ from flotta_gateway.dispatch.tracing import CallTracer
 from flotta_gateway.settings import GatewaySettings
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
-FAST_PATH_KINDS = (GET, PUT, DELETE, SCAN, SCAN_INDEX, SCAN_EXTENDED, TXN, PREPARE, DECIDE, DECIDE_QUERIED)
+FAST_PATH_KINDS = frozenset(
+    (GET, PUT, DELETE, SCAN, SCAN_INDEX, SCAN_EXTENDED, TXN, READ_TXN, PREPARE, DECIDE, DECIDE_QUERIED)
+)
 _SENT_BY_ROUTER = retry.AttemptHistory(
     in_doubt=True
 )  # the history of a call while the native router waits for its reply

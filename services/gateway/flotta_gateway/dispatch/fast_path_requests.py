@@ -1,6 +1,6 @@
 """Keeps the router of the native transport up to date, which answers most simple requests there without Python. Simple
-requests are gets, puts and deletes of single keys, batches of these, pages of scans, and simple transactions within
-and across shards.
+requests are gets, puts and deletes of single keys, batches of these, pages of scans, transactions in one shard,
+and simple transactions across shards.
 
 At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`
 notifies it which links are up. Of a shard's replicas it gets only the nearest; if it has no link to them, Python
@@ -20,7 +20,6 @@ from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_native import FastPathRouter
-from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_EXTENDED, SCAN_INDEX
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_runtime.metrics import LATENCY_BUCKETS_S
 from flotta_runtime.security.credentials import KnownCredential
@@ -28,7 +27,7 @@ from flotta_runtime.security.credentials import KnownCredential
 from flotta_gateway.core.routing import nearest_replicas
 from flotta_gateway.core.shared_commits import has_unique_index
 from flotta_gateway.dispatch.call import GatewayCall
-from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.permissions import Permissions, permission_of
 from flotta_gateway.settings import GatewaySettings
 
 _Indexes = dict[str, tuple[int, list[tuple[str, int]], bytes]]
@@ -92,7 +91,7 @@ class FastPathRequests:
         self.router.allow(
             presented,
             call.table,
-            writes=call.kind not in (GET, SCAN, SCAN_INDEX, SCAN_EXTENDED) and call.right is not Right.READ,
+            writes=permission_of(call) is not Right.READ,
             quota=None if quota is None else (quota, now_ms),
             valid_ms=credentials.valid_ms(presented),
             now_us=self.now_us(),

@@ -60,7 +60,7 @@ class Permissions:
 
     def check(self, call: GatewayCall, table_id: str) -> None:
         """Raise PermissionDenied or Unauthenticated if a call may not be made on the table with this id."""
-        self._holder(call.presented).require(_permission_of(call), table_id, call.table)
+        self._holder(call.presented).require(permission_of(call), table_id, call.table)
 
     def may_write(self, call: GatewayCall, table_id: str) -> bool:
         return self._holder(call.presented).permission_on(table_id) >= Right.WRITE
@@ -94,7 +94,7 @@ class Permissions:
         """Count a request. Raises RateLimited while an exceeded limit has to be made up for."""
         holder = self._holder(call.presented)
         if holder.is_limited and call.is_counted:
-            written = 0 if _permission_of(call) is Right.READ else len(call.key) + len(node_request.value)
+            written = 0 if permission_of(call) is Right.READ else len(call.key) + len(node_request.value)
             self._spend(holder, [Usage(table_id, call.weight, written, _keys_of(call, node_request))], now_ms)
 
     def spend_together(self, usages: Sequence[Usage], now_ms: float) -> None:
@@ -165,7 +165,7 @@ class Permissions:
         return self.credentials.holder(presented)
 
 
-def _permission_of(call: GatewayCall) -> Right:
+def permission_of(call: GatewayCall) -> Right:
     return KINDS[call.kind].right if call.right is None else call.right
 
 

@@ -20,10 +20,11 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.indexes.class_checks import check_class, is_check_due
-from flotta._async.observed_methods import many_rows, observed, one_row
+from flotta._async.observed_methods import many_rows, observed, on_cluster, one_row
 from flotta._async.open_calls import tracked, tracked_read
 from flotta._async.primitives import current_caller, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_gets, get_all
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._core import arguments
 from flotta._core.messages import entry_of, get_request, scan_request
@@ -114,6 +115,94 @@ class AsyncTransaction(Generic[V]):
         note_keys(names)
         self._accesses.requested.update(names)
         return await self._get_all(names)
+
+    @overload
+    async def get_all(
+        self, get1: tuple[AsyncTableHandle[T1], Data], get2: tuple[AsyncTableHandle[T2], Data], /
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None]: ...
+
+    @overload
+    async def get_all(
+        self,
+        get1: tuple[AsyncTableHandle[T1], Data],
+        get2: tuple[AsyncTableHandle[T2], Data],
+        get3: tuple[AsyncTableHandle[T3], Data],
+        /,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None]: ...
+
+    @overload
+    async def get_all(
+        self,
+        get1: tuple[AsyncTableHandle[T1], Data],
+        get2: tuple[AsyncTableHandle[T2], Data],
+        get3: tuple[AsyncTableHandle[T3], Data],
+        get4: tuple[AsyncTableHandle[T4], Data],
+        /,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None]: ...
+
+    @overload
+    async def get_all(
+        self,
+        get1: tuple[AsyncTableHandle[T1], Data],
+        get2: tuple[AsyncTableHandle[T2], Data],
+        get3: tuple[AsyncTableHandle[T3], Data],
+        get4: tuple[AsyncTableHandle[T4], Data],
+        get5: tuple[AsyncTableHandle[T5], Data],
+        /,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None]: ...
+
+    @overload
+    async def get_all(
+        self,
+        get1: tuple[AsyncTableHandle[T1], Data],
+        get2: tuple[AsyncTableHandle[T2], Data],
+        get3: tuple[AsyncTableHandle[T3], Data],
+        get4: tuple[AsyncTableHandle[T4], Data],
+        get5: tuple[AsyncTableHandle[T5], Data],
+        get6: tuple[AsyncTableHandle[T6], Data],
+        /,
+    ) -> tuple[
+        Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None, Entry[T6] | None
+    ]: ...
+
+    @overload
+    async def get_all(self, *gets: tuple[TableOrName, Data]) -> tuple[Entry[Any] | None, ...]: ...
+
+    @tracked_read
+    @observed("t.get_all", on_cluster, rows=many_rows)
+    async def get_all(self, *gets: tuple[TableOrName, Data]) -> tuple[Entry[Any] | None, ...]:
+        """Like `AsyncClient.get_all`, as reads of this transaction (preview). They include its earlier writes."""
+        wanted = checked_gets(self._calls, gets)
+        note_keys(get.key for get in wanted)
+        with self._lock:
+            self._run.check_open()
+            reads = [(AsyncTransaction[Any](get.calls, self._run), get.key) for get in wanted]
+            for view, key in reads:
+                view._accesses.requested.add(key)
+                view._accesses.read_range_rows((key,))
+        if not self._run.contention.snapshot.is_consistent:
+            await self._read_together(reads)
+        return tuple([(await view._get_all([key]))[0] for view, key in reads])
+
+    async def _read_together(self, reads: list[tuple[AsyncTransaction[Any], bytes]]) -> None:
+        """Read the keys that this run does not know yet, so that `_get_all` finds them."""
+        cluster = self._run.cluster
+        readers: dict[str, AsyncTransaction[Any]] = {}  # one for each table
+        for view, key in reads:
+            readers.setdefault(view._table, view)
+            if (cluster.permit_queues or cluster.hot_keys) and key not in view._read:
+                await view._wait_for_permit([key])
+        with self._lock:
+            unknown = [(view._table, key) for view, key in reads if key not in view._read and key not in view._written]
+        missing = [TableGet(readers[table]._calls, key) for table, key in dict.fromkeys(unknown)]
+        if len(missing) < 2:  # `_get_all` needs no more round trips
+            return
+        with nothing_written():
+            entries = await get_all(missing, self._calls.attempts(self._left_ms()))
+        with self._lock:
+            self._run.check_open()
+            for get, entry in zip(missing, entries, strict=True):
+                readers[get.table]._read.setdefault(get.key, entry)
 
     async def _get_all(
         self, keys: list[bytes], *, own_writes: bool = True, decode: bool = True

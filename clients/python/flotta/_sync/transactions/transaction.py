@@ -30,10 +30,11 @@ from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.indexes.class_checks import check_class, is_check_due
-from flotta._sync.observed_methods import many_rows, observed, one_row
+from flotta._sync.observed_methods import many_rows, observed, on_cluster, one_row
 from flotta._sync.open_calls import tracked, tracked_read
 from flotta._sync.primitives import current_caller, returned_by
 from flotta._sync.scans import Pager, Scan
+from flotta._sync.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_gets, get_all
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import Codec, Consistency, Data, Duration, Entry, IndexInfo, TableInfo, V
@@ -115,6 +116,94 @@ class Transaction(Generic[V]):
         note_keys(names)
         self._accesses.requested.update(names)
         return self._get_all(names)
+
+    @overload
+    def get_all(
+        self, get1: tuple[TableHandle[T1], Data], get2: tuple[TableHandle[T2], Data], /
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[TableHandle[T1], Data],
+        get2: tuple[TableHandle[T2], Data],
+        get3: tuple[TableHandle[T3], Data],
+        /,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[TableHandle[T1], Data],
+        get2: tuple[TableHandle[T2], Data],
+        get3: tuple[TableHandle[T3], Data],
+        get4: tuple[TableHandle[T4], Data],
+        /,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[TableHandle[T1], Data],
+        get2: tuple[TableHandle[T2], Data],
+        get3: tuple[TableHandle[T3], Data],
+        get4: tuple[TableHandle[T4], Data],
+        get5: tuple[TableHandle[T5], Data],
+        /,
+    ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None]: ...
+
+    @overload
+    def get_all(
+        self,
+        get1: tuple[TableHandle[T1], Data],
+        get2: tuple[TableHandle[T2], Data],
+        get3: tuple[TableHandle[T3], Data],
+        get4: tuple[TableHandle[T4], Data],
+        get5: tuple[TableHandle[T5], Data],
+        get6: tuple[TableHandle[T6], Data],
+        /,
+    ) -> tuple[
+        Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None, Entry[T6] | None
+    ]: ...
+
+    @overload
+    def get_all(self, *gets: tuple[TableOrName, Data]) -> tuple[Entry[Any] | None, ...]: ...
+
+    @tracked_read
+    @observed("t.get_all", on_cluster, rows=many_rows)
+    def get_all(self, *gets: tuple[TableOrName, Data]) -> tuple[Entry[Any] | None, ...]:
+        """Like `Client.get_all`, as reads of this transaction (preview). They include its earlier writes."""
+        wanted = checked_gets(self._calls, gets)
+        note_keys(get.key for get in wanted)
+        with self._lock:
+            self._run.check_open()
+            reads = [(Transaction[Any](get.calls, self._run), get.key) for get in wanted]
+            for view, key in reads:
+                view._accesses.requested.add(key)
+                view._accesses.read_range_rows((key,))
+        if not self._run.contention.snapshot.is_consistent:
+            self._read_together(reads)
+        return tuple([(view._get_all([key]))[0] for view, key in reads])
+
+    def _read_together(self, reads: list[tuple[Transaction[Any], bytes]]) -> None:
+        """Read the keys that this run does not know yet, so that `_get_all` finds them."""
+        cluster = self._run.cluster
+        readers: dict[str, Transaction[Any]] = {}  # one for each table
+        for view, key in reads:
+            readers.setdefault(view._table, view)
+            if (cluster.permit_queues or cluster.hot_keys) and key not in view._read:
+                view._wait_for_permit([key])
+        with self._lock:
+            unknown = [(view._table, key) for view, key in reads if key not in view._read and key not in view._written]
+        missing = [TableGet(readers[table]._calls, key) for table, key in dict.fromkeys(unknown)]
+        if len(missing) < 2:  # `_get_all` needs no more round trips
+            return
+        with nothing_written():
+            entries = get_all(missing, self._calls.attempts(self._left_ms()))
+        with self._lock:
+            self._run.check_open()
+            for get, entry in zip(missing, entries, strict=True):
+                readers[get.table]._read.setdefault(get.key, entry)
 
     def _get_all(self, keys: list[bytes], *, own_writes: bool = True, decode: bool = True) -> list[Entry[Any] | None]:
         if self._accesses.range_rows:

@@ -1,10 +1,10 @@
-"""`Kv/Batch`: many requests that a client sends as one.
+"""`Kv/Batch` and `Kv/GetAll`: many requests that a client sends as one.
 
 Batches that the native router answers by itself (`fast_path_requests.py`) do not come here. Each item becomes a call of
 its own, and only the answers are put together here. The dispatcher sends the items for one node together, and the node
 proposes those writes for one shard together that arrive together.
 
-Items with the same key run sequentially. Each waits for the answer to the one before it, and is refused
+Items of a `Batch` with the same key run sequentially. Each waits for the answer to the one before it, and is refused
 unless that answer is final (`_FINAL`). So a client that resends the unfinished items in order gets the intended
 result.
 
@@ -29,12 +29,14 @@ from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.wire import nested_head
 from flotta_proto.flotta.kv_pb2 import BatchItem
+from flotta_proto.flotta.kv_tables_pb2 import GetRequest
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb.gateway_pb2 import DeleteResponse, PutResponse, Status
 
 from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.face_context import FaceContext
+from flotta_gateway.faces.flotta.named_tables import checked
 
 # The fields of BatchItem and BatchResult have the same numbers as the kinds.
 _KINDS: Final = {"get": GET, "put": PUT, "delete": DELETE}
@@ -50,6 +52,43 @@ _FINAL: Final = frozenset(
 
 class _ItemCall(KvCall):
     fails_fast = False
+
+
+class _Results:
+    """The response to a batch. `done` takes it, serialised, after the last result."""
+
+    def __init__(self, count: int, done: Respond) -> None:
+        self._done = done
+        self._parts = [b""] * (2 * count)  # for each result: its head, and the response
+        self._left = count
+        self._room = max(0, MESSAGE_BYTES_MAX - count * _RESULT_BYTES)  # for values
+
+    def put(self, position: int, kind: int, response: bytes) -> None:
+        more = len(response) - _RESULT_BYTES
+        if more > 0:
+            if kind == GET and more > self._room:
+                response = _RESPONSE_FULL
+            else:
+                self._room -= more
+        self._parts[2 * position] = nested_head(1, kind, len(response))
+        self._parts[2 * position + 1] = response
+        self._left -= 1
+        if not self._left:
+            self._done(b"".join(self._parts))
+
+
+def get_all_calls(
+    items: Sequence[GetRequest], size: int, deadline_ms: float, gateway: FaceContext, done: Respond
+) -> list[KvCall]:
+    """The calls of a `GetAll`. The arguments and errors are those of `Batch`."""
+    check_batch("items", len(items), size, gateway.settings.batch_items_max, gateway.settings.batch_bytes_max)
+    results = _Results(len(items), done)
+    calls: list[KvCall] = []
+    for position, item in enumerate(items):
+        call = _ItemCall(GET, item.get, deadline_ms, partial(results.put, position, GET))
+        call.table = checked(item.table)
+        calls.append(call)
+    return calls
 
 
 class Batch:
@@ -72,10 +111,7 @@ class Batch:
         check_batch("items", len(items), size, gateway.settings.batch_items_max, gateway.settings.batch_bytes_max)
         self._dispatcher = gateway.dispatcher
         self._table = table
-        self._done = done
-        self._parts = [b""] * (2 * len(items))  # for each result: its head, and the response
-        self._left = len(items)
-        self._room = max(0, MESSAGE_BYTES_MAX - len(items) * _RESULT_BYTES)  # for values
+        self._results = _Results(len(items), done)
         self.calls: list[KvCall] = []
         for position, item in enumerate(items):
             name = item.WhichOneof("operation")
@@ -108,17 +144,7 @@ class Batch:
             answer = RESPONSE_CLASS[kind].FromString(response)
             untimely = isinstance(answer, PutResponse | DeleteResponse) and answer.untimely
             self._continue(position, answer.status, again=untimely or answer.status.code not in _FINAL)
-        more = len(response) - _RESULT_BYTES
-        if more > 0:
-            if kind == GET and more > self._room:
-                response = _RESPONSE_FULL
-            else:
-                self._room -= more
-        self._parts[2 * position] = nested_head(1, kind, len(response))
-        self._parts[2 * position + 1] = response
-        self._left -= 1
-        if not self._left:
-            self._done(b"".join(self._parts))
+        self._results.put(position, kind, response)
 
     def _continue(self, position: int, status: Status, *, again: bool) -> None:
         """The item at `position` has its answer. Begin the item that waits for it, or refuse that one if the client

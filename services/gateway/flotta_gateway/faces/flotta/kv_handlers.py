@@ -10,7 +10,7 @@ from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import RequestCalls
-from flotta_gateway.faces.flotta.batch import Batch
+from flotta_gateway.faces.flotta.batch import Batch, get_all_calls
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.scans import page
 from flotta_gateway.native_handlers import NativeHandlers, TableHandlers, methods_of
@@ -30,9 +30,12 @@ class KvHandlers(NativeHandlers):
 
 
 class TableKvHandlers(TableHandlers):
-    methods = methods_of(kv_tables_pb2.DESCRIPTOR, "Kv", "Get", "Put", "Delete", "Batch")
+    methods = methods_of(kv_tables_pb2.DESCRIPTOR, "Kv", "Get", "Put", "Delete", "Batch", "GetAll")
 
     def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
+        if type(request) is kv_tables_pb2.GetAllRequest:
+            gets = get_all_calls(request.items, size, deadline_ms, self._gateway, done)
+            return gets, gets
         table = checked(request.table)
         if method < len(_SINGLE):
             kind, field = _SINGLE[method]
