@@ -70,6 +70,7 @@ __all__ = [
     "RpcServer",
     "RpcStats",
     "ScanReader",
+    "ScanTally",
     "ServerTls",
     "SimDisk",
     "SimpleParts",
@@ -186,9 +187,17 @@ class RowStream:
     ) -> RowStream:
         """`owners` are kept for as long as the iterator. `is_shared`: others may move it between two rows. `space`
         begins each stored key, and is left out. `on_slow` gets the empty range and the duration of each step that takes
-        `slow_ns`. `errors` is a `ReadErrors`."""
+        `slow_ns`. `errors` is a `ReadErrors`, whose `tally` counts the stream's moves."""
     def __iter__(self) -> RowStream: ...
     def __next__(self) -> tuple[bytes, bytes]: ...
+
+@final
+class ScanTally:
+    """Counts the seeks and steps of the scans in one column family. Any thread may use it."""
+
+    def __new__(cls) -> ScanTally: ...
+    def add(self, seeks: int, steps: int) -> None: ...
+    def totals(self) -> tuple[int, int]: ...
 
 @final
 class NodeScan:

@@ -14,6 +14,7 @@ class Case(NamedTuple):
     threads: int = 1
     shards: int = 1
     value_bytes: int = 256
+    is_aged: bool = False  # on the rows of `aging.py`
 
     @property
     def callers(self) -> int:
@@ -30,6 +31,8 @@ class Case(NamedTuple):
 
     @property
     def cluster(self) -> str:
+        if self.is_aged:
+            return "aged"
         return "shop" if self.is_shop else f"{self.shards}-shards"
 
 
@@ -49,6 +52,8 @@ CASES = {
     "put-8": Case("put", 20, tasks=50, shards=8),
     "scan-64": Case("scan", 25, shards=64),
     "put-64": Case("put", 20, tasks=50, shards=64),
+    "get-aged": Case("get", 100, is_aged=True),
+    "scan-aged": Case("scan", 25, is_aged=True),
     "page": Case("page", 25, tasks=1),
     "page-tasks": Case("page", 4, tasks=32),
     "insert": Case("insert", 25, tasks=1),

@@ -29,7 +29,7 @@ from flotta_runtime.process import run
 from flotta_runtime.security.method_access import TOKEN_HEADER
 from flotta_storage.settings import StorageSettings
 
-from bench.counts import lockstep, shop, workload
+from bench.counts import aging, lockstep, shop, workload
 from bench.counts.cases import CASES
 from scripts.free_ports import free_base_port
 
@@ -76,6 +76,8 @@ def drive(folder: Path, addresses: dict[str, str], names: list[str]) -> None:
     else:
         workload.fill(addresses["gateway"], workload.KEYS, 256)
         run_case = workload.run
+    if CASES[names[0]].is_aged:
+        aging.age(addresses["gateway"])
     lockstep.skip(SETTLE_S)
     lockstep.order(lockstep.INSTRUMENT)
     for name in names:

@@ -18,6 +18,7 @@ from bench.counts import lockstep
 from bench.counts.cases import LARGE, Case
 
 KEYS = [b"key-%08d" % number for number in range(2_000)]
+AGED_KEYS = KEYS[:300]
 LARGE_KEYS = [b"large-%d" % number for number in range(4)]
 SCANNED_ROWS = 100
 # A case ends within a second of `lockstep.skip`, so it includes Raft's heartbeats and none of the slower timers.
@@ -36,12 +37,18 @@ def fill(address: str, keys: list[bytes], value_bytes: int) -> None:
         client.put_many(dict.fromkeys(keys, value_of(value_bytes)), atomic=False)
 
 
+def _keys_of(case: Case) -> list[bytes]:
+    if case.is_aged:
+        return AGED_KEYS
+    return LARGE_KEYS if case.value_bytes == LARGE else KEYS
+
+
 class Callers:
     """Each caller makes its next call as soon as it has a reply. The first one also moves the clock."""
 
     def __init__(self, case: Case, client: Any) -> None:
         self._case, self._client = case, client
-        self._keys = LARGE_KEYS if case.value_bytes == LARGE else KEYS
+        self._keys = _keys_of(case)
         self._value = value_of(case.value_bytes)
         self._random = random.Random(0)
 

@@ -27,6 +27,7 @@ mod rpc;
 mod rpc_values;
 mod scan;
 mod scan_reader;
+mod scan_tally;
 mod snappy;
 mod stored_indexes;
 mod tls;
@@ -139,6 +140,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<disk::SimDisk>()?;
     module.add_class::<index::IndexEncoder>()?;
     module.add_class::<row_streams::RowStream>()?;
+    module.add_class::<scan_tally::ScanTally>()?;
     module.add_class::<node_scan::NodeScan>()?;
     module.add_class::<scan_reader::ScanReader>()?;
     module.add_class::<block_counts::BlockCounts>()?;

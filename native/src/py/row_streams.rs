@@ -3,6 +3,7 @@
 //!
 //! Invariant: when an iterator ends, its status is checked. So a corrupt block is an error, and never the end.
 
+use super::scan_tally::ScanTally;
 use crate::fast_path::query::after_prefix;
 use crate::kv::block_counts::Span;
 use pyo3::exceptions::PyException;
@@ -24,6 +25,7 @@ struct Cursor {
     rows: Py<PyAny>,
     step: Py<PyAny>,
     key: Py<PyAny>,
+    tally: Py<ScanTally>,
     /// The iterator points into these objects, so they are dropped after it.
     _owners: Py<PyAny>,
 }
@@ -43,6 +45,7 @@ impl Cursor {
     fn seek(&self, py: Python<'_>, bound: &[u8], reverse: bool) -> PyResult<()> {
         let method = if reverse { intern!(py, "seek_for_prev") } else { intern!(py, "seek") };
         self.rows.call_method1(py, method, (PyBytes::new(py, bound),))?;
+        self.tally.get().add(1, 0);
         if reverse && self.key(py)?.is_some_and(|key| key.as_bytes() == bound) {
             self.step.call0(py)?;
         }
@@ -136,6 +139,7 @@ impl RowStream {
         let cursor = Cursor {
             step: rows.getattr(if reverse { intern!(py, "prev") } else { intern!(py, "next") })?.unbind(),
             key: rows.getattr(intern!(py, "key"))?.unbind(),
+            tally: errors.bind(py).getattr(intern!(py, "tally"))?.cast_into()?.unbind(),
             rows: rows.unbind(),
             _owners: owners,
         };
@@ -252,6 +256,7 @@ impl RowStream {
         let began = Instant::now();
         if self.stands_in == Some(place) {
             cursor.step.bind(py).call0()?;
+            cursor.tally.get().add(0, 1);
         } else {
             cursor.seek(py, &range.unread_from(py, self.reverse), self.reverse)?;
         }

@@ -36,6 +36,18 @@ def memtable_bytes(family: Family) -> int:
     return int_property(family.live(), "rocksdb.size-all-mem-tables")
 
 
+def flushed_files(family: Family) -> int:
+    return int(family.live().property_value("rocksdb.num-files-at-level0") or 0)
+
+
+def unflushed_bytes(family: Family) -> int:
+    """Unlike `memtable_bytes`, this is 0 for an empty memtable."""
+    rows = family.live()
+    if not int_property(rows, "rocksdb.num-entries-active-mem-table"):
+        return 0
+    return int_property(rows, "rocksdb.cur-size-active-mem-table")
+
+
 def contents_of(family: Family) -> Contents:
     """Memtables are read before files, so that a concurrent flush cannot hide tombstones."""
     rows = family.live()

@@ -8,12 +8,14 @@ task. A coordinator or an embedded database exits at an entry that needs the cor
 from __future__ import annotations
 
 import errno
+import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from itertools import islice
 from typing import NoReturn
 
 from flotta_consensus.api import StateCorrupt
+from flotta_native import ScanTally
 from flotta_runtime.process.disk_space import no_space_errno_in
 
 from flotta_replica.api import Row, View
@@ -59,21 +61,49 @@ class disk_errors:
             raise self._translate(error, self._doing) from error
 
 
+class CorruptSpaces(dict[str, str]):
+    """The first read error of each space of an engine that has one."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._lock = threading.Lock()
+        self._report: Callable[[], object] | None = None
+
+    def add(self, space: str, reason: str) -> None:
+        """Any thread may call this."""
+        with self._lock:
+            if space not in self:
+                self[space] = reason
+                if self._report is not None:
+                    self._report()
+
+    @contextmanager
+    def reporting(self, report: Callable[[], object]) -> Iterator[None]:
+        """Inside, the thread that adds a space then calls `report`. No call is under way after the exit."""
+        self._report = report
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._report = None
+
+
 class ReadErrors:
-    """Translates the read errors of one space, and records them."""
+    """Translates the read errors of one space, and records them. Every reader of the space holds it, so it also has the
+    `tally` of the space's present column family."""
 
-    __slots__ = ("_corrupt", "_space")
+    __slots__ = ("_corrupt", "_space", "tally")
 
-    def __init__(self, space: str = "", corrupt_spaces: dict[str, str] | None = None) -> None:
-        """`corrupt_spaces` belongs to the engine: the first error of each space that has one."""
+    def __init__(self, space: str, corrupt_spaces: CorruptSpaces, tally: ScanTally) -> None:
         self._space = space
-        self._corrupt = {} if corrupt_spaces is None else corrupt_spaces
+        self._corrupt = corrupt_spaces
+        self.tally = tally
 
     def translated(self, error: Exception, doing: str) -> Exception:
         if type(error) is not Exception:
             return translated(error, doing)
         text = f"RocksDB failed while {doing}: {error}"
-        self._corrupt.setdefault(self._space, text)
+        self._corrupt.add(self._space, text)
         return StateCorrupt(errno.EIO, text)
 
     def reading(self, doing: str) -> AbstractContextManager[None]:

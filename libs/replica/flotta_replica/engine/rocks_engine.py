@@ -9,7 +9,7 @@ continues after such errors (`corrupt_files.py`).
 
 Invariants: `write` does not sync the disk. One thread writes a space; any thread may flush or compact it. Every failure
 of RocksDB itself becomes an OSError. After it the node must exit, unless it is a StateCorrupt, or an ENOSPC from
-`compact`, `compact_step`, `contents`, `reclaim` or `move_out`.
+`compact`, `compact_step`, `contents`, `merge`, `reclaim` or `move_out`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import os
 import re
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -45,16 +45,19 @@ from flotta_replica.engine.needed_files import find_missing
 from flotta_replica.engine.properties import (
     contents_of,
     files_of,
+    flushed_files,
     int_property,
     kept_bytes,
     live_table_bytes,
     memtable_bytes,
     sst_files,
     table_bytes,
+    unflushed_bytes,
 )
-from flotta_replica.engine.read_errors import disk_errors, translated
+from flotta_replica.engine.read_errors import CorruptSpaces, disk_errors, translated
 from flotta_replica.engine.rocks_options import RocksTuning, options_of
 from flotta_replica.engine.rocks_views import Family, RocksFrozenView, RocksView
+from flotta_replica.engine.scan_waste import ScanWork, merge_input_bytes, merge_key
 from flotta_replica.engine.sliced_views import RocksSlicedView
 from flotta_replica.engine.small_spaces import RESERVED, SHARED_FAMILY, SmallSpaces
 from flotta_replica.engine.small_views import SmallView
@@ -98,8 +101,7 @@ class RocksEngine:
         self._compacting = threading.Lock()  # one compaction at a time; taken before `_lock`
         self._closing = False
         self._is_closed = False
-        self.corrupt_spaces: dict[str, str] = {}
-        """The first read error of each space that has one. Any thread may add an entry."""
+        self.corrupt_spaces = CorruptSpaces()
         make_directory(Path(path))
         self._files = CorruptFiles(self._path)
         self._options = partial(options_of, self._tuning, self._cache)
@@ -140,7 +142,7 @@ class RocksEngine:
                 if isinstance(space, SmallSpace) and space.location.is_shared:
                     self._is_readable(space)
                 else:
-                    self.corrupt_spaces.setdefault(space.name, f"RocksDB found corruption in {name}")
+                    self.corrupt_spaces.add(space.name, f"RocksDB found corruption in {name}")
 
     def note_corruption(self, reason: str) -> None:
         """Remember the file that a read error names, before a compaction meets it."""
@@ -305,8 +307,7 @@ class RocksEngine:
         """Count a family's rows and tombstones. Range tombstones count only after a flush. Blocks."""
         with self._maintaining(family_name) as family:
             if flush:
-                self._need_room(f"flush {family_name}", memtable_bytes(family), buffers=1)
-                family.flush()
+                self._flush_family(family)
             return contents_of(family)
 
     def compaction_steps(self, family_name: str) -> list[tuple[bytes | None, bytes | None]]:
@@ -325,6 +326,33 @@ class RocksEngine:
             self._need_output_room(f"compact {family_name}", family, output_bytes)
             self._compact(family, f"compact {family_name}", low, high)
             return live_table_bytes(family)
+
+    def scan_work(self) -> dict[str, ScanWork]:
+        """The totals of each column family since it was opened."""
+        return {name: ScanWork(*family.tally.totals()) for name, family in self._families.all().items()}
+
+    def flushed_files_of(self, family_names: Iterable[str]) -> dict[str, int]:
+        """The number of files in level 0 of each family; 0 for one that was dropped."""
+        families = self._families.all()
+        return {name: flushed_files(families[name]) if name in families else 0 for name in family_names}
+
+    def merge_input_bytes(self, family_name: str) -> int:
+        """An estimate of what `merge` would read; 0 if it has nothing to do. Blocks."""
+        with self._maintaining(family_name) as family:
+            job_bytes = self._tuning.compaction_bytes + self._tuning.target_file_bytes
+            return merge_input_bytes(sst_files(family), unflushed_bytes(family), job_bytes)
+
+    def merge(self, family_name: str) -> None:
+        """Flush a family, and compact its level 0 into the next level, if the disk has space for that. Blocks."""
+        with self._maintaining(family_name) as family:
+            self._flush_family(family)
+            key = merge_key(sst_files(family))
+        if key is not None:
+            self.compact_step(family_name, key, key + b"\x00", deleted_share=0)
+
+    def _flush_family(self, family: Family) -> None:
+        self._need_room(f"flush {family.name}", memtable_bytes(family), buffers=1)
+        family.flush()
 
     def _job_input_bytes(self, family: Family) -> int:
         base_level = int_property(family.live(), "rocksdb.base-level")
@@ -482,7 +510,7 @@ class RocksEngine:
 
     def flushed_files(self, space: str) -> int:
         """The number of files in level 0 of the space's column family, which wait for a compaction."""
-        return int(self._space(space).family.live().property_value("rocksdb.num-files-at-level0") or 0)
+        return flushed_files(self._space(space).family)
 
     def next_flush_compacts(self, space: str) -> bool:
         """Whether one more file in level 0 would start a compaction of the space's column family."""

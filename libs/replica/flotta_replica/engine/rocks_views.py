@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Any
 
-from flotta_native import RowStream
+from flotta_native import RowStream, ScanTally
 from rocksdict import ColumnFamily, Rdict, RdictIter, ReadOptions
 
 from flotta_replica.api import GapSource, Row, SlowStep
@@ -43,6 +43,7 @@ class Family:
     compacted: int = 0  # the number of the last compaction that an operator ordered
     deletes: int = 0  # see `garbage.Deletes`
     range_deletes: int = 0
+    tally: ScanTally = field(default_factory=ScanTally)
 
     def draw(self) -> int:
         return next(self._numbers)
@@ -227,6 +228,7 @@ class RocksFrozenView:
         while rows_max:
             with self._lock, self._errors.reading("scanning a frozen view"):
                 block, more = scan(self._live(), low, high, rows_max, gaps and gaps(), self._holds)
+            self._errors.tally.add(1, len(block))
             yield block
             if not more:
                 return

@@ -22,7 +22,7 @@ from rocksdict import WriteBatch
 
 from flotta_replica.api import Row
 from flotta_replica.engine.column_families import ColumnFamilies
-from flotta_replica.engine.read_errors import ReadErrors
+from flotta_replica.engine.read_errors import CorruptSpaces, ReadErrors
 from flotta_replica.engine.rocks_views import Family, RocksView
 from flotta_replica.engine.small_views import NUMBER_MAX, SpaceLocation, fence_of
 from flotta_replica.engine.spaces import SmallSpace, Space, batch_of
@@ -56,7 +56,7 @@ class DroppedRange(NamedTuple):
 class SmallSpaces:
     """The small spaces of an engine and their locations. Only one thread at a time may call."""
 
-    def __init__(self, families: ColumnFamilies, corrupt_spaces: dict[str, str]) -> None:
+    def __init__(self, families: ColumnFamilies, corrupt_spaces: CorruptSpaces) -> None:
         self._corrupt = corrupt_spaces
         self._make = families.make
         self._drop = families.drop
@@ -69,7 +69,8 @@ class SmallSpaces:
         self._found: dict[str, SmallSpace] = {}
         self.left_out: frozenset[str] = frozenset()  # shared families with corrupt files, which all spaces must leave
         if DIRECTORY in self._families:
-            self._read(RocksView(self._families[DIRECTORY], ReadErrors()))
+            directory = self._families[DIRECTORY]
+            self._read(RocksView(directory, ReadErrors("", CorruptSpaces(), directory.tally)))
             # The fences of the last process may not have been flushed.
             self._fence([space.location for space in self._found.values()])
 
@@ -168,6 +169,7 @@ class SmallSpaces:
         with space.lock:
             space.location = location
             space.family = location.family
+            space.errors.tally = location.family.tally
             space.move = None  # last: a thread that still sees the move flushes both locations
 
     def left(self) -> list[DroppedRange]:

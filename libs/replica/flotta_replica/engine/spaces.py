@@ -15,7 +15,7 @@ from functools import partial
 from rocksdict import WriteBatch
 
 from flotta_replica.api import Row
-from flotta_replica.engine.read_errors import ReadErrors
+from flotta_replica.engine.read_errors import CorruptSpaces, ReadErrors
 from flotta_replica.engine.rocks_views import Family, RocksFrozenView, RocksView
 from flotta_replica.engine.sliced_views import RocksSlicedView
 from flotta_replica.engine.small_views import SmallFrozenView, SmallView, SpaceLocation
@@ -31,10 +31,10 @@ class Space:
 
     __slots__ = ("dropped", "errors", "family", "flushed_bytes", "last_write", "name", "written_bytes")
 
-    def __init__(self, name: str, family: Family, corrupt_spaces: dict[str, str]) -> None:
+    def __init__(self, name: str, family: Family, corrupt_spaces: CorruptSpaces) -> None:
         self.name = name
         self.family = family
-        self.errors = ReadErrors(name, corrupt_spaces)
+        self.errors = ReadErrors(name, corrupt_spaces, family.tally)
         self.last_write = 0  # the number of the last write; see `Family`
         self.written_bytes = 0
         self.flushed_bytes = 0  # for a moment it may be too low, never too high
@@ -89,7 +89,7 @@ class SmallSpace(Space):
 
     __slots__ = ("location", "lock", "move")
 
-    def __init__(self, name: str, location: SpaceLocation, corrupt_spaces: dict[str, str]) -> None:
+    def __init__(self, name: str, location: SpaceLocation, corrupt_spaces: CorruptSpaces) -> None:
         super().__init__(name, location.family, corrupt_spaces)
         self.location = location
         self.lock = threading.Lock()  # held for each write, and for each step of a move
