@@ -67,7 +67,7 @@ def _run(words: list[str]) -> None:
             sys.exit(0)
     from flotta.command_line import app
 
-    app.build(words[0] if words and words[0] in app.VERBS else "")(words)
+    app.build(words[0] if words and app.is_verb(words[0]) else "")(words)
 
 
 def _check_places(words: list[str]) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:  # the settings import this module, and must not load a web server
+    from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 
 OWN = ("admin", "docs", "livez", "readyz", "metrics", "openapi.json")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 
 from flotta_backup.stores.places import in_s3, parse_s3
@@ -10,6 +9,7 @@ from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.store import FolderStore, Store
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_INCOMPLETE
+from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
@@ -23,7 +23,7 @@ from flotta_runtime.rpc.server import dialer
 from flotta_runtime.security import exposure
 from flotta_runtime.security.credential_watch import follow_credentials
 from flotta_runtime.security.credentials import Credentials
-from flotta_runtime.security.signed_tokens import SignedTokens
+from flotta_runtime.security.signed_token_loader import load_signed_tokens
 from flotta_runtime.stats.counter_deltas import Rate
 from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.tls.certificate_times import CertificateTimes
@@ -117,7 +117,7 @@ class AdminService:
         per_minute = settings.rate_limit_per_minute
         rates = RequestRates(per_minute / 60, per_minute) if settings.rate_limit_enabled else None
         self._credentials = Credentials(SYSTEM_CLOCK)
-        self._signed = SignedTokens.of(settings, self._credentials)
+        self._signed = load_signed_tokens(settings, self._credentials)
         self._follow = partial(follow_credentials, self._credentials, self._list.addresses, dial)
         self._callers = callers = Callers(settings.key(), self._credentials, SYSTEM_CLOCK)
         self._seals = seals = Seals(settings.key(), settings.token(), SYSTEM_CLOCK)
@@ -220,7 +220,7 @@ class AdminService:
                 self._readiness = (True, "a coordinator leader is reachable")
             except ServiceError as error:
                 self._readiness = (False, f"no coordinator leader is reachable: {error.message}")
-            await asyncio.sleep(PROBE_EVERY_S)
+            await next_beat(PROBE_EVERY_S)
 
 
 def _archive(settings: AdminSettings) -> Store | None:

@@ -26,7 +26,7 @@ from flotta_runtime.config.setting_types import (
 )
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TokenSettings
 from flotta_runtime.config.texts import header_value, read_text, trimmed
-from flotta_runtime.security.signed_tokens import SignedTokenSettings
+from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from pydantic import AfterValidator, Field, SecretStr, model_validator
 
 from flotta_admin.retention_limit import RETENTION_MS_MAX

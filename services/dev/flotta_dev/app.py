@@ -37,7 +37,7 @@ from flotta_runtime.launch.bootstrap import bootstrap, wait_until_reached
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.run import RunningService
 from flotta_runtime.rpc.server import channel
-from flotta_runtime.security.signed_tokens import SignedTokenSettings
+from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from flotta_runtime.threads import to_thread
 from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings

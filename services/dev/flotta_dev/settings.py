@@ -11,7 +11,7 @@ from flotta_coordinator.settings import CHECK_EVERY_DEFAULT, CheckPeriod, valida
 from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT
 from flotta_runtime.config.setting_types import DurationMs, LongDuration, Transport, env
 from flotta_runtime.config.settings import TlsSettings
-from flotta_runtime.security.signed_tokens import SignedTokenSettings
+from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from flotta_storage.settings import MemoryBytes
 from pydantic import Field, IPvAnyAddress, model_validator
 

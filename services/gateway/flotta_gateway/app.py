@@ -16,6 +16,7 @@ from flotta_cluster.health.health_call import ADDRESS, COORDINATORS, CREDENTIALS
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.links import hello_of, open_links
@@ -40,7 +41,7 @@ from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import exposure
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, Access, token_metadata
-from flotta_runtime.security.signed_tokens import SignedTokens
+from flotta_runtime.security.signed_token_loader import load_signed_tokens
 from flotta_runtime.security.token_file_watch import TokenFileWatch
 from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.threads import to_thread
@@ -79,7 +80,7 @@ class Gateway:
         self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(self._tls, self.metrics)
         self._credentials = Credentials(SYSTEM_CLOCK, own=holders(settings))
-        self._signed = SignedTokens.of(settings, self._credentials)
+        self._signed = load_signed_tokens(settings, self._credentials)
         self._turns = Turns()
         log = get_logger("gateway.links")
         self._native = open_links(
@@ -303,7 +304,7 @@ class Gateway:
         while True:
             problems = (notice.text for notice in self._notices() if notice.kind == CERTIFICATE_ENDS)
             self._server.report(PROBLEM, "; ".join(problems))
-            await asyncio.sleep(REMARK_S)
+            await next_beat(REMARK_S)
             if not self._credentials.are_known:  # it serves no client yet
                 continue
             self._server.report(CREDENTIALS, "" if self._credentials.is_enforced else "none")

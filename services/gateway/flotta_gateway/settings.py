@@ -24,7 +24,7 @@ from flotta_runtime.config.setting_types import (
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.texts import secret_in, trimmed
 from flotta_runtime.errors import StartupError
-from flotta_runtime.security.signed_tokens import SignedTokenSettings
+from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from flotta_runtime.tls.process_tls import Tls, TlsError, client_tls
 from flotta_runtime.tls.tls_files import TlsFiles
 from pydantic import Field, SecretStr, model_validator

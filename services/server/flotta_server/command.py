@@ -7,12 +7,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import typer
-from flotta.command_line.commands import machines
-from flotta.command_line.commands.keys import Json
-from flotta.command_line.help_pages import GroupWithHelp
+from flotta.command_line.help_pages import CommandWithHelp, GroupWithHelp
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.local_cluster import DATA_VARIABLE, SERVER_DATA_DIR
 from flotta_cluster.errors import ServiceError
@@ -25,10 +23,32 @@ PROGRAM = "flotta-server"
 PORT_MAX = 55_532  # the last of four ports, plus 10,000 for metrics, must exist
 DATA_DEFAULT = SERVER_DATA_DIR.as_posix()
 
-group = typer.Typer(cls=GroupWithHelp)
-group.command("list")(machines.list_)
-group.command("retire")(machines.retire)
 
+class _ServerGroup(GroupWithHelp):
+    """Imports `list` and `retire` only once a subcommand is looked up. They need the SDK and rich, which would stay in
+    the supervisor's memory."""
+
+    _commands: dict[str, Any]
+
+    @property
+    def commands(self) -> Any:
+        if "list" not in self._commands:
+            from flotta.command_line.commands import machines
+
+            remote = typer.Typer(rich_markup_mode=None)
+            remote.command("list", cls=CommandWithHelp)(machines.list_)
+            remote.command("retire", cls=CommandWithHelp)(machines.retire)
+            self._commands = {**typer.main.get_group(remote).commands, **self._commands}
+        return self._commands
+
+    @commands.setter
+    def commands(self, commands: Any) -> None:
+        self._commands = commands
+
+
+group = typer.Typer(cls=_ServerGroup)
+
+Json = Annotated[bool, Option("--json", help="Print JSON.")]
 Data = Annotated[str, Option("--data", metavar="DIR", envvar=DATA_VARIABLE, help="This machine's data directory.")]
 Step = Literal["create", "trust", "switch", "finish"]
 

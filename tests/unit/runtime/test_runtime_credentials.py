@@ -17,7 +17,9 @@ from flotta_cluster.permissions import ALL_TABLES, Right
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_runtime.errors import StartupError
 from flotta_runtime.security.credentials import TRUSTED_MS, Credentials, KnownCredential, authorization_of, digest_of
-from flotta_runtime.security.signed_tokens import SignedTokens, SignedTokenSettings
+from flotta_runtime.security.signed_token_loader import load_signed_tokens
+from flotta_runtime.security.signed_token_settings import SignedTokenSettings
+from flotta_runtime.security.signed_tokens import SignedTokens
 from flotta_runtime.security.token_keys import keys_in
 
 from tests.harness.manual_clock import ManualClock
@@ -174,7 +176,7 @@ def signed(key: Any, algorithm: str, kid: str | None = None, **claims: Any) -> s
 @pytest.fixture(scope="module")
 def signers(tmp_path_factory: pytest.TempPathFactory) -> SignedTokens:
     path = keys(Path(tmp_path_factory.mktemp("keys")))
-    found = SignedTokens.of(
+    found = load_signed_tokens(
         Settings(token_keys_file=path, token_audience="flotta", token_issuer="sso"), Credentials.unenforced()
     )
     assert found is not None
@@ -274,7 +276,7 @@ def test_file_without_keys_fails_startup(tmp_path: Path, text: str, explanation:
 
 def test_pem_public_key_is_accepted() -> None:
     assert [key.algorithm_name for key in keys_in(PUBLIC.decode()).usable] == ["RS256"]
-    assert SignedTokens.of(Settings(), Credentials.unenforced()) is None
+    assert load_signed_tokens(Settings(), Credentials.unenforced()) is None
 
 
 def test_private_and_unreadable_keys_are_refused_by_name() -> None:

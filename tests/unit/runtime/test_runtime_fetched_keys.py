@@ -19,7 +19,9 @@ from flotta_proto.flotta import access_pb2 as pb
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security import fetched_keys, signed_tokens, token_keys
 from flotta_runtime.security.credentials import Credentials
-from flotta_runtime.security.signed_tokens import SignedTokens, SignedTokenSettings
+from flotta_runtime.security.signed_token_loader import load_signed_tokens
+from flotta_runtime.security.signed_token_settings import SignedTokenSettings
+from flotta_runtime.security.signed_tokens import SignedTokens
 
 from tests.harness.network.web_answers import WebAnswers, body, endless, web_answers
 from tests.harness.waiting import until
@@ -59,7 +61,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 async def credentials_by(server: WebAnswers, **settings: object) -> AsyncIterator[Credentials]:
     """With one credential, billing, and the keys of `server`."""
     credentials = Credentials(SYSTEM_CLOCK)
-    signed = SignedTokens.of(Settings(token_keys_url=server.url, **settings), credentials)
+    signed = load_signed_tokens(Settings(token_keys_url=server.url, **settings), credentials)
     assert signed is not None
     credentials.take(pb.AccessState(credentials=[pb.Credential(name="billing")]))
     task = asyncio.create_task(signed.run())

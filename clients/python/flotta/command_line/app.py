@@ -152,8 +152,12 @@ def entry_points(group: str) -> Any:
     return metadata.entry_points(group=group)
 
 
+def is_verb(word: str) -> bool:
+    return word in VERBS or word in entry_points(group=COMMAND_GROUP).names
+
+
 def build(only: str = "") -> typer.Typer:
-    """The application with all installed commands, or with just one of `VERBS`, because importing them all is slow."""
+    """The application with all installed commands, or with just one, because importing them all is slow."""
     settings = {"help_option_names": ["--help", "-h"]}
     app = typer.Typer(cls=_Root, rich_markup_mode=None, pretty_exceptions_enable=False, context_settings=settings)
     app.callback()(_root)
@@ -161,9 +165,11 @@ def build(only: str = "") -> typer.Typer:
         for verb, place in commands.items():
             if only in ("", verb):
                 _add(app, verb, _load(place), section)
-    if only:
+    if only in VERBS:
         return app
     for entry in sorted(entry_points(group=COMMAND_GROUP), key=lambda one: one.name):
+        if only not in ("", entry.name):
+            continue
         try:
             command = entry.load()
             parsing = None

@@ -8,6 +8,8 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from importlib import import_module
+from typing import Any
 
 EXIT_USAGE = 2
 RESOLVER_VARIABLE = "GRPC_DNS_RESOLVER"
@@ -25,9 +27,23 @@ def server_parts(program: str) -> Iterator[None]:
     if reason := wrong_native():
         _end(program, reason)
     try:
+        _import_structlog()
         yield
     except ImportError as error:
         _end(program, f"the server packages are not installed: {error}; {how_to_install('server')}")
+
+
+def _import_structlog() -> None:
+    """structlog imports rich if it can, for tracebacks that `flotta_runtime.logging` never prints. That would cost each
+    process 6 MiB. A None in `sys.modules` makes an import fail."""
+    modules: dict[str, Any] = sys.modules
+    if "rich" in modules:
+        return
+    modules["rich"] = None
+    try:
+        import_module("structlog")
+    finally:
+        del modules["rich"]
 
 
 def wanted_native(requirements: Iterable[str]) -> str:

@@ -14,10 +14,8 @@ from urllib.parse import urlsplit
 
 import jwt
 from flotta_cluster.errors import Unauthenticated
-from pydantic import Field
 
-from flotta_runtime.config.setting_types import OptionalName, OptionalPath, OptionalUrl
-from flotta_runtime.config.settings import Settings
+from flotta_runtime.beats import next_beat
 from flotta_runtime.config.texts import read_text
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
@@ -25,36 +23,10 @@ from flotta_runtime.notice_kinds import TOKEN_KEYS_REJECTED, rejection_notices
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.fetched_keys import FetchedKeys
 from flotta_runtime.security.loopback import is_loopback
+from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from flotta_runtime.security.token_keys import ALGORITHMS, NoKeys, keys_in
 
 LOOK_S: Final = 1.0  # time between checks of the file
-
-
-class SignedTokenSettings(Settings):
-    """Which signed tokens are accepted."""
-
-    token_keys_file: OptionalPath = Field(
-        default=None,
-        description="File with the keys that may sign tokens (JWT): a JWK set, or one public key in PEM. A "
-        "replaced file is read within seconds.",
-    )
-    token_keys_url: OptionalUrl = Field(
-        default=None,
-        description="URL of a JWK set with such keys. It is read every five minutes, and when a token needs an "
-        "unknown key. Redirects are not followed.",
-    )
-    token_audience: OptionalName = Field(
-        default=None, description="Audience that signed tokens must name in `aud`; unset: tokens must have no `aud`."
-    )
-    token_issuer: OptionalName = Field(
-        default=None, description="Issuer that signed tokens must name in `iss`; unset: any."
-    )
-    token_leeway_ms: int = Field(
-        default=30_000,
-        ge=0,
-        le=600_000,
-        description="Maximum clock skew between this process and the token issuer, in ms.",
-    )
 
 
 class SignedTokens:
@@ -84,12 +56,6 @@ class SignedTokens:
             if is_plain_http(settings.token_keys_url):
                 text = "token_keys_url uses http: anybody on the network path can replace the keys; use https"
                 self._log.warning(text)
-
-    @staticmethod
-    def of(settings: SignedTokenSettings, credentials: Credentials) -> SignedTokens | None:
-        """None if no signed tokens are accepted."""
-        given = settings.token_keys_file is not None or settings.token_keys_url is not None
-        return SignedTokens(settings, credentials) if given else None
 
     def notices(self) -> dict[str, str]:
         """By kind of notice."""
@@ -139,7 +105,7 @@ class SignedTokens:
 
     async def _follow(self, path: Path) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await next_beat(LOOK_S)
             try:
                 self._use(await asyncio.to_thread(self._read_changes, path))
             except NoKeys as error:  # keys that were removed from the file must not stay valid
