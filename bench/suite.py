@@ -30,7 +30,7 @@ from pathlib import Path
 
 from bench.clients import everyday, locks, sdk, sharded, watches
 from bench.cliffs import run as cliffs
-from bench.cluster import failover, idle, mirrors, scale_out, startup
+from bench.cluster import failover, idle, idle_machine, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.conduit import run as conduit
 from bench.embedded import comparison
@@ -66,6 +66,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "core": core.run,
     "batches": batches.run,
     "idle": idle.run,
+    "idle-machine": idle_machine.run,
     "other-requests": request_costs.others,
     "cliffs": cliffs.reads,
     "write-cliffs": cliffs.writes,

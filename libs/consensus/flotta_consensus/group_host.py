@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import flotta_native
+from flotta_runtime.beats import until_beat_s
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.threads import to_thread
 
@@ -269,6 +270,6 @@ class GroupHost(Groups):
             self._has_requests.clear()
             if self._driver.waiting():
                 await asyncio.sleep(beat_s)
-            elif await wait_for_event(self._has_requests, beat_s * IDLE_BEATS):
+            elif await wait_for_event(self._has_requests, until_beat_s(beat_s * IDLE_BEATS)):
                 continue
             self._turn()

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import flotta_native
+from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.links import LinkOwner, Links, metadata_of
 from flotta_runtime.process.disk_account import DiskAccount
@@ -139,7 +140,7 @@ class LinkTransport:
         """Reconnect idle links to members, and forget other nodes, until cancelled. Otherwise a broken link between two
         followers would go unnoticed until an election needs it."""
         while True:
-            await asyncio.sleep(CHECK_SECONDS)
+            await next_beat(CHECK_SECONDS)
             self.forget_others(members())
             for node_num in self._peers.keys() & members():
                 self._peers[node_num].connect()
@@ -238,7 +239,7 @@ class LinkTransport:
 
     async def _hear_clocks(self) -> None:
         while True:
-            await asyncio.sleep(_CLOCKS_SECONDS)
+            await next_beat(_CLOCKS_SECONDS)
             self._publish_clock()
             self._take_clocks()
 

@@ -6,10 +6,10 @@ A thread checks the files regularly, which adds nothing to the cost of a write.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from flotta_runtime.beats import next_beat
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
@@ -28,7 +28,7 @@ class FilesLost(StartupError):
 async def watch_files(*checks: FindLost, remedy: str = REPLACE_NODE) -> None:
     """Runs until it raises FilesLost."""
     while True:
-        await asyncio.sleep(CHECK_S)
+        await next_beat(CHECK_S)
         try:
             path = await to_thread(lambda: next(filter(None, (find_lost() for find_lost in checks)), None))
         except OSError as error:  # such as too many open files, which proves nothing about them

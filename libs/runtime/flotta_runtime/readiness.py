@@ -7,13 +7,13 @@ with the same services as `waiting`.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator, Sequence
 
 from flotta_cluster.health.health_call import NOT_READY
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from flotta_runtime.beats import next_beat
 from flotta_runtime.rpc.server import GrpcServer
 
 Readiness = Callable[[], tuple[bool, str]]
@@ -43,4 +43,4 @@ async def follow_readiness(server: GrpcServer, services: Sequence[str], readines
             for service in services:
                 await server.set_serving(service, serving=ready)
         pause_ms = READY_CHECK_MS if ready else CHECK_MS
-        await asyncio.sleep(pause_ms / 1000)
+        await next_beat(pause_ms / 1000)

@@ -55,6 +55,8 @@ class SimTask(asyncio.Task[Any]):
 class SimLoop(asyncio.AbstractEventLoop):
     """The loop of one life of a process. `wake` asks for a turn; `later` does the work of a thread."""
 
+    has_beats = False  # see `flotta_runtime.beats`: with one time for all machines, their timers would fire in lockstep
+
     def __init__(self, scheduler: Scheduler, wake: Callable[[], None], later: Later, *, rate: float = 1.0) -> None:
         self._scheduler = scheduler
         self._wake = wake

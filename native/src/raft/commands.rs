@@ -32,6 +32,11 @@ impl<R: Responder> Host<R> {
         self.tick_groups(Group::tick_blocked);
     }
 
+    /// Whether each group is led here and has no other member. Then no heartbeat or timeout depends on ticks.
+    pub fn is_alone(&self) -> bool {
+        self.groups.values().all(|group| group.is_leader() && group.node.raft.prs().iter().len() == 1)
+    }
+
     fn tick_groups(&mut self, tick_group: impl Fn(&mut Group<R>, u64, &Options) -> bool) {
         self.ticks += 1;
         let oldest = self.ticks.saturating_sub(2 * self.options.election_ticks as u64);

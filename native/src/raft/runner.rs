@@ -19,6 +19,9 @@ use std::sync::{mpsc, Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+/// The time between the ticks of an idle host that `is_alone`. After any command, the next tick comes as usual.
+const LONE_TICK: Duration = Duration::from_secs(1);
+
 /// Run something on a host. A panic of the Raft core becomes a `Fatal` error.
 pub fn guarded<T>(run: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Fatal> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
@@ -230,6 +233,7 @@ fn run<R: Responder>(mailbox: &Mailbox<R>, tick: Duration) -> Result<(), Fatal> 
         let now = Instant::now();
         mailbox.note_backlog(host);
         let stalled = host.backlog_bytes > OUTBOX_BYTES_MAX;
+        let is_only_tick = now >= next_tick && commands.is_empty() && !stalled;
         if now >= next_tick {
             next_tick = if now - next_tick > tick { now + tick } else { next_tick + tick };
             if watchdog::blockage().is_some() {
@@ -246,7 +250,10 @@ fn run<R: Responder>(mailbox: &Mailbox<R>, tick: Duration) -> Result<(), Fatal> 
         host.drive(publish)?;
         publish(host.out());
         host.delay_commits(|| mailbox.clock.now());
-        until = host.commits_due_at().map_or(next_tick, |at| at.min(next_tick));
+        // After a poll has taken the delayed entries that are due, only a tick finds those that are due later.
+        let may_rest = is_only_tick && mailbox.due_at().is_none() && host.is_alone();
+        let tick_at = if may_rest { next_tick.max(now + LONE_TICK) } else { next_tick };
+        until = host.commits_due_at().map_or(tick_at, |at| at.min(tick_at));
         if now >= released_at + memory::RELEASE_EVERY {
             released_at = now;
             memory::release();

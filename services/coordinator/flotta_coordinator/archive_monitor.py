@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.features import Feature
+from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 
 from flotta_coordinator.member import CoordinatorMember
@@ -16,7 +15,7 @@ PERIOD_S = 1
 
 async def monitor_archives(member: CoordinatorMember) -> None:
     while True:
-        await asyncio.sleep(PERIOD_S)
+        await next_beat(PERIOD_S)
         try:
             await record_changes(member)
         except ServiceError as error:  # the next check finds the same changes

@@ -12,6 +12,7 @@ from typing import Any, Final
 import grpc.aio
 from flotta_cluster.health.findings import ClusterFinding, blocked_finding
 from flotta_cluster.health.health_call import ASK, BLOCKED, CHECK
+from flotta_runtime.beats import next_beat
 from flotta_runtime.rpc.server import Channels, Dial
 
 from flotta_coordinator.core.state import NodeStatus
@@ -34,7 +35,7 @@ async def find_blocked_processes(member: CoordinatorMember, dial: Dial) -> None:
 
     try:
         while True:
-            await asyncio.sleep(PERIOD_S)
+            await next_beat(PERIOD_S)
             if (session := member.leadership.session) is None:
                 continue
             joined = (node for node in member.store.state().nodes.values() if node.store_id)

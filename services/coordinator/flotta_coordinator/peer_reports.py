@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from flotta_cluster.errors import ServiceError
 from flotta_proto.kvdb.coordinator_pb2 import GetCoordinatorLeaderRequest, GetCoordinatorLeaderResponse
+from flotta_runtime.beats import next_beat
 
 from flotta_coordinator.core.broken_links import BrokenLinks, LinkEnd
 from flotta_coordinator.member import CoordinatorMember
@@ -18,7 +19,7 @@ TIMEOUT_MS = 1_000
 
 async def poll_peers(member: CoordinatorMember) -> None:
     while True:
-        await asyncio.sleep(PERIOD_S)
+        await next_beat(PERIOD_S)
         if (session := member.leadership.session) is not None:
             session.links.expire(member.clock.monotonic_ms())
             async with asyncio.TaskGroup() as tasks:

@@ -3,13 +3,13 @@ network and random numbers are injected."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from flotta_cluster.shard_map import ShardMap
 from flotta_native import FastPathRouter
 from flotta_proto.kvdb.coordinator_pb2 import ShardMapDelta
+from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import Clock
 from flotta_runtime.links import LinkMaker
 from flotta_runtime.process.tasks import Supervisor
@@ -180,7 +180,7 @@ class GatewayCore:
         """Runs until cancelled. `publish` gets the name and value of each trailer for health checks."""
         partition = self.dispatcher.partition
         while True:
-            await asyncio.sleep(CHECK_MS / 1000)
+            await next_beat(CHECK_MS / 1000)
             unreachable = {link.address: link.is_silent for link in self.links.links() if not link.is_up}
             partition.update(unreachable, self.maps.current, self._clock.monotonic_ms(), self.maps.asked_ms)
             for name, value in partition.trailers().items():

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import signal
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from flotta_cluster.backoff import backoff
+from flotta_consensus.tasks import wait_for_event
+from flotta_runtime.beats import until_beat_s
 from flotta_runtime.logging import get_logger
 
 BACKOFF_S: Final = 0.25
@@ -18,7 +22,8 @@ STOP_POLL_S: Final = 0.02
 
 
 class ServiceProcess:
-    """Call `check` regularly. `spawn` gets the exit code of the previous process, if that exited by itself."""
+    """Call `check` when a child has exited, and at `restart_s`. `spawn` gets the exit code of the previous process, if
+    that exited by itself."""
 
     def __init__(self, name: str, spawn: Callable[[int | None], subprocess.Popen[bytes]], stop_s: float) -> None:
         self._spawn = spawn
@@ -33,6 +38,11 @@ class ServiceProcess:
     @property
     def pid(self) -> int | None:
         return self._process.pid if self._process else None
+
+    @property
+    def restart_s(self) -> float:
+        """When the backoff ends; infinite if there is none."""
+        return self._start_s if self._is_wanted and self._process is None else math.inf
 
     def start(self) -> None:
         self._is_wanted = True
@@ -88,3 +98,18 @@ class ServiceProcess:
         self.failures += 1
         self._start_s = now_s + delay_s
         self._log.warning("restarting a service", reason=reason, delay_s=delay_s)
+
+
+async def watch_children(services: Collection[ServiceProcess], check: Callable[[], None], poll_s: float) -> None:
+    """Call `check` when any child exits, when a backoff ends, and every `poll_s`, until cancelled."""
+    loop = asyncio.get_running_loop()
+    exited = asyncio.Event()
+    loop.add_signal_handler(signal.SIGCHLD, exited.set)
+    try:
+        while True:
+            exited.clear()
+            check()
+            backoff_s = min(service.restart_s for service in services) - time.monotonic()
+            await wait_for_event(exited, min(backoff_s, until_beat_s(poll_s)))
+    finally:
+        loop.remove_signal_handler(signal.SIGCHLD)

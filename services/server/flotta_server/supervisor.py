@@ -21,6 +21,7 @@ from typing import IO, Final
 from flotta._workers.process_trees import reap_orphans
 from flotta.local_cluster import SERVER_KEYRING, publish
 from flotta_cluster.errors import ServiceError
+from flotta_runtime.beats import next_beat
 from flotta_runtime.config.settings import TokenSettings
 from flotta_runtime.errors import EXIT_GIVEN_UP, StartupError
 from flotta_runtime.launch.processes import start_service
@@ -35,7 +36,7 @@ from flotta_server.data_directory import DataDirectory, write, write_secret
 from flotta_server.first_start import found_cluster
 from flotta_server.local_checks import connect
 from flotta_server.records import Keyring, Machine
-from flotta_server.service_process import ServiceProcess
+from flotta_server.service_process import ServiceProcess, watch_children
 from flotta_server.service_settings import ServiceSettings
 
 CHECK_S: Final = 0.2
@@ -114,14 +115,16 @@ class Supervisor:
         return start_service(f"flotta_{service}", self._settings.arguments(service), environ, dies_with_caller=True)
 
     async def _watch_processes(self) -> None:
-        while True:
-            self._directory.refuse_older_copy()
-            for name, service in self._services.items():
-                service.check(time.monotonic())
-                if self._machine.cluster_id is None and service.failures >= FOUNDING_FAILURES_MAX:
-                    raise StartupError(f"flotta-{name} does not start: see its error above")
-            reap_orphans({service.pid for service in self._services.values() if service.pid})
-            await asyncio.sleep(CHECK_S)
+        """The poll is for a coordinator that hangs after it has marked an older copy, and for a failed first spawn."""
+        await watch_children(self._services.values(), self._check_processes, POLL_S)
+
+    def _check_processes(self) -> None:
+        self._directory.refuse_older_copy()
+        for name, service in self._services.items():
+            service.check(time.monotonic())
+            if self._machine.cluster_id is None and service.failures >= FOUNDING_FAILURES_MAX:
+                raise StartupError(f"flotta-{name} does not start: see its error above")
+        reap_orphans({service.pid for service in self._services.values() if service.pid})
 
     async def _found(self) -> None:
         self._services["coordinator"].start()
@@ -143,7 +146,7 @@ class Supervisor:
             service.start()
         await self._attempt(self._update_files, "the data directory cannot be updated")
         while not self._machine.is_retired:
-            await asyncio.sleep(POLL_S if self._is_announced else CHECK_S)
+            await next_beat(POLL_S if self._is_announced else CHECK_S)
             await self._attempt(self._follow_keyring, "the keyring cannot be applied")
             await self._attempt(self._follow_cluster, "waiting for the coordinators")
             await self._attempt(self._update_files, "the data directory cannot be updated")

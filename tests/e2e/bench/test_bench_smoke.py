@@ -7,17 +7,20 @@ import os
 import shlex
 import subprocess
 import sys
+from argparse import Namespace
 from pathlib import Path
 
 import pytest
 
 from bench import ROOT
 from bench.clients import everyday, locks, sdk, watches
+from bench.cluster import idle_machine
 from bench.embedded.comparison import killed_and_started
 from bench.embedded.systems import one_node, sqlite
 from bench.harness.generators import Work, shuffled_keys
 from bench.harness.programs import Program, running
 from bench.postgres import run as postgres
+from bench.reporting.goals import GOALS
 from bench.reporting.records import load
 from bench.request_path.links import TRANSPORTS, measure
 from tests.harness.cluster import process_cluster
@@ -81,6 +84,14 @@ def test_suite_measures_all_systems_and_saves_the_results(tmp_path: Path) -> Non
     assert set(result.measures[0].cpu_us) >= {"gateway", "node-1", "coordinator-1"}
     assert "put c=20 conn=8 h2load: CPU flotta ÷ etcd" in result.facts
     assert "CPU µs/op of each process" in done.stdout
+
+
+@pytest.mark.system
+def test_idle_machine_is_measured_for_each_system(tmp_path: Path) -> None:
+    result = idle_machine.run(Namespace(smoke=True), tmp_path)
+    processes = {row[0]: row[-1] for row in result.tables[0].rows}
+    assert processes == {"flotta dev": "1", "flotta server": "5", "etcd": "1"}
+    assert {goal.fact for goal in GOALS if goal.fact.startswith("idle flotta")} <= result.facts.keys()
 
 
 def test_embedded_programs_keep_their_writes_after_a_kill(tmp_path: Path) -> None:

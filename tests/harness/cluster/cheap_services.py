@@ -19,7 +19,6 @@ PERIODS = {
     "flotta_consensus.link_transport._CLOCKS_SECONDS": 1.0,
     "flotta_gateway.dispatch.open_calls.TICK_MS": 50,
     "flotta_runtime.process.disk_watch.LOOK_MS": 3_000,
-    "flotta_storage.upkeep.repairs.LOOK_S": 2.0,
 }
 
 

@@ -17,11 +17,6 @@ from tests.integration.storage.storage_cluster import METADATA, OK, Cluster, Cod
 ROWS = 400
 
 
-@pytest.fixture(autouse=True)
-def quick_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flotta_storage.upkeep.repairs.LOOK_S", 0.1)
-
-
 def corrupt_files(folder: Path, begin: float, end: float) -> None:
     """Flip all bits of a stretch of the largest table file of a node that is stopped."""
     gc.collect()  # errors of reads keep views, and these the directory, until then; a process takes them with it

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import flotta_native as native
@@ -100,6 +100,43 @@ async def test_three_threads_elect_replicate_and_read(tmp_path: Path) -> None:
 def wait_readable(host: native.RaftHost) -> None:
     readable, _, _ = select.select([host.notify_fd()], [], [], TIMEOUT_S)
     assert readable, "the eventfd was not signalled"
+
+
+def raft_threads() -> set[Path]:
+    threads = set()
+    for thread in Path("/proc/self/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has exited meanwhile
+            if (thread / "comm").read_text() == "flotta-raft\n":
+                threads.add(thread)
+    return threads
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="counts wake-ups in /proc")
+async def test_lone_leader_rests_until_it_gets_a_member(tmp_path: Path) -> None:
+    host = native.RaftHost(1, str(tmp_path), applied={}, tick_ms=1)
+    host.create_group(GROUP, replica(1), [replica(1)])
+    threads = raft_threads()
+    host.start()
+    try:
+        await until(lambda: host.status()[0].role == native.ROLE_LEADER)  # its election needs ticks
+        (thread,) = raft_threads() - threads
+
+        async def is_resting() -> bool:
+            before = (thread / "schedstat").read_text()
+            await asyncio.sleep(0.2)
+            return (thread / "schedstat").read_text() == before
+
+        async with asyncio.timeout(TIMEOUT_S):
+            while not await is_resting():
+                host.poll()
+        host.change_membership(GROUP, 1, [("learner", replica(2))])
+        messages = 0
+        async with asyncio.timeout(TIMEOUT_S):
+            while messages < 2 * TIMEOUT_S:  # more than a resting host would send
+                await asyncio.sleep(0.001)
+                messages += len(host.poll().messages)
+    finally:
+        host.stop()
 
 
 def test_log_with_large_and_small_entries_survives_restarts(tmp_path: Path) -> None:

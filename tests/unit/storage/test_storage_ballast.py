@@ -49,6 +49,7 @@ def disk(tmp_path, monkeypatch):
 
 
 async def try_once(node):
+    node.next_check = lambda: ballast.asyncio.sleep(0)
     task = asyncio.create_task(ballast.create_when_needed(node, DiskAccount(node)))
     await asyncio.wait([task])
     assert task.cancelled() or task.result() is None
@@ -75,3 +76,22 @@ async def test_only_a_new_file_is_deleted_if_others_took_its_space(disk, fails, 
     disk.allocate = allocate
     await try_once(disk.node("a"))
     assert disk.ballast_mib() == (256 if existed else 0)
+
+
+async def test_file_is_created_after_the_check_that_finds_the_disk_low(disk, monkeypatch):
+    monkeypatch.setattr("flotta_runtime.process.disk_watch.LOOK_MS", 1)
+    disk.usable_mib = 50_000
+    node = disk.node("a")
+    checks = []
+
+    def fill_disk():
+        checks.append(disk.ballast_mib())
+        if len(checks) == 3:
+            disk.usable_mib = 1_500
+
+    async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
+        watch = tasks.create_task(node.run(lambda: ([], 0, 0), fill_disk))
+        await ballast.create_when_needed(node, DiskAccount(node))
+        watch.cancel()
+    assert checks[:3] == [0, 0, 0]
+    assert disk.ballast_mib() == 256

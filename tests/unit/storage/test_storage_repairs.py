@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from flotta_consensus.api import Members, RoleChange, replica_id
 from flotta_proto.flotta import storage_pb2 as pb
+from flotta_replica.engine.read_errors import CorruptSpaces
 from flotta_storage.core.moves import LeaderView
 from flotta_storage.disk.corruption_limits import (
     DAY_MS,
@@ -21,6 +24,8 @@ from flotta_storage.disk.corruption_limits import (
 from flotta_storage.replicas.replica_spaces import group_of_space
 from flotta_storage.upkeep import repairs
 from flotta_storage.upkeep.repairs import CORRUPTION_FILE, ReplicaRepairs
+
+from tests.harness.waiting import until
 
 MINE, OTHER, THIRD = (replica_id(number, 1) for number in (1, 2, 3))
 NONE, WANTED, UNDER_WAY = (pb.SurveyResponse.NONE, pb.SurveyResponse.WANTED, pb.SurveyResponse.UNDER_WAY)
@@ -217,3 +222,17 @@ def test_a_copy_waits_for_the_others(voters: int, others: int, enough: bool) -> 
 
 def test_replica_spaces_are_distinguished_from_other_spaces() -> None:
     assert [group_of_space(name) for name in ("group-7@2", "node@1", "group-x@1", "group-7")] == [7, None, None, None]
+
+
+async def test_task_sleeps_until_another_thread_reports_corruption(setup: Setup, monkeypatch) -> None:
+    monkeypatch.setattr(repairs, "LOOK_S", 0)
+    monkeypatch.setattr(setup.repairs, "poll", AsyncMock(side_effect=setup.repairs.poll))
+    setup.corrupt_spaces = CorruptSpaces()
+    async with asyncio.TaskGroup() as tasks:
+        running = tasks.create_task(setup.repairs.run())
+        for _ in range(20):
+            await asyncio.sleep(0)
+        assert setup.repairs.poll.call_count == 1
+        await asyncio.to_thread(setup.corrupt_spaces.add, "group-7@1", "Corruption in 000013.sst")
+        await until(lambda: setup.renewed == [7])
+        running.cancel()

@@ -27,6 +27,7 @@ from flotta_consensus.link_transport import LINK_KEEPALIVE_MS, LinkTransport
 from flotta_consensus.lost_files import watch_files
 from flotta_consensus.snapshot_files import SnapshotCorrupt
 from flotta_consensus.tasks import wait_for_event
+from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import Clock
 from flotta_runtime.errors import StartupError
 from flotta_runtime.links import open_links
@@ -375,7 +376,7 @@ class GroupNode:
             asked_ms = self._clock.monotonic_ms()
             if isinstance(await self.group.read_barrier(PROBE_MS), ReadReady):
                 self._fresh_ms = asked_ms
-            await asyncio.sleep(PROBE_MS / 1000)
+            await next_beat(PROBE_MS / 1000)
 
     def _on_event(self, event: HostEvent) -> None:
         left_out = self._throttle.admit(event.name)

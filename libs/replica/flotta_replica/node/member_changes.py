@@ -6,7 +6,6 @@ up. Each step looks only at the committed members, so a new leader continues whe
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Callable
 from typing import NamedTuple
@@ -14,6 +13,7 @@ from typing import NamedTuple
 from flotta_consensus.api import Committed, Members, node_of
 from flotta_consensus.core.host import MembershipChange
 from flotta_consensus.groups import Groups, HostClosed
+from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 
 from flotta_replica.node.group import Addresses
@@ -49,7 +49,7 @@ class MemberChanges:
         """Runs until it is cancelled, or until the host is closed."""
         with contextlib.suppress(HostClosed):
             while True:
-                await asyncio.sleep(LOOK_MS / 1000)
+                await next_beat(LOOK_MS / 1000)
                 members = self._host.machine(self._group).members()
                 wanted = self._wanted(members)
                 if wanted is not None and (wanted.going or wanted.coming):

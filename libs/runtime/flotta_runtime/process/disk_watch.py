@@ -17,6 +17,7 @@ from typing import Final
 import flotta_native
 
 from flotta_runtime import system
+from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import Clock
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.process.disk_space import DiskSpace, free_space_text
@@ -61,6 +62,7 @@ class DiskWatch:
         self._clock = clock
         self._syncs = SlowSyncs()
         self._sync_times: SyncTimes | None = None
+        self._checked = asyncio.Event()
         self.room = disk_space_of(folder, reserve_max_bytes)
         self.disk_id = disk_id_of(folder)
 
@@ -78,7 +80,13 @@ class DiskWatch:
             self.look(sync_times)
             await self.refresh()
             on_fetch()
-            await asyncio.sleep((RESERVE_LOOK_MS if self.room.is_reserve else LOOK_MS) / 1000)
+            self._checked.set()
+            await next_beat((RESERVE_LOOK_MS if self.room.is_reserve else LOOK_MS) / 1000)
+
+    async def next_check(self) -> None:
+        """Returns once `run` has updated `room` again."""
+        self._checked.clear()
+        await self._checked.wait()
 
     async def refresh(self) -> None:
         space = await to_thread(disk_space_of, self.folder, self._reserve_max_bytes)

@@ -5,12 +5,12 @@ Storage nodes and coordinators run it, because they call RocksDB on the loop.
 
 from __future__ import annotations
 
-import asyncio
 import time
 from typing import Final
 
 import flotta_native
 
+from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 
 HEARTBEAT_S: Final = 0.5
@@ -22,7 +22,7 @@ async def watch_loop() -> None:
     try:
         while True:
             began_s = time.monotonic()
-            await asyncio.sleep(HEARTBEAT_S)
+            await next_beat(HEARTBEAT_S)
             if cause := watchdog.heartbeat():
                 seconds = round(time.monotonic() - began_s)
                 get_logger("watchdog").warning("the event loop was blocked", cause=cause, seconds=seconds)

@@ -31,6 +31,7 @@ from flotta_proto.kvdb.coordinator_pb2 import (
 )
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 
+from flotta_runtime.beats import next_beat
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.own_cluster import OwnCluster
@@ -84,7 +85,7 @@ class CoordinatorList:
     async def run(self) -> None:
         """Ask again and again, until cancelled. Raises StartupError if the process must end."""
         while True:
-            await asyncio.sleep(LOOK_S if self._own.is_decided else RETRY_S)
+            await next_beat(LOOK_S if self._own.is_decided else RETRY_S)
             await self.check()
 
     async def admits(self, cluster_id: str) -> bool:

@@ -22,6 +22,7 @@ import grpc
 import grpc.aio
 from flotta_proto.flotta import pipeline_pb2
 
+from flotta_runtime.beats import until_beat_s
 from flotta_runtime.errors import StartupError
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.process import descriptors, fatal, resources
@@ -126,7 +127,7 @@ class NativePort:
             raise _not_listening(listen, error, "is another process using this port?") from error
         if self._metrics is not None:
             self._metrics.only(NativePortMetrics).add(server)
-        self._looking = loop.call_later(_LOOK_MS / 1000, self._poll_notices)
+        self._looking = loop.call_later(until_beat_s(_LOOK_MS / 1000), self._poll_notices)
         self._port = port
         resources.open_ports[port] = partial(port_usage, server, connections_max)
         return port
@@ -177,7 +178,7 @@ class NativePort:
             self._attacks.log_notices(self._server)
             if self._tls is not None:
                 self._tls.plaintext_clients.record(self._server.plaintext_hosts())
-            self._looking = asyncio.get_running_loop().call_later(_LOOK_MS / 1000, self._poll_notices)
+            self._looking = asyncio.get_running_loop().call_later(until_beat_s(_LOOK_MS / 1000), self._poll_notices)
 
     # --- arrived calls and events
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Sequence
 
+from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes, with_prefix
@@ -44,7 +44,7 @@ async def follow_files(
                 log.warning("certificate", reason=found.problem)
             if found.remark:
                 log.info("certificate", reason=found.remark)
-        await asyncio.sleep(look_ms / 1000)
+        await next_beat(look_ms / 1000)
         try:
             replaced = tls.apply(await to_thread(usage.read_changes))
         except TlsError as error:

@@ -16,6 +16,7 @@ from typing import Any
 
 import uvicorn
 
+from flotta_runtime.beats import until_beat_s
 from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
@@ -74,7 +75,7 @@ class _Uvicorn(uvicorn.Server):
         while not await self.on_tick(tenths):
             tenths = (tenths + 10) % 864_000
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(1):
+                async with asyncio.timeout(until_beat_s(1)):
                     await self.stop_asked.wait()
 
 

@@ -12,6 +12,7 @@ from uuid import uuid4
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.gateways_pb2 import AdminService
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_limits import fit_notices
 from flotta_runtime.release import release
@@ -53,7 +54,7 @@ class AdminPresence:
                 if error.message != refused:
                     self._log.info("the coordinators refused this admin service's announcement", reason=error.message)
                 refused = error.message
-            await asyncio.sleep(PERIOD_S)
+            await next_beat(PERIOD_S)
 
     async def leave(self) -> None:
         """Notify the coordinators that this service is stopping. No request depends on it."""

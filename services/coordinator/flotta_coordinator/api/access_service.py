@@ -19,6 +19,7 @@ from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import access_pb2_grpc, cluster_pb2
+from flotta_runtime.beats import until_beat_s
 
 from flotta_coordinator import wire
 from flotta_coordinator.api.tables_service import (
@@ -98,7 +99,7 @@ class AccessService(access_pb2_grpc.AccessServicer):
                     if store.state().credentials is not sent:
                         continue
                     yield pb.AccessNews()
-                beat_s = clock() + self._heartbeat_ms / 1000
+                beat_s = clock() + until_beat_s(self._heartbeat_ms / 1000)
         finally:
             store.unsubscribe(waker)
 

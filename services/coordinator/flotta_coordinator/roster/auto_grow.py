@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.text_format import name_some
 from flotta_consensus.groups import HostClosed
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
+from flotta_runtime.beats import next_beat
 
 from flotta_coordinator.core.commands.archive_commands import EndArchives
 from flotta_coordinator.core.machines.inventory import retired_hosts
@@ -33,7 +33,7 @@ class AutoGrow:
     async def run(self) -> None:
         with suppress(HostClosed):
             while True:
-                await asyncio.sleep(PERIOD_MS / 1000)
+                await next_beat(PERIOD_MS / 1000)
                 session = self._member.leadership.session
                 if session is None:
                     continue

@@ -5,7 +5,6 @@ Invariant: a switch and a cancellation exclude each other. Each is checked and p
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
@@ -15,6 +14,7 @@ from flotta_consensus.api import Members, node_of
 from flotta_consensus.groups import Groups, HostClosed
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_replica.node.member_changes import CHANGE_TIMEOUT_MS, LOOK_MS
+from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 
 from flotta_coordinator.core.commands.coordinator_commands import EndRosterChange
@@ -109,7 +109,7 @@ class RosterChanges:
                         session.roster_wait = await self._advance(session)
                     except ServiceError as error:
                         session.roster_wait = error.message
-                await asyncio.sleep(LOOK_MS / 1000)
+                await next_beat(LOOK_MS / 1000)
 
     async def _keep_roster(self) -> None:
         await self._member.coordinators.learn(self._member.store.state().recoveries.roster)

@@ -16,8 +16,8 @@ from flotta_runtime import system
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.disk_account import DiskAccount
-from flotta_runtime.process.disk_space import segment_bytes
-from flotta_runtime.process.disk_watch import LOOK_MS, DiskWatch, disk_space_of
+from flotta_runtime.process.disk_space import DiskSpace, segment_bytes
+from flotta_runtime.process.disk_watch import DiskWatch, disk_space_of
 from flotta_runtime.threads import to_thread
 
 BALLAST_FILE: Final = "flotta.ballast"
@@ -39,17 +39,22 @@ def release_if_full(data_dir: Path) -> None:
 
 async def create_when_needed(disk: DiskWatch, account: DiskAccount) -> None:
     while True:
-        await disk.refresh()
+        if _is_low(disk.room):
+            await disk.refresh()  # another node on this disk may just have created its file
         space = disk.room
         size_bytes = min(SEGMENTS * segment_bytes(space.total_bytes), space.reserve_bytes // 2)
-        if space.free_bytes < LOW_RESERVES * space.reserve_bytes and size_bytes <= account.unreserved_bytes():
+        if _is_low(space) and size_bytes <= account.unreserved_bytes():
             try:
                 await _create(disk.folder / BALLAST_FILE, size_bytes, account)
                 return
             except OSError as error:
                 get_logger("storage").warning("the ballast file cannot be created", reason=str(error))
                 await asyncio.sleep(RETRY_S)
-        await asyncio.sleep(LOOK_MS / 1000)
+        await disk.next_check()
+
+
+def _is_low(space: DiskSpace) -> bool:
+    return space.free_bytes < LOW_RESERVES * space.reserve_bytes
 
 
 async def _create(path: Path, size_bytes: int, account: DiskAccount) -> None:

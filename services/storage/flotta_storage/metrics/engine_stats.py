@@ -9,11 +9,11 @@ the last one.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from typing import Final
 
 from flotta_replica.engine.rocks_engine import RocksEngine, ScanCounts
+from flotta_runtime.beats import next_beat
 
 READ_S: Final = 5
 WINDOW_S: Final = 60
@@ -41,7 +41,7 @@ class EngineStats:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(READ_S)
+            await next_beat(READ_S)
             self.read()
 
     def read(self) -> None:

@@ -7,11 +7,11 @@ replicas cannot be asked while a sync hangs. A node that is not ready serves req
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 
 import flotta_native
 from flotta_consensus.groups import Groups
+from flotta_runtime.beats import next_beat
 from flotta_runtime.process.disk_watch import disk_hang
 
 from flotta_storage.replicas.catching_up import CatchUpTracker, summary
@@ -63,7 +63,7 @@ class HealthMonitor:
     async def run(self) -> None:
         while True:
             await self.check()
-            await asyncio.sleep(CHECK_MS / 1000)
+            await next_beat(CHECK_MS / 1000)
 
     async def check(self) -> None:
         self._stamps.now_ms()  # compares the clocks, also on an idle node

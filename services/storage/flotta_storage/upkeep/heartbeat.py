@@ -22,6 +22,7 @@ from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_runtime.beats import until_beat_s
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import REASON_CHARS_MAX
 from flotta_runtime.process.disk_account import DiskAccount
@@ -188,7 +189,7 @@ class Heartbeats:
     async def run(self) -> None:
         while True:
             await self._beat()
-            if not await wait_for_event(self._wake, self._heartbeat_ms / 1000):
+            if not await wait_for_event(self._wake, until_beat_s(self._heartbeat_ms / 1000)):
                 self._all_ms = None
             self._wake.clear()
 

@@ -22,6 +22,7 @@ from flotta_consensus.api import Committed, ReadOutcome, ReadReady, Rejected, Ro
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.storage_pb2 import CaughtUpRequest
+from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.core.keys import NAMED_TERMS_KEY
@@ -98,7 +99,7 @@ class LeaderDuties:
         """Run all rounds. A slow shard, such as one that has lost its quorum, delays no other."""
         async with asyncio.TaskGroup() as tasks:
             for number in count():
-                await asyncio.sleep(self._duties_ms / 1000)
+                await next_beat(self._duties_ms / 1000)
                 self._run_round(number, tasks)
 
     def role_changed(self, change: RoleChange) -> None:

@@ -24,6 +24,7 @@ import re
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -80,14 +81,20 @@ class ReplicaRepairs:
         self.renewed = 0
 
     async def run(self) -> None:
-        while True:
-            await self.poll()
-            await asyncio.sleep(LOOK_S)
+        """Polls while there is corruption, and otherwise waits for the engine to report some."""
+        added = asyncio.Event()
+        corrupt_spaces = self._engine.corrupt_spaces
+        with corrupt_spaces.reporting(partial(asyncio.get_running_loop().call_soon_threadsafe, added.set)):
+            while True:
+                added.clear()
+                await self.poll()
+                if corrupt_spaces or self._cases:
+                    await asyncio.sleep(LOOK_S)
+                else:
+                    await added.wait()
 
     async def poll(self) -> None:
-        """One round. It costs nothing while no replica is corrupt."""
-        if not self._engine.corrupt_spaces and not self._cases:
-            return
+        """One round."""
         corrupt = self._corrupt()
         for group, (space, reason) in corrupt.items():
             replica = self._replicas.kept(group)
