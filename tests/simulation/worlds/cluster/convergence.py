@@ -31,8 +31,8 @@ def unsettled(cluster: ClusterWorld, *, idle: bool) -> str:
     mirroring = () if cluster.mirroring is None else (cluster.mirroring,)
     if not all(client.idle for client in (cluster.tables, cluster.bank, cluster.locks, *mirroring)):
         return "a table is still there"
-    if len(state.shards) != state.default_table.num_shards:
-        return f"{len(state.shards)} shards, {state.default_table.num_shards} in the table"
+    if (count := len(_live_shards(state))) != state.default_table.num_shards:
+        return f"{count} shards, {state.default_table.num_shards} in the table"
     return (
         _nodes(cluster, state)
         or next((trouble for shard in state.shards.values() if (trouble := _shard(cluster, state, shard, idle))), "")
@@ -61,6 +61,12 @@ def site_unsettled(site: MirrorSite) -> str:
             return f"{gateway.name} has another map than version {state.map_version}"
     shards = (trouble for shard in state.shards.values() if (trouble := _shard(site, state, shard, idle=False)))
     return _nodes(site, state) or next(shards, "") or _strays(site, state)
+
+
+def _live_shards(state: ClusterState) -> list[Shard]:
+    """All but those of kept tables, which outlast a run by days."""
+    kept = {table.table_id for table in state.tables.values() if table.kept is not None}
+    return [shard for shard in state.shards.values() if shard.table not in kept]
 
 
 def _nodes(cluster: ClusterWorld | MirrorSite, state: ClusterState) -> str:
@@ -130,7 +136,7 @@ def _views(cluster: ClusterWorld, state: ClusterState) -> str:
     for gateway in cluster.gateways:
         if gateway.maps is None or gateway.maps.current.version != state.map_version:
             return f"{gateway.name} has another map than version {state.map_version}"
-        for shard in state.shards.values():
+        for shard in _live_shards(state):
             route = gateway.maps.current.routes[shard.shard_index]
             if route is None or (route.epoch, route.leader) != (shard.epoch, state.nodes[shard.leader].address):
                 return f"{gateway.name} routes {shard.shard_id} by {route}"
