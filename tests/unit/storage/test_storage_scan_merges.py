@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from flotta_replica.engine import scan_waste
 
-from tests.unit.storage.test_storage_auto_compaction import Node
+from tests.unit.storage.compacted_node import Node
 
 KEYS = [b"k%03d" % number for number in range(100)]
 
