@@ -17,7 +17,7 @@ async def client(tmp_path):
             yield client
 
 
-async def last_requests(client, monkeypatch, keys_by_run):
+async def last_requests(client, monkeypatch, keys_by_run, only_read=""):
     """Let all runs but the last lose at their first key. Returns the requests from the first reservation on."""
     exchange = AsyncGateways.exchange
     runs = iter(keys_by_run)
@@ -34,7 +34,7 @@ async def last_requests(client, monkeypatch, keys_by_run):
     async def add_to_all(t):
         keys = next(runs)
         for key in keys:
-            await t.increment(key)
+            await (t.get(key) if key == only_read else t.increment(key))
         if keys is not keys_by_run[-1]:
             with outside_transaction():
                 await client.put(keys[0], b"7")
@@ -54,3 +54,10 @@ async def test_only_the_key_of_every_run_is_reserved_and_is_kept(client, monkeyp
     requests = await last_requests(client, monkeypatch, runs)
     assert requests[:2] == [{"key-0"}, "commit"]
     assert "release" not in requests
+
+
+async def test_key_that_every_run_only_reads_is_reserved_without_the_others(client, monkeypatch):
+    runs = [["key-0", "key-1"], ["key-0", "key-2"], ["key-0", "key-3"]]
+    reserved, following, *_ = await last_requests(client, monkeypatch, runs, only_read="key-0")
+    assert {key for key in reserved if key.startswith("key-")} == {"key-0"}
+    assert following == "commit"

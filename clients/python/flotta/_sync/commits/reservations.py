@@ -64,7 +64,7 @@ class Reservation:
         queries = lost.queries_by_table()
         if not any(txn.success for txn in txns.values()):  # a gateway reserves only for writers
             name = next(name for name, txn in all_txns.items() if txn.success)
-            txns[name].success.append(all_txns[name].success[0])
+            txns[name].success.add().delete.key = b"\0" + os.urandom(8).hex().encode()  # which no rival wants
         request = pb.CrossShardRequest(scanned=lost.listed_rows())
         for name, txn in txns.items():
             if txn.compares or txn.success or name in queries:
@@ -79,7 +79,8 @@ class Reservation:
         its own shards, and may wait there for a transaction that waits for the rest."""
         if self._held is None or self._reads <= run.single_reads():
             return
-        names = {table.name for table in self._held.tables}.union(run.tables)
+        names = {table.name for table in self._held.tables}
+        names.update(name for name, table in run.tables.items() if table.has_reads() or table.written)
         layout = self._cluster.layouts.get(min(names))
         if len(names) > 1 or (layout is not None and layout[1] > 1):
             self.release()
