@@ -4,7 +4,7 @@ A scan seeks in every file of level 0, and steps over every old version of a key
 which it does only for writes. A *merge* flushes the memtable and compacts level 0 into the next level.
 
 This is the ski rental problem: a family is merged once its scans have lost as much time as the merge takes. So merges
-take about as much CPU as scans would otherwise waste, and a family that is only written is never merged.
+take about as much CPU as scans would otherwise waste, and a family without scans is never merged.
 """
 
 from __future__ import annotations
