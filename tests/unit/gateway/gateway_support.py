@@ -83,7 +83,7 @@ def face_context(routing: Routing, scanner: Scanner, settings: GatewaySettings) 
 
 
 def add_table(state: pb.ClusterState, name: str, table_id: str) -> None:
-    """It has two shards, one on each node."""
+    """A table with two shards, one on each node."""
     state.tables.add(table_id=table_id, name=name, num_shards=2)
     for index in range(2):
         record = state.shards[f"{table_id}-{index}"]

@@ -32,7 +32,7 @@ Answer = Callable[[Operation], Reply]
 
 
 class Gateway:
-    """A gateway's Python, and its router unless `is_native` is false. Its clocks stand still."""
+    """A gateway's Python, and its router unless `is_native` is false. Its clocks are frozen."""
 
     def __init__(self, *, is_native: bool) -> None:
         self.is_native = is_native
@@ -211,7 +211,7 @@ def some_gets(rng: random.Random) -> GetAllRequest:
 
 
 def some_reply(seed: int) -> Answer:
-    """The same for the same request."""
+    """A result that depends only on the request."""
 
     def reply(request: Operation) -> Reply:
         rng = random.Random(b"%d %b" % (seed, request.key))

@@ -89,7 +89,7 @@ def raise_in_doubt(response: WriteResponse) -> None:
 
 
 class _NothingWritten:
-    """It has no state, so all calls share one: a generator would cost each of them three objects."""
+    """A context manager without state, so all calls share one: a generator would cost each three objects."""
 
     def __init__(self, words: str) -> None:
         self._words = words

@@ -103,7 +103,7 @@ class FunctionRun(RunAccesses):
             return self.used_contention
 
     def reads_snapshot(self) -> bool:
-        """Whether all reads so far show one instant, and so need no validation."""
+        """Whether the reads of this run show one instant, and so need no validation."""
         return self.used_contention is not None and self.used_contention.snapshot.is_consistent
 
     def next_run(self) -> FunctionRun:
