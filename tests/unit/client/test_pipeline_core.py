@@ -5,7 +5,7 @@ import random
 import pytest
 from flotta.transport.calls import CallQueue, Kind, Rpc
 from flotta.transport.liveness import TICK_S
-from flotta.transport.pipeline import CALL_BYTES_MAX, CLOGGED_S, GREETING_S, PAUSE_S, SOON_S, STALL_S, UNKNOWN_PAUSE_S
+from flotta.transport.pipeline import CALL_BYTES_MAX, GREETING_S, PAUSE_S, SOON_S, STALL_S, UNKNOWN_PAUSE_S
 from flotta.transport.status import Code
 from flotta_proto.flotta.pipeline_pb2 import Header, Reply, ReplyFrame, RequestFrame
 from h2.errors import ErrorCodes
@@ -118,25 +118,6 @@ def test_open_calls_respect_gateway_limit_and_flows_alternate():
     wired.peer.echo(other.number)
     assert wired.settle() == [other]
     assert list(wired.peer.requests) == [busy[0].number, busy[1].number]
-
-
-def test_flow_that_clogs_the_pipeline_does_not_hold_up_others():
-    wired = pipelined(Peer(requests_max=40))
-    stuck = [wired.submit(flow="lost shard") for _ in range(50)]
-    wired.settle()
-    others = [wired.submit(b"healthy", flow="other") for _ in range(40)]
-    wired.settle()
-    assert not any(call.stream for call in others)
-
-    wired.wait(CLOGGED_S + TICK_S)
-    assert [call for call in stuck if call.stream] == stuck[:40]
-    assert [call for call in others if call.stream] == others[:32]
-    wired.peer.requests.clear()  # those are never answered
-    for _ in range(2):
-        wired.peer.echo_all()
-        wired.settle()
-    assert [call.reply for call in others] == [b"healthy"] * 40
-    assert not any(call.is_done() for call in stuck)
 
 
 @given(st.lists(st.sampled_from("abc") | st.integers(0, 20), max_size=40))

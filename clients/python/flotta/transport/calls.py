@@ -11,9 +11,9 @@ Invariants:
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from enum import IntEnum
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Generic, Protocol, TypeVar
 
 from flotta.transport.http2 import Metadata as Metadata
@@ -99,14 +99,6 @@ class CallQueue(Generic[Q]):
 
     def __iter__(self) -> Iterator[Q]:
         return chain([self.first] if self.first else (), *self._flows.values())
-
-    def oldest_of_flows(self, count_for: Callable[[Hashable], int]) -> list[Q]:
-        """Up to `count_for(flow)` calls of each flow."""
-        if self.first is None:
-            return []
-        lines: dict[Hashable, Iterable[Q]] = dict(self._flows)
-        lines[self.first.flow] = chain([self.first], lines.get(self.first.flow, ()))
-        return [call for flow, line in lines.items() for call in islice(line, max(0, count_for(flow)))]
 
     def add(self, call: Q) -> None:
         if self.first is None:

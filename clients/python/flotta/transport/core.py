@@ -9,15 +9,12 @@ Invariants:
 - A ping shows only that the connection is alive, since a proxy answers it. Only replies show that the gateway is.
   A stream that ends as UNAVAILABLE is no reply: that is how a proxy reports a lost gateway.
 - No call is sent after its deadline.
-- Slow calls of one flow do not keep another flow waiting, even if they fill the pipeline.
 - A call that was sent is abandoned early only if it `may_fail_over`, and has time left for that.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
-from itertools import chain
 
 from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE
 from flotta_cluster.older_peers import is_isolated
@@ -35,8 +32,6 @@ FAILOVER_S = 0.4  # a call with less time left stays where it is
 IDLE_S = 30.0  # a NAT may have forgotten a connection that was unused for longer, so it takes no more calls
 UNANSWERED_S = 0.2  # a call that is given up after so long without any answer retires the connection
 _RECENTLY_S = 1.0  # a server that has answered within this time is slow only with some calls
-_BYPASS_CALLS = 32  # open calls of one flow
-_SPARE_STREAMS = 2  # for a health check, and the pipeline's next stream
 _CALL_WINDOW_BYTES = 4 << 20
 _STREAM_WINDOW_BYTES = 1 << 20  # what an unread watch holds
 _CANCELLED = RpcError(Code.CANCELLED, "the call was cancelled")
@@ -210,8 +205,6 @@ class Core:
                 self._queue.remove(call, now_s)
             elif self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
                 if not self._pipeline.write(self._queue, now_s):
-                    if self._pipeline.is_clogged(now_s):
-                        self._bypass_pipeline(now_s)
                     break
             elif self._uploads.is_full:
                 break
@@ -225,14 +218,6 @@ class Core:
             for call in list(self._sending):
                 self._pull(call)
         return http2.to_send() if http2.has_bytes else b""
-
-    def _bypass_pipeline(self, now_s: float) -> None:
-        """Give streams of their own to the calls of flows that have few open. Otherwise they would wait until the
-        requests of another flow, perhaps to a lost shard, time out."""
-        opened = Counter(call.flow for call in chain(self._pipeline.open.values(), self._alone.values()))
-        for call in self._queue.oldest_of_flows(lambda flow: _BYPASS_CALLS - opened[flow]):
-            if self.http2.room > _SPARE_STREAMS and call.deadline_s > now_s:
-                self._start(call, now_s)
 
     def received(self, data: bytes, now_s: float) -> None:
         liveness = self._liveness

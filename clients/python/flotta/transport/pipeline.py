@@ -27,7 +27,6 @@ CALL_BYTES_MAX = 64 << 10  # a longer message would delay the short ones behind 
 STREAM_BYTES = 800 << 10  # a stream of this length takes no further frame
 STREAM_S = 25.0
 STALL_S = 2.0  # without any reply
-CLOGGED_S = 1.0  # longer than a busy event loop needs for a turn
 GREETING_S = 1.0  # calls wait this long for a stream
 SOON_S = 1.0  # a stream is opened for a call that follows another one with its token within this time
 PAUSE_S = 5.0  # without a pipeline, after one that was refused or cut
@@ -109,12 +108,6 @@ class CallPipeline:
             leg.stalls_s = now_s + STALL_S
         self._write(leg, frame)
         return True
-
-    def is_clogged(self, now_s: float) -> bool:
-        """Whether it is full, and its oldest call has been open for long."""
-        if self._current is None or len(self.open) < self._current.calls_max:
-            return False
-        return now_s - next(iter(self.open.values())).submitted_s > CLOGGED_S
 
     def cancel(self, call: Rpc) -> None:
         """On a replaced stream nothing can be sent, so there the call runs to its end."""
