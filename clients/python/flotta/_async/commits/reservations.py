@@ -73,6 +73,11 @@ class AsyncReservation:
         hold_ms = max(HOLD_MS_MIN + int(2_000 * lost.took_s), 2 * self._hold_ms)
         await self._reserve(request, hold_ms, time_for_rerun_s(lost.took_s))
 
+    async def take_keys(self, table: str, keys: Sequence[bytes]) -> None:
+        """Reserve keys for a commit without a function."""
+        request = pb.CrossShardRequest(tables=[pb.CrossShardRequest.Table(name=table, txn=_writing(keys))])
+        await self._reserve(request, max(HOLD_MS_MIN, 2 * self._hold_ms))
+
     async def release_if_outdated(self, run: RunAccesses) -> None:
         """Before the commit of a run that has not read all reserved keys. The commit would end the reservation only in
         its own shards, and may wait there for a transaction that waits for the rest."""

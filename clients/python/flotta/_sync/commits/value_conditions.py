@@ -63,8 +63,7 @@ def _commit(
         if attempts.is_over() or (attempt >= _ATTEMPTS_AT_ONCE and not calls.cluster.rest(attempts)):
             break
         if attempt > 1:
-            keys = pb.Txn(success=[pb.Step(delete=pb.DeleteStep(key=key)) for key in rows])
-            reservation.take({calls.table: keys}, (), {}, 0)
+            reservation.take_keys(calls.table, list(rows))
         gets = [pb.Step(get=pb.GetStep(key=key)) for key in rows]
         if attempt and failure_only_reads:  # only under contention, because both then share one size limit
             gets += txn.failure
