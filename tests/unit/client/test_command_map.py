@@ -172,7 +172,9 @@ def test_every_kind_of_change_is_described() -> None:
     assert changes(first, first) == []
 
 
-async def test_the_shell_completes_commands_nodes_and_shards(environ: dict[str, str]) -> None:
+async def test_the_shell_completes_commands_nodes_and_shards(environ: dict[str, str], monkeypatch) -> None:
+    monkeypatch.setattr("flotta.command_line.support.COMPLETION_TIMEOUT_MS", 20_000)  # or a pause would empty the list
+
     async def completed(words: str) -> list[str]:
         count = len(words.split(" ")) - 1
         variables = environ | {"_FLOTTA_COMPLETE": "complete_bash", "COMP_WORDS": words, "COMP_CWORD": str(count)}
