@@ -55,7 +55,7 @@ class AsyncReservation:
 
     async def take(self, lost: RunAccesses, before: RunAccesses) -> None:
         """Reserve what a lost run has used, for twice as long as it took, or as the last reservation lasted. If the run
-        `before` has read only some of its keys, the others are left out: the function chooses them anew each time."""
+        `before` has read only some of its keys, the others are left out: the function picks new ones in each run."""
         all_txns = lost.txns(write=True)
         reads = lost.single_reads()
         self._reads = (reads & before.single_reads()) or reads
