@@ -86,6 +86,12 @@ def test_each_service_may_write_where_its_settings_say() -> None:
     assert " --data-dir /var/lib/flotta/node-%i\nStateDirectory=flotta/node-%i\n" in template
 
 
+def test_server_unit_does_not_require_its_mount() -> None:
+    """systemd does not restart a unit whose dependency failed, and each of these settings adds one on the mount."""
+    unit = (UNITS / "flotta-server.service").read_text()
+    assert not re.findall(r"^(StateDirectory|WorkingDirectory|RequiresMountsFor|Requires)=", unit, re.MULTILINE)
+
+
 def test_setting_appended_to_a_file_is_at_the_top_level() -> None:
     files = sorted(UNITS.glob("*.toml"))
     assert files
