@@ -21,6 +21,7 @@ INTERNAL_TOKEN_REJECTED: Final = "internal-token-rejected"
 ARCHIVE_FAILING: Final = "archive-failing"
 MIRROR_OPEN: Final = "mirror-open"
 MIRROR_STOPPED: Final = "mirror-stopped"
+RESTART_BLOCKED: Final = "restart-blocked"
 REJECTION_KINDS: Final = frozenset(
     {CERTIFICATE_REJECTED, TOKEN_KEYS_REJECTED, MIRROR_TOKEN_REJECTED, INTERNAL_TOKEN_REJECTED}
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Final
@@ -17,20 +18,22 @@ from flotta_runtime.logging import buffer_stderr, configure
 from flotta_server import local_checks, messages
 from flotta_server.data_directory import DataDirectory, write
 from flotta_server.first_start import claim_directory
+from flotta_server.move import at_new_address, check_move
 from flotta_server.options import Options, updated_machine
 from flotta_server.records import Keyring, Machine
-from flotta_server.service_settings import ServiceSettings
+from flotta_server.service_settings import SERVICES, ServiceSettings
+from flotta_server.start_check import as_refusal
+from flotta_server.start_reports import report_failed_start
 from flotta_server.supervisor import Supervisor
 
-QUIET_SERVICES: Final = {"FLOTTA_COORDINATOR_LOG_LEVEL": "error", "FLOTTA_STORAGE_LOG_LEVEL": "error"}
-"""For `--setup-only`, whose result their logs would bury."""
+SETUP_SERVICES: Final = ("coordinator", "storage")
 
 
 async def main(options: Options) -> None:
     """Runs until a signal, or until the machine is retired. Further signals do not disturb the ordered stop."""
     os.umask(0o077)
     buffer_stderr()
-    configure("auto", "info")
+    configure(options.log_format or "auto", options.log_level or "info")
     async with AsyncExitStack() as cleanup:
         running = asyncio.create_task(run_machine(options, os.environ, cleanup), name="server")
         stop_signals = [signal.SIGTERM, signal.SIGINT]
@@ -49,21 +52,25 @@ async def main(options: Options) -> None:
 async def run_machine(options: Options, environ: Mapping[str, str], cleanup: AsyncExitStack) -> None:
     """Closing `cleanup` stops the services, and then unlocks the directory."""
     directory = DataDirectory(options.data)
-    if not (options.init or options.join or directory.machine.exists()):
-        raise StartupError(
-            f"{directory.root} has no Flotta server. If it had one, check that its disk is mounted. Otherwise use "
-            "--join FILE to add this machine to a cluster, or --init to create a new cluster"
-        )
+    if not (options.init or options.join):
+        directory.require_machine()
     make_directory(directory.root)
     directory.require_owner()
     cleanup.enter_context(directory.locked())
-    if directory.machine.exists():
-        directory.refuse_older_copy()
-        directory.discard_staging()
-        machine = updated_machine(Machine.read(directory.machine), options, environ)
-    else:
-        await claim_directory(directory, options, environ)
-        machine = Machine.read(directory.machine)
+    is_ordinary_start = directory.machine.exists() and not (options.setup_only or options.moved)
+    try:
+        await _run_locked(directory, options, _with_log_flags(options, environ), cleanup)
+    except (StartupError, OSError) as error:
+        if is_ordinary_start:
+            await cleanup.aclose()  # its services report a clean stop, which must come first
+            await report_failed_start(directory, error if isinstance(error, StartupError) else as_refusal(error))
+        raise
+
+
+async def _run_locked(
+    directory: DataDirectory, options: Options, environ: Mapping[str, str], cleanup: AsyncExitStack
+) -> None:
+    machine = await _machine_of(directory, options, environ)
     if machine.is_retired:
         if options.setup_only or options.init or options.join:
             raise StartupError(messages.retired(directory, machine))
@@ -71,14 +78,38 @@ async def run_machine(options: Options, environ: Mapping[str, str], cleanup: Asy
         return
     directory.require_sole_coordinator(machine)
     keyring = Keyring.read(directory.keyring)
-    if options.setup_only:
-        environ = {**QUIET_SERVICES, **environ}
     settings = ServiceSettings(directory, directory.settings, environ, await local_checks.resolve(machine.host))
     loaded = local_checks.prepare_services(directory, settings, machine, keyring)
     if options.setup_only and (problem := await local_checks.s3_archive_problem(machine, loaded["admin"])):
         print_warning(f"{problem}. Correct that, and repeat this command")
     write(directory.machine, machine.encode())
     make_directory(directory.backups)
-    supervisor = Supervisor(directory, machine, keyring, settings, loaded)
+    supervisor = Supervisor(directory, machine, keyring, settings, loaded, environ)
     cleanup.push_async_callback(supervisor.stop)
     await supervisor.run(setup_only=options.setup_only)
+
+
+async def _machine_of(directory: DataDirectory, options: Options, environ: Mapping[str, str]) -> Machine:
+    """The machine with the changes that the flags ask for. They are not stored yet."""
+    if not directory.machine.exists():
+        await claim_directory(directory, options, environ)
+        return Machine.read(directory.machine)
+    directory.refuse_older_copy()
+    directory.discard_staging()
+    stored = Machine.read(directory.machine)
+    if not options.moved:
+        return updated_machine(stored, options, environ)
+    moved = at_new_address(stored, options, time.time_ns() // 1_000_000)
+    moved = updated_machine(moved, options, environ)
+    await check_move(directory, stored, moved, environ)
+    return moved
+
+
+def _with_log_flags(options: Options, environ: Mapping[str, str]) -> dict[str, str]:
+    """The logs of a setup's services would bury its result."""
+    quiet = {f"FLOTTA_{service.upper()}_LOG_LEVEL": "error" for service in SETUP_SERVICES if options.setup_only}
+    flags = {"LOG_LEVEL": options.log_level, "LOG_FORMAT": options.log_format}
+    given = {
+        f"FLOTTA_{service.upper()}_{name}": value for service in SERVICES for name, value in flags.items() if value
+    }
+    return {**quiet, **environ, **given}

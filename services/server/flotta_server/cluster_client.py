@@ -13,6 +13,7 @@ from flotta_proto.flotta import access_pb2, gateways_pb2, machines_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
 from flotta_proto.flotta.machines_pb2_grpc import MachinesStub
+from flotta_runtime.logging import get_logger
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, dialer
@@ -34,6 +35,7 @@ class ClusterClient:
     """Use it with `contextlib.aclosing`. It follows changes to the list `coordinators`."""
 
     def __init__(self, coordinators: Sequence[str], cluster_id: str | None, token: str, tls: TlsFiles) -> None:
+        self._coordinators = coordinators
         self._tls = Tls(TlsFiles(ca_file=tls.ca_file))
         own = OwnCluster(cluster_id) if cluster_id else None
         self.link = CoordinatorLink(coordinators, dialer(token, self._tls, own))
@@ -52,6 +54,18 @@ class ClusterClient:
         request = machines_pb2.ProbeAddressRequest(address=address)
         response = await self._call(lambda channel: MachinesStub(channel).Probe, request)
         return response.error
+
+    async def report(self, report: gateways_pb2.ProcessReport) -> None:
+        """Sends it once to every coordinator, since any may lead next. It raises nothing."""
+
+        async def send(channel: Channel) -> None:
+            try:
+                await GatewaysStub(channel.grpc).ReportProcess(report, timeout=ATTEMPT_S, metadata=channel.metadata)
+            except grpc.aio.AioRpcError as error:
+                get_logger("server").debug("a coordinator did not take a report", reason=error.details())
+
+        self._tls.refresh()
+        await asyncio.gather(*(send(self.link.channels[address]) for address in self._coordinators))
 
     async def credentials(self) -> access_pb2.AccessNews:
         """With the time on a coordinator's clock."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -76,6 +77,20 @@ def server(
     tls_key: Annotated[str | None, Option(metavar="FILE", help="Private key for --tls-cert.")] = None,
     tls_ca: Annotated[str | None, Option(metavar="FILE", help="CA of all machines' own certificates.")] = None,
     setup_only: Annotated[bool, Option("--setup-only", help="Set the machine up and exit, as for systemd.")] = False,
+    moved: Annotated[
+        bool, Option("--moved", help="Preview: this is a copy of the cluster's only machine, now at --host.")
+    ] = False,
+    zone: Annotated[
+        str | None, Option(metavar="NAME", help="Preview: this machine's rack or availability zone.")
+    ] = None,
+    log_level: Annotated[
+        Literal["debug", "info", "warning", "error"] | None,
+        Option(metavar="LEVEL", help="Preview: debug, info, warning or error, for all services of this run."),
+    ] = None,
+    log_format: Annotated[
+        Literal["auto", "json", "console"] | None,
+        Option(metavar="FORMAT", help="Preview: auto, json or console, for all services of this run."),
+    ] = None,
 ) -> None:
     """Run one machine of a production cluster.
 
@@ -94,6 +109,8 @@ def server(
         return
     if init and join is not None:
         fail("--init and --join exclude each other", Exit.USAGE)
+    if moved and (init or join is not None):
+        fail("--moved is for a copied data directory, so it excludes --init and --join", Exit.USAGE)
     if (tls_cert, tls_key, tls_ca).count(None) in (1, 2):
         fail("--tls-cert, --tls-key and --tls-ca must be given together", Exit.USAGE)
     with _importing_server():
@@ -117,9 +134,50 @@ def server(
         archive=archive,
         own_certificate=own_certificate,
         setup_only=setup_only,
+        moved=moved,
+        zone=zone,
+        log_level=log_level,
+        log_format=log_format,
     )
     with _reporting_errors():
         asyncio.run(app.main(options))
+
+
+@group.command()
+def check(data: Data = DATA_DEFAULT, json_: Json = False) -> None:
+    """Preview: check whether this machine can start.
+
+    Checks its settings, host name, ports, certificate and files, whether or not the server is running, and changes
+    nothing. Run it as the server's user. Exits with code 1 if it finds a problem.
+
+    Examples:
+        flotta server check
+    """
+    with _importing_server():
+        import asyncio
+
+        from flotta_server import inspection
+    with _reporting_errors():
+        result = asyncio.run(inspection.check(_path(data, "--data"), os.environ))
+    print(inspection.check_json(result) if json_ else inspection.check_text(result))
+    raise typer.Exit(1 if result.problems else 0)
+
+
+@group.command()
+def settings(data: Data = DATA_DEFAULT) -> None:
+    """Preview: print this machine's effective settings.
+
+    Prints what each service would use at the next start, as TOML, with the source of each value. Secrets are masked.
+
+    Examples:
+        flotta server settings
+    """
+    with _importing_server():
+        import asyncio
+
+        from flotta_server import inspection
+    with _reporting_errors():
+        print(asyncio.run(inspection.effective_settings(_path(data, "--data"), os.environ)), end="")
 
 
 @group.command()

@@ -40,11 +40,12 @@ class DataDirectory:
         self.storage = root / "storage"
         self.backups = root / "backups"
         self.staging = root / "flotta-setup.tmp"
-        self.certificate = root / "run" / "certificate-and-key.pem"
-        self.second_admin_key = root / "run" / "admin-api-key-also"
+        self.run = root / "run"
+        self.certificate = self.run / "certificate-and-key.pem"
+        self.second_admin_key = self.run / "admin-api-key-also"
 
     def service_config(self, service: str) -> Path:
-        return self.root / "run" / f"{service}.toml"
+        return self.run / f"{service}.toml"
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -58,6 +59,13 @@ class DataDirectory:
             yield
         finally:
             os.close(descriptor)
+
+    def require_machine(self) -> None:
+        if not self.machine.exists():
+            raise StartupError(
+                f"{self.root} has no Flotta server. If it had one, check that its disk is mounted. Otherwise use "
+                "--join FILE to add this machine to a cluster, or --init to create a new cluster"
+            )
 
     def require_owner(self) -> None:
         """The owner could not read files that root writes."""

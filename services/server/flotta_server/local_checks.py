@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,7 @@ from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_cluster.errors import PreconditionFailed
 from flotta_runtime.config.addresses import split_address
-from flotta_runtime.config.settings import GrpcSettings, TokenSettings
+from flotta_runtime.config.settings import TokenSettings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.launch import ports
 from flotta_runtime.threads import to_thread
@@ -22,7 +22,7 @@ from flotta_runtime.threads import to_thread
 from flotta_server.certificates import check_supplied
 from flotta_server.data_directory import DataDirectory
 from flotta_server.records import Keyring, Machine
-from flotta_server.service_settings import ARCHIVE_FOLDER, ServiceSettings
+from flotta_server.service_settings import ARCHIVE_FOLDER, ServiceSettings, listen_addresses
 
 RESOLVE_S: Final = 15.0
 CONNECT_S: Final = 2.0
@@ -34,28 +34,38 @@ def prepare_services(
     """Writes the files that the services read, and returns their validated settings."""
     directory.write_certificates(machine, keyring, datetime.now(UTC))
     directory.write_admin_keys(keyring)
-    settings.write(machine, keyring)
     loaded = settings.load(machine, keyring)
-    if machine.own_certificate is not None:
-        check_supplied(machine.own_certificate, machine.host)
-    for service in loaded.values():
-        assert isinstance(service, GrpcSettings | AdminSettings)
-        port = getattr(machine.ports, service.service)
-        if split_address(service.listen)[1] != port:
-            raise StartupError(f"[{service.service}] listen must have the port {port}; --port chooses the ports")
-        _require_free(service.listen)
-        if isinstance(service, GrpcSettings):
-            _require_free(service.http_address(port))
-        elif service.archive and in_s3(service.archive):
-            try:
-                open_s3(parse_s3(service.archive), service)
-            except PreconditionFailed as error:
-                raise StartupError(f"--archive: {error.message}") from error
+    check_certificate(machine)
+    check_ports(machine, loaded)
+    check_s3_settings(loaded["admin"])
+    settings.write(machine, keyring)
     return loaded
 
 
-def _require_free(address: str) -> None:
-    ports.require_free(*split_address(address), "--port PORT at a machine's first start")
+def check_certificate(machine: Machine) -> None:
+    if machine.own_certificate is not None:
+        check_supplied(machine.own_certificate, machine.host)
+
+
+def check_ports(machine: Machine, loaded: Mapping[str, TokenSettings], held: Collection[int] = ()) -> None:
+    """`held`: the ports of this machine's own running services."""
+    for name, service in loaded.items():
+        addresses = [split_address(address) for address in listen_addresses(service)]
+        own_port = getattr(machine.ports, name)
+        if addresses[0][1] != own_port:
+            raise StartupError(f"[{name}] listen must have the port {own_port}; --port chooses the ports")
+        for host, port in addresses:
+            if port not in held:
+                ports.require_free(host, port, "--port PORT at a machine's first start")
+
+
+def check_s3_settings(admin: TokenSettings) -> None:
+    assert isinstance(admin, AdminSettings)
+    if admin.archive and in_s3(admin.archive):
+        try:
+            open_s3(parse_s3(admin.archive), admin)
+        except PreconditionFailed as error:
+            raise StartupError(f"--archive: {error.message}") from error
 
 
 def require_new_archive(machine: Machine) -> None:

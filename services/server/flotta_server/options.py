@@ -11,8 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from flotta_backup.stores.places import in_s3, parse_s3
+from flotta_coordinator.core.checks import ZONE_CHARS_MAX
 from flotta_runtime.config.addresses import join_address, shown
 from flotta_runtime.errors import StartupError
+from flotta_runtime.logging import LogFormat, LogLevel
 
 from flotta_server.records import Archive, CertificateFiles, JoinFile, Machine, Ports
 from flotta_server.service_settings import kept_s3_settings, s3_settings_in
@@ -35,6 +37,10 @@ class Options:
     archive: str | None = None
     own_certificate: CertificateFiles | None = None
     setup_only: bool = False
+    moved: bool = False
+    zone: str | None = None
+    log_level: LogLevel | None = None
+    log_format: LogFormat | None = None
 
 
 def new_machine(options: Options, join_file: JoinFile | None, environ: Mapping[str, str]) -> Machine:
@@ -47,7 +53,7 @@ def new_machine(options: Options, join_file: JoinFile | None, environ: Mapping[s
     archive = join_file.archive if join_file else None
     if options.archive is not None:
         archive = _parse_archive(options.archive, environ, archive)
-    _check_archive(archive)
+    check_archive(archive)
     return Machine(
         name=host.replace(":", "-").strip("-")[:NAME_CHARS_MAX],
         host=host,
@@ -57,15 +63,18 @@ def new_machine(options: Options, join_file: JoinFile | None, environ: Mapping[s
         coordinators=join_file.coordinators if join_file else (join_address(host, ports.coordinator),),
         archive=archive,
         own_certificate=options.own_certificate,
+        zone=_parse_zone(options.zone or ""),
     )
 
 
 def updated_machine(machine: Machine, options: Options, environ: Mapping[str, str]) -> Machine:
     """A join file only adds addresses, for a machine that was down while all coordinators were replaced."""
     if options.host is not None and parse_host(options.host) != machine.host:
-        raise StartupError(f"--host: {options.data} belongs to {machine.host}, and a machine's host cannot change")
+        raise StartupError(
+            f"--host: {options.data} belongs to {machine.host}. Only a cluster of one machine can move, with --moved"
+        )
     if options.port is not None and Ports.starting_at(options.port) != machine.ports:
-        raise StartupError(f"--port: {options.data} was set up with other ports, and they cannot change")
+        raise StartupError(f"--port: {options.data} was set up with other ports, which only --moved can change")
     changes: dict[str, object] = {}
     if options.join is not None and options.join.exists():
         join_file = JoinFile.read(options.join)
@@ -75,10 +84,12 @@ def updated_machine(machine: Machine, options: Options, environ: Mapping[str, st
     if options.own_certificate is not None:
         _check_certificate_source(options, has_ca=machine.own_certificate is None)
         changes["own_certificate"] = options.own_certificate
+    if options.zone is not None:
+        changes["zone"] = _parse_zone(options.zone)
     if options.archive is not None:
         archive = _parse_archive(options.archive, environ, machine.archive)
         if archive != machine.archive:
-            _check_archive(archive)
+            check_archive(archive)
             changes["archive"] = archive
     return machine.model_copy(update=changes)
 
@@ -94,6 +105,12 @@ def parse_host(text: str) -> str:
     if address.is_unspecified:
         raise StartupError(f"--host {text} is a wildcard: give the address at which others reach this machine")
     return str(address)
+
+
+def _parse_zone(text: str) -> str:
+    if len(text) > ZONE_CHARS_MAX or not text.isprintable():
+        raise StartupError(f"--zone must be printable text of at most {ZONE_CHARS_MAX} characters")
+    return text
 
 
 def _check_certificate_source(options: Options, *, has_ca: bool) -> None:
@@ -121,7 +138,7 @@ def _parse_archive(text: str, environ: Mapping[str, str], known: Archive | None)
     return Archive(location=str(Path(text)))
 
 
-def _check_archive(archive: Archive | None) -> None:
+def check_archive(archive: Archive | None) -> None:
     """The directory is not created, because that would hide a missing mount."""
     if archive is None or in_s3(archive.location):
         return

@@ -147,6 +147,8 @@ class Machine(Record):
     archive: Archive | None = None
     own_certificate: CertificateFiles | None = None
     is_retired: bool = False
+    zone: str = ""  # empty: the settings decide
+    moved_ms: int = 0  # of the last `--moved`; of several copies, the one that moved last writes the archive
 
     def address(self, port: int) -> str:
         return join_address(self.host, port)

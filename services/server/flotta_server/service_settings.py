@@ -8,6 +8,7 @@ Invariant: secrets reach a service only through private files.
 from __future__ import annotations
 
 import json
+import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -17,8 +18,17 @@ from flotta_backup.stores.places import in_s3
 from flotta_cluster.server_names import coordinator_id_of, node_id_of
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.settings import GatewaySettings
-from flotta_runtime.config.settings import TokenSettings
-from flotta_runtime.config.settings_load import SettingsError, load_settings, variables
+from flotta_runtime.config.addresses import split_address
+from flotta_runtime.config.settings import GrpcSettings, TokenSettings
+from flotta_runtime.config.settings_load import (
+    SettingsError,
+    Sources,
+    gather,
+    render_config,
+    require_known,
+    validate,
+    variables,
+)
 from flotta_runtime.config.texts import read_toml
 from flotta_runtime.errors import StartupError
 from flotta_storage.settings import StorageSettings
@@ -40,6 +50,14 @@ S3_KEY_SETTINGS: Final = ("s3_access_key_id", "s3_secret_access_key", "s3_sessio
 Values = dict[str, Any]
 
 
+class InvalidSetting(StartupError):
+    """Its text may quote a misplaced secret. `summary` does not."""
+
+    def __init__(self, service: str, error: SettingsError) -> None:
+        super().__init__(f"[{service}] {error}")
+        self.summary = f"[{service}] {error.setting or 'a setting'} is invalid or unknown"
+
+
 class ServiceSettings:
     """Reads `settings_file` once, so that a half-finished edit cannot keep a crashed service from restarting."""
 
@@ -54,14 +72,7 @@ class ServiceSettings:
 
     def write(self, machine: Machine, keyring: Keyring) -> None:
         for service in SERVICES:
-            managed = self._managed(service, machine, keyring)
-            chosen = self._tables.get(service, {})
-            if conflicts := sorted(chosen.keys() & managed.keys()):
-                raise StartupError(f"{self._settings_file}: [{service}] {conflicts[0]} is set by `flotta server`")
-            values = self._defaults(service, machine) | chosen | managed
-            lines = [f"# Generated. Put your settings into {self._settings_file.name} in the data directory.\n"]
-            lines += [f"{_toml(key)} = {_toml(value)}\n" for key, value in values.items() if value is not None]
-            write(self._directory.service_config(service), "".join(lines).encode())
+            write(self._directory.service_config(service), self._config(service, machine, keyring).encode())
 
     def arguments(self, service: str) -> list[str]:
         return ["--config", str(self._directory.service_config(service))]
@@ -71,20 +82,54 @@ class ServiceSettings:
         settings = SERVICES[service]
         managed = self._managed(service, machine, keyring).keys() & settings.model_fields.keys()
         dropped = {variable for name in managed for variable in variables(settings, name)}
+        dropped.add(f"FLOTTA_{service.upper()}_CONFIG")
         inherited = {name: value for name, value in self._environ.items() if name not in dropped}
         return inherited | {"PYTHONSAFEPATH": "1"}  # `python -m` would import from the current directory
 
     def load(self, machine: Machine, keyring: Keyring) -> dict[str, TokenSettings]:
-        """Validates the written files as the services will."""
-        loaded = {}
-        for service, settings in SERVICES.items():
-            environ = self.environment(service, machine, keyring)
+        """Validates the settings as the services will."""
+        return {service: self._validate(service, machine, keyring)[0] for service in SERVICES}
+
+    def render(self, machine: Machine, keyring: Keyring) -> str:
+        """The effective settings as TOML, each with its source. Secrets are masked."""
+        tables = (f"[{name}]\n{render_config(*self._validate(name, machine, keyring))}" for name in SERVICES)
+        return "\n".join(tables)
+
+    def written_ports(self, machine: Machine, keyring: Keyring) -> set[int]:
+        """The ports on which the running services listen. They may come from an earlier `settings.toml`."""
+        ports = set()
+        for service, cls in SERVICES.items():
             try:
-                loaded[service] = load_settings(settings, self.arguments(service), environ)
+                loaded = validate(
+                    cls, gather(cls, self.arguments(service), self.environment(service, machine, keyring))
+                )
             except SettingsError as error:
-                reason = str(error).replace(str(self._directory.service_config(service)), str(self._settings_file))
-                raise StartupError(f"[{service}] {reason}") from error
-        return loaded
+                raise InvalidSetting(service, error) from error
+            ports |= {split_address(address)[1] for address in listen_addresses(loaded)}
+        return ports
+
+    def _config(self, service: str, machine: Machine, keyring: Keyring) -> str:
+        managed = self._managed(service, machine, keyring)
+        chosen = self._tables.get(service, {})
+        if conflicts := sorted(chosen.keys() & managed.keys()):
+            raise StartupError(f"{self._settings_file}: [{service}] {conflicts[0]} is set by `flotta server`")
+        values = self._defaults(service, machine) | chosen | managed
+        lines = [f"# Generated. Put your settings into {self._settings_file.name} in the data directory.\n"]
+        lines += [f"{_toml(key)} = {_toml(value)}\n" for key, value in values.items() if value is not None]
+        return "".join(lines)
+
+    def _validate(self, service: str, machine: Machine, keyring: Keyring) -> tuple[TokenSettings, Sources]:
+        cls = SERVICES[service]
+        chosen = self._tables.get(service, {})
+        try:
+            require_known(cls, chosen, self._settings_file)
+            sources = gather(cls, (), self.environment(service, machine, keyring))
+            sources.file = tomllib.loads(self._config(service, machine, keyring))
+            sources.file_path = str(self._settings_file)
+            sources.file_origins = dict.fromkeys(sources.file.keys() - chosen.keys(), "flotta server")
+            return validate(cls, sources), sources
+        except SettingsError as error:
+            raise InvalidSetting(service, error) from error
 
     def _managed(self, service: str, machine: Machine, keyring: Keyring) -> Values:
         """None keeps a setting at its default."""
@@ -114,6 +159,8 @@ class ServiceSettings:
                 "join": machine.coordinators if machine.cluster_id else None,  # without it, it founds a cluster
             }
         values |= {"advertise": address, "coordinators": machine.coordinators}
+        if machine.zone and service in ("storage", "gateway"):
+            values["zone"] = machine.zone
         if service == "storage":
             values |= {"node_id": node_id_of(machine.name), "machine": machine.host, "data_dir": directory.storage}
         if service == "admin":
@@ -140,6 +187,14 @@ class ServiceSettings:
         stored = machine.archive.s3_settings if machine.archive else {}
         given = [*self._tables.get("admin", {}), *s3_settings_in(self._environ)]
         return kept_s3_settings(stored, given)
+
+
+def listen_addresses(service: TokenSettings) -> tuple[str, ...]:
+    """The address of its API, and that of its probes and metrics if it has another one."""
+    assert isinstance(service, GrpcSettings | AdminSettings)
+    if isinstance(service, AdminSettings):
+        return (service.listen,)
+    return service.listen, service.http_address(split_address(service.listen)[1])
 
 
 def kept_s3_settings(stored: Mapping[str, str], given: Iterable[str]) -> dict[str, str]:
@@ -180,4 +235,11 @@ def _read_tables(path: Path) -> dict[str, Values]:
     for name, table in tables.items():
         if name not in SERVICES or not isinstance(table, dict):
             raise StartupError(f"{path}: {name!r} is not one of the tables [{'], ['.join(SERVICES)}]")
+        for key, value in table.items():
+            if _has_table(value):
+                raise StartupError(f"{path}: [{name}] {key} must be a value, not a table")
     return tables
+
+
+def _has_table(value: object) -> bool:
+    return isinstance(value, dict) or (isinstance(value, list) and any(map(_has_table, value)))

@@ -21,6 +21,7 @@ from typing import IO, Final
 from flotta._workers.process_trees import reap_orphans
 from flotta.local_cluster import SERVER_KEYRING, publish
 from flotta_cluster.errors import ServiceError
+from flotta_proto.flotta.gateways_pb2 import ProcessReport
 from flotta_runtime.beats import next_beat
 from flotta_runtime.config.settings import TokenSettings
 from flotta_runtime.errors import EXIT_GIVEN_UP, StartupError
@@ -38,6 +39,7 @@ from flotta_server.local_checks import connect
 from flotta_server.records import Keyring, Machine
 from flotta_server.service_process import ServiceProcess, watch_children
 from flotta_server.service_settings import ServiceSettings
+from flotta_server.start_reports import watch_next_start
 
 CHECK_S: Final = 0.2
 POLL_S: Final = 1.0
@@ -55,11 +57,13 @@ class Supervisor:
         keyring: Keyring,
         settings: ServiceSettings,
         loaded: Mapping[str, TokenSettings],
+        environ: Mapping[str, str],
     ) -> None:
         self._directory = directory
         self._machine = machine
         self._keyring = keyring
         self._settings = settings
+        self._environ = environ
         # A service aborts its own shutdown after twice its timeout.
         self._services = {
             name: ServiceProcess(name, partial(self._spawn, name), stop_s=2 * service.stop_timeout_ms / 1000 + 2)
@@ -88,7 +92,9 @@ class Supervisor:
                     await self._attempt(self._update_files, "the data directory cannot be updated")
                     print(messages.retired(self._directory, self._machine), flush=True)
                 else:
+                    checking = tasks.create_task(self._watch_next_start(), name="server.check")
                     await self._serve()
+                    checking.cancel()
                 watching.cancel()
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
@@ -117,6 +123,12 @@ class Supervisor:
     async def _watch_processes(self) -> None:
         """The poll is for a coordinator that hangs after it has marked an older copy, and for a failed first spawn."""
         await watch_children(self._services.values(), self._check_processes, POLL_S)
+
+    async def _watch_next_start(self) -> None:
+        await watch_next_start(self._directory, self._machine.host, self._environ, self._report)
+
+    async def _report(self, report: ProcessReport) -> None:
+        await self._cluster.report(report)
 
     def _check_processes(self) -> None:
         self._directory.refuse_older_copy()

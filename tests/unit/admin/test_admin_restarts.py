@@ -8,6 +8,7 @@ import pytest
 from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_machine, of_node
 from flotta_admin.operations.restarts import may_restart
 from flotta_cluster.errors import NotFound
+from flotta_cluster.health.findings import ClusterFinding
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
@@ -145,6 +146,7 @@ async def test_hung_disk_of_a_peer_is_named() -> None:
     state.nodes["node-3"].detail.notices.add(kind="log-sync-hangs", text="node-3: the disk hangs")
     cluster = mock.AsyncMock()
     cluster.state_with_notices.return_value = state
+    cluster.notes.return_value = []
     cluster.operations.return_value.jobs = []
     cluster.caught_up.return_value = CaughtUpResponse()
     assert (await may_restart(cluster, cluster, cluster, "node-1")).reasons == ["shard-0: node-3: the disk hangs"]
@@ -155,6 +157,30 @@ async def test_hung_disk_of_a_peer_is_named() -> None:
     assert of_coordinator(coordinators, "c3") == Verdict()
 
 
+@pytest.mark.parametrize(
+    ("name", "is_blocked"),
+    [
+        *((name, True) for name in ("node-1", "machine:db1", "c1", "db1:7000")),
+        *((name, False) for name in ("node-2", "machine:db2", "c2", "db2:7000")),
+    ],
+)
+async def test_no_process_may_restart_while_its_machine_would_not_start(name, is_blocked) -> None:
+    cluster = mock.AsyncMock()
+    state = state_of(3)
+    coordinators = surveys("c1", "c2", "c3")
+    for number in (1, 2, 3):
+        state.nodes[f"node-{number}"].detail.machine = f"db{number}"
+        coordinators["c3"].peers.add(node_id=f"c{number}", address=f"db{number}:9001")
+    cluster.state_with_notices.return_value = state
+    cluster.surveys.return_value = coordinators
+    cluster.gateways.return_value = GatewayList(gateways=[Gateway(address="db1:7000"), Gateway(address="db2:7000")])
+    cluster.operations.return_value.jobs = []
+    cluster.caught_up.return_value = CaughtUpResponse()
+    cluster.notes.return_value = [ClusterFinding("restart-blocked", "db1", "typo"), ClusterFinding("other", "db2", "")]
+    answer = await may_restart(cluster, cluster, cluster, name)
+    assert (answer.may_restart, answer.reasons) == ((False, ["typo"]) if is_blocked else (True, []))
+
+
 class NewLeader:
     """Coordinators that have heard from no gateway."""
 
@@ -163,6 +189,9 @@ class NewLeader:
 
     async def state_with_notices(self, all_tables):
         return pb.ClusterState()
+
+    async def notes(self):
+        return []
 
     async def surveys(self):
         return {}

@@ -213,7 +213,7 @@ def test_flags_with_existing_data(options, tmp_path):
     with pytest.raises(StartupError, match="another cluster"):
         updated_machine(machine, joining, {})
     for changed in (replace(options, host="db2"), replace(options, port=1)):
-        with pytest.raises(StartupError, match="cannot change"):
+        with pytest.raises(StartupError, match="--moved"):
             updated_machine(machine, changed, {})
 
 

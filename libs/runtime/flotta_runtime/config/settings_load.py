@@ -15,7 +15,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, get_args
@@ -38,7 +38,11 @@ _FLAG = re.compile(r"--[a-z-]{1,40}")  # any other word may be a secret
 
 
 class SettingsError(Exception):
-    """A setting is invalid. The text is one sentence for the operator."""
+    """A setting is invalid. The text is one sentence for the operator, and may quote the value."""
+
+    def __init__(self, text: str, setting: str = "") -> None:
+        super().__init__(text)
+        self.setting = setting  # empty: the error is not about a single one
 
 
 @dataclass(slots=True)
@@ -50,6 +54,7 @@ class Sources:
     environ_names: dict[str, str] = field(default_factory=dict)
     file: dict[str, Any] = field(default_factory=dict)
     file_path: str = ""
+    file_origins: dict[str, str] = field(default_factory=dict)  # for values that a supervisor adds to the file's
     print_config: bool = False
 
     def merged(self) -> dict[str, Any]:
@@ -63,7 +68,7 @@ class Sources:
         if name in self.environ:
             return f"environment variable {self.environ_names[name]}"
         if name in self.file:
-            return f"{self.file_path}"
+            return self.file_origins.get(name, self.file_path)
         return "default"
 
 
@@ -106,12 +111,16 @@ def _read_file(cls: type[Settings], path: Path) -> dict[str, Any]:
         raise SettingsError(f"the config file {path} cannot be read: {error.strerror or error}") from error
     except ValueError as error:
         raise SettingsError(f"the config file {path} is not valid TOML: {error}") from error
-    for key in content:
+    require_known(cls, content, path)
+    return content
+
+
+def require_known(cls: type[Settings], keys: Iterable[str], path: Path) -> None:
+    for key in keys:
         if key not in cls.model_fields:
             near = difflib.get_close_matches(key, cls.model_fields, n=1)
             hint = f"; did you mean {near[0]!r}?" if near else f"; the keys are {', '.join(sorted(cls.model_fields))}"
-            raise SettingsError(f"{path}: unknown key {key!r}{hint}")
-    return content
+            raise SettingsError(f"{path}: unknown key {key!r}{hint}", key)
 
 
 class _Parser(argparse.ArgumentParser):
@@ -282,7 +291,13 @@ def _write_utf8(text: str) -> None:
 
 def _load(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> tuple[S, Sources]:
     sources = gather(cls, argv, environ)
+    return validate(cls, sources), sources
+
+
+def validate(cls: type[S], sources: Sources) -> S:
+    """Raises SettingsError."""
     try:
-        return cls(**cls.host_defaults() | sources.merged()), sources
+        return cls(**cls.host_defaults() | sources.merged())
     except ValidationError as error:
-        raise SettingsError(explain(error, sources)) from error
+        setting = "".join(map(str, error.errors()[0]["loc"][:1]))
+        raise SettingsError(explain(error, sources), setting) from error

@@ -174,16 +174,19 @@ class CoordinatorClient:
                 known.last_heartbeat_ms = 0 if is_new else found.last_heartbeat_ms
         return state
 
-    async def findings(self) -> tuple[coordinator_pb2.ClusterState, tuple[ClusterFinding, ...]]:
-        """The map with all tables, and the problems and remarks that the coordinators know. `flotta status` also asks
-        the processes themselves, and may show more."""
-        state = await self.state_with_notices(all_tables=True)
+    async def notes(self) -> list[ClusterFinding]:
         request = cluster_pb2.ListNotesRequest()
         try:
             listed = await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListNotes, request)
         except PreconditionFailed:  # a coordinator of an earlier release has no notes
-            listed = cluster_pb2.ListNotesResponse()
-        found = judge(state, findings_of_notes(listed))
+            return []
+        return findings_of_notes(listed)
+
+    async def findings(self) -> tuple[coordinator_pb2.ClusterState, tuple[ClusterFinding, ...]]:
+        """The map with all tables, and the problems and remarks that the coordinators know. `flotta status` also asks
+        the processes themselves, and may show more."""
+        state = await self.state_with_notices(all_tables=True)
+        found = judge(state, await self.notes())
         return state, with_mirrors(found, reports_of_list(await self.mirrors(), state))
 
     async def probe(self) -> None:

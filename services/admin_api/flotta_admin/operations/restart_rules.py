@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.health.findings import STALLED_KINDS
+from flotta_cluster.health.findings import STALLED_KINDS, ClusterFinding
 from flotta_cluster.health.map_survey import expected_replicas
 from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import PLANNER, name_some
@@ -19,7 +19,7 @@ from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, REJECTION_KINDS
+from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, REJECTION_KINDS, RESTART_BLOCKED
 
 from flotta_admin.operations.surviving_coordinator import completeness
 
@@ -47,6 +47,11 @@ def stall_reason(notices: Iterable[pb.NodeNotice]) -> str:
 def _start_obstacles(notices: Iterable[pb.NodeNotice]) -> list[str]:
     """Why a process would not come back."""
     return [notice.text for notice in notices if notice.kind in REJECTION_KINDS]
+
+
+def machine_obstacles(notes: Iterable[ClusterFinding], hosts: Collection[str]) -> list[str]:
+    """Why `flotta server` would not come back on one of these hosts."""
+    return [note.text for note in notes if note.kind == RESTART_BLOCKED and note.subject in hosts]
 
 
 def neighbours(state: pb.ClusterState, *node_ids: str) -> dict[str, list[str]]:

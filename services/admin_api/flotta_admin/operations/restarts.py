@@ -1,6 +1,7 @@
 """Whether a process can be restarted now. For a storage node, the nodes that share shards with it are asked, and for a
 coordinator, the other coordinators. A gateway can be restarted once the coordinators know it. No process
-can while it has rejected a file that its next start needs.
+can while it has rejected a file that its next start needs, or while `flotta server` reports that its machine would
+not start.
 
 The shard map alone is not enough: a node that restarted a second ago is ALIVE there, though its replicas still lack
 entries.
@@ -9,11 +10,13 @@ entries.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Final
 
 from flotta_cluster.errors import NotFound
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2
+from flotta_runtime.security.loopback import host_of
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.node_clients import NodeCommands
@@ -32,6 +35,12 @@ async def may_restart(
     process interrupts is only a remark: the only gateway may be restarted, and so may a node of a table that is to have
     fewer than three replicas."""
     state = await coordinators.state_with_notices(all_tables=True)
+    notes = await coordinators.notes()
+
+    def answer(name: str, kind: str, verdict: rules.Verdict, hosts: Collection[str]) -> MayRestart:
+        reasons = [*rules.machine_obstacles(notes, hosts), *verdict.reasons]
+        return MayRestart(name=name, kind=kind, may_restart=not reasons, reasons=reasons, remarks=verdict.remarks)
+
     machines = {node_id: MACHINE + node.detail.machine for node_id, node in state.nodes.items() if node.detail.machine}
     on_machine = sorted(node_id for node_id, machine in machines.items() if machine == name)
     if on_machine or name in state.nodes:
@@ -40,16 +49,19 @@ async def may_restart(
         behind = dict(zip(neighbours, answers, strict=True))
         running = await coordinators.operations(operator_pb2.ListJobsRequest())
         if on_machine:
-            verdict = rules.of_machine(state, on_machine, behind, running.jobs)
-            return _answer(name.removeprefix(MACHINE), "machine", verdict)
-        return _answer(name, "storage node", rules.of_node(state, name, behind, running.jobs))
+            host = name.removeprefix(MACHINE)
+            return answer(host, "machine", rules.of_machine(state, on_machine, behind, running.jobs), {host})
+        verdict = rules.of_node(state, name, behind, running.jobs)
+        return answer(name, "storage node", verdict, {state.nodes[name].detail.machine})
     surveys = await recovery_commands.surveys()
     if name in {*surveys, *(voter for survey in surveys.values() for voter in survey.voters)}:
-        return _answer(name, "coordinator", rules.of_coordinator(surveys, name))
+        peers = (peer for survey in surveys.values() for peer in survey.peers)
+        hosts = {host_of(peer.address) for peer in peers if peer.node_id == name}
+        return answer(name, "coordinator", rules.of_coordinator(surveys, name), hosts)
     listed = await coordinators.gateways()
     gateways = [one.address for one in listed.gateways]
     if name in gateways or (listed.incomplete and _is_address(name)):
-        return _answer(name, "gateway", rules.of_gateway(listed.gateways, name))
+        return answer(name, "gateway", rules.of_gateway(listed.gateways, name), {host_of(name)})
     names = [*sorted(state.nodes), *sorted(surveys), *sorted(set(gateways)), *sorted(set(machines.values()))]
     known = ", ".join(names[:12])
     raise NotFound(f"there is no process {name[:128]!r}; choose one of {known}")
@@ -93,9 +105,3 @@ async def _lags(orders: NodeCommands, state: coordinator_pb2.ClusterState, node_
         return f"{node_id} or its leader is not responding"
     lag = first.last_index - own.applied_index
     return f"{node_id} is catching up: it is {lag:,} entries behind" if lag > LAG_MAX or not own.applied_index else ""
-
-
-def _answer(name: str, kind: str, verdict: rules.Verdict) -> MayRestart:
-    return MayRestart(
-        name=name, kind=kind, may_restart=not verdict.reasons, reasons=verdict.reasons, remarks=verdict.remarks
-    )

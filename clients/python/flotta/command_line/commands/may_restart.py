@@ -33,8 +33,8 @@ def may_restart(
     """Check whether a process can be restarted safely.
 
     Reports whether the cluster will keep serving while the process restarts. It also refuses a process that has
-    rejected a replaced certificate, key or token file. It does not check the config file; the service's --print-config
-    does. Run both before each restart in a rolling upgrade.
+    rejected a replaced certificate, key or token file, or whose machine fails `flotta server check`. With separate
+    services, it does not check the config file; the service's --print-config does.
 
     Exit codes: 0 if it is safe; 1 if it is not safe yet (the reason is printed) or there is no such process; 4 if the
     admin service does not respond, even with --wait. With code 0, a note lists anything that will be unavailable during

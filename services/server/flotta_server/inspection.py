@@ -1,0 +1,54 @@
+"""`flotta server check` and `flotta server settings`, which only read a data directory."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+from flotta.local_cluster import LocalClusterError, look
+from flotta_runtime.errors import StartupError
+
+from flotta_server import local_checks
+from flotta_server.data_directory import DataDirectory
+from flotta_server.records import Keyring, Machine
+from flotta_server.service_settings import ServiceSettings
+from flotta_server.start_check import Defect, StartCheck, check_start
+
+
+async def check(data: Path, environ: Mapping[str, str]) -> StartCheck:
+    directory = DataDirectory(data)
+    directory.require_machine()
+    directory.require_owner()  # root could read what the server cannot
+    try:
+        is_running = not look(data).missing
+    except LocalClusterError as error:
+        raise StartupError(str(error)) from error
+    return await check_start(directory, environ, is_running=is_running)
+
+
+def check_text(result: StartCheck) -> str:
+    lines = [f"problem: {defect.error}" for defect in result.problems]
+    lines += [f"warning: {defect.error}" for defect in result.warnings]
+    lines.append("This machine cannot start." if result.problems else "This machine can start.")
+    return "\n".join(lines)
+
+
+def check_json(result: StartCheck) -> str:
+    def listed(defects: Iterable[Defect]) -> list[dict[str, str]]:
+        return [{"subject": defect.subject, "text": str(defect.error)} for defect in defects]
+
+    answer = {
+        "can_start": not result.problems,
+        "problems": listed(result.problems),
+        "warnings": listed(result.warnings),
+    }
+    return json.dumps(answer, indent=2)
+
+
+async def effective_settings(data: Path, environ: Mapping[str, str]) -> str:
+    directory = DataDirectory(data)
+    directory.require_machine()
+    machine = Machine.read(directory.machine)
+    settings = ServiceSettings(directory, directory.settings, environ, await local_checks.resolve(machine.host))
+    return settings.render(machine, Keyring.read(directory.keyring))

@@ -1,0 +1,128 @@
+"""`--moved`: gives the copied data directory of a cluster's only machine its new address.
+
+Names, secrets and the CA stay. A sole coordinator takes its address from its settings, and a storage node announces its
+own, so only the machine file changes.
+
+Invariant: the checks use a staging directory, so a refused move changes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import aclosing
+from typing import Final
+
+from flotta_cluster.errors import ServiceError
+from flotta_cluster.text_format import name_some
+from flotta_consensus.durable_files import make_directory
+from flotta_proto.flotta import machines_pb2
+from flotta_runtime.config.addresses import join_address
+from flotta_runtime.errors import StartupError
+from flotta_runtime.launch.processes import start_service
+from flotta_runtime.threads import to_thread
+
+from flotta_server import local_checks
+from flotta_server.cluster_client import ClusterClient
+from flotta_server.data_directory import DataDirectory
+from flotta_server.options import Options, parse_host
+from flotta_server.records import Keyring, Machine, Ports
+from flotta_server.service_settings import ServiceSettings
+
+COORDINATOR_START_S: Final = 120.0
+REPLACE_INSTEAD: Final = "join the new host with an empty directory, and retire the old one"
+
+
+def at_new_address(machine: Machine, options: Options, now_ms: int) -> Machine:
+    if options.host is None:
+        raise StartupError("--moved needs --host: the name at which others now reach this machine")
+    if machine.cluster_id is None:
+        raise StartupError(f"--moved: the setup of {options.data} never finished, so empty it, and use --init")
+    if machine.is_retired:
+        raise StartupError(f"--moved: {machine.host} was retired from its cluster")
+    if machine.coordinators != (machine.address(machine.ports.coordinator),):
+        raise StartupError(f"--moved is only for a cluster of one machine, and this one has several: {REPLACE_INSTEAD}")
+    host = parse_host(options.host)
+    ports = machine.ports if options.port is None else Ports.starting_at(options.port)
+    changes = {
+        "host": host,
+        "ports": ports,
+        "coordinators": (join_address(host, ports.coordinator),),
+        "moved_ms": max(now_ms, machine.moved_ms + 1),
+    }
+    return machine.model_copy(update=changes)
+
+
+async def check_move(directory: DataDirectory, before: Machine, moved: Machine, environ: Mapping[str, str]) -> None:
+    keyring = Keyring.read(directory.keyring)
+    directory.require_sole_coordinator(before)
+    own_ips = await local_checks.resolve(moved.host)
+    make_directory(directory.staging)
+    staging = DataDirectory(directory.staging)
+    try:
+        settings = ServiceSettings(staging, directory.settings, environ, own_ips)
+        local_checks.prepare_services(staging, settings, moved, keyring)
+        await _require_stopped(staging, before, keyring)
+        await local_checks.require_reachable(moved, moved.ports.coordinator, local_checks.connect)
+        await to_thread(shutil.copytree, directory.coordinator, staging.coordinator)
+        require_only_machine(moved, await _recorded_machines(staging, settings, moved, keyring))
+    finally:
+        directory.discard_staging()
+
+
+def require_only_machine(machine: Machine, listed: Sequence[machines_pb2.Machine]) -> None:
+    """A second machine has no coordinator yet, so the machine file does not show it."""
+    others = [other.host for other in listed if other.name != machine.name and other.state != other.RETIRED]
+    if others:
+        raise StartupError(
+            f"--moved is only for a cluster of one machine, and this one also has {name_some(others)}: start it at its "
+            f"old address, and retire those first; or {REPLACE_INSTEAD}"
+        )
+
+
+async def _require_stopped(staging: DataDirectory, before: Machine, keyring: Keyring) -> None:
+    """Both copies would accept writes. The old address may belong to another program by now."""
+    if await local_checks.connect(before.coordinators[0]):
+        return
+    async with _client(staging, before, keyring) as cluster:
+        try:
+            await cluster.machines()
+        except ServiceError:
+            return
+    raise StartupError(f"--moved: this cluster still runs on {before.host}: stop it there, and copy its data again")
+
+
+async def _recorded_machines(
+    staging: DataDirectory, settings: ServiceSettings, machine: Machine, keyring: Keyring
+) -> Sequence[machines_pb2.Machine]:
+    """Asks a coordinator that runs on a copy of the log."""
+    environ = settings.environment("coordinator", machine, keyring) | {"FLOTTA_COORDINATOR_LOG_LEVEL": "error"}
+    process = start_service("flotta_coordinator", settings.arguments("coordinator"), environ, dies_with_caller=True)
+    with process:
+        try:
+            async with asyncio.timeout(COORDINATOR_START_S), _client(staging, machine, keyring) as cluster:
+                return await _list_machines(cluster, process)
+        except TimeoutError:
+            raise StartupError(
+                f"--moved: the coordinator does not take the lead within {COORDINATOR_START_S:.0f} s, so this cluster "
+                "seems to have several machines"
+            ) from None
+        finally:
+            process.kill()
+
+
+async def _list_machines(cluster: ClusterClient, process: subprocess.Popen[bytes]) -> Sequence[machines_pb2.Machine]:
+    while True:
+        try:
+            return (await cluster.machines()).machines
+        except ServiceError as error:
+            if process.poll() is not None:
+                raise StartupError("--moved: the coordinator does not start on this copy: see its error") from error
+        await asyncio.sleep(0.2)
+
+
+def _client(staging: DataDirectory, machine: Machine, keyring: Keyring) -> aclosing[ClusterClient]:
+    token = keyring.current.internal_token
+    return aclosing(ClusterClient(machine.coordinators, machine.cluster_id, token, staging.tls_files(machine)))

@@ -1,0 +1,123 @@
+"""Finds out whether a machine could start now, without changing its data directory.
+
+`flotta server check` prints the result, and a running server reports it for `flotta may-restart`.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from flotta_runtime.errors import StartupError
+from flotta_runtime.threads import to_thread
+
+from flotta_server import local_checks
+from flotta_server.data_directory import DataDirectory
+from flotta_server.options import check_archive
+from flotta_server.records import Keyring, Machine
+from flotta_server.service_settings import ServiceSettings
+
+Subject = Literal["files", "host", "settings", "certificate", "ports", "archive"]
+
+
+class Defect(NamedTuple):
+    subject: Subject
+    error: StartupError
+
+
+@dataclass(slots=True)
+class StartCheck:
+    """A check that depends on a failed one is not made."""
+
+    problems: list[Defect] = field(default_factory=list)
+    """Each keeps the machine, or one of its services, from starting."""
+    warnings: list[Defect] = field(default_factory=list)
+
+
+async def check_start(directory: DataDirectory, environ: Mapping[str, str], *, is_running: bool) -> StartCheck:
+    check = StartCheck()
+    with _noting(check.problems, "files"):
+        machine = await to_thread(Machine.read, directory.machine)
+        keyring = await to_thread(Keyring.read, directory.keyring)
+    if check.problems:
+        return check
+    own_ips: list[str] = []
+    with _noting(check.problems, "host"):
+        own_ips = await local_checks.resolve(machine.host)
+
+    def check_locally() -> None:
+        with _noting(check.problems, "files"):
+            _check_files(directory, machine)
+        with _noting(check.warnings, "archive"):
+            check_archive(machine.archive)
+        with _noting(check.problems, "settings"), _derived_files(directory, machine, keyring, is_running) as derived:
+            settings = ServiceSettings(derived, directory.settings, environ, own_ips)
+            held = settings.written_ports(machine, keyring) if is_running else ()
+            _check_services(check, settings, machine, keyring, held)
+
+    await to_thread(check_locally)
+    return check
+
+
+def _check_services(
+    check: StartCheck, settings: ServiceSettings, machine: Machine, keyring: Keyring, held_ports: Collection[int]
+) -> None:
+    loaded = settings.load(machine, keyring)
+    with _noting(check.problems, "certificate"):
+        local_checks.check_certificate(machine)
+    with _noting(check.problems, "ports"):
+        local_checks.check_ports(machine, loaded, held_ports)
+    with _noting(check.problems, "archive"):
+        local_checks.check_s3_settings(loaded["admin"])
+
+
+def _check_files(directory: DataDirectory, machine: Machine) -> None:
+    if machine.is_retired:
+        raise StartupError(f"{machine.host} was retired from its cluster")
+    directory.refuse_older_copy()
+    directory.require_sole_coordinator(machine)
+    _require_access(directory.root)
+    for folder in (directory.run, directory.coordinator, directory.storage):
+        for path in (folder, *folder.rglob("*")):
+            _require_access(path)
+
+
+def _require_access(path: Path) -> None:
+    """A running service deletes files at any time."""
+    if not os.access(path, os.R_OK | os.W_OK) and path.exists():
+        raise StartupError(f"{path} is not writable: check its owner, and that its file system is not read-only")
+
+
+@contextmanager
+def _derived_files(
+    directory: DataDirectory, machine: Machine, keyring: Keyring, is_running: bool
+) -> Iterator[DataDirectory]:
+    """A directory with the certificate and keys that a start would write. A running server keeps its own current."""
+    if is_running:
+        yield directory
+        return
+    with tempfile.TemporaryDirectory(prefix="flotta-check-") as folder:
+        scratch = DataDirectory(Path(folder))
+        scratch.write_certificates(machine, keyring, datetime.now(UTC))
+        scratch.write_admin_keys(keyring)
+        yield scratch
+
+
+@contextmanager
+def _noting(defects: list[Defect], subject: Subject) -> Iterator[None]:
+    try:
+        yield
+    except StartupError as error:
+        defects.append(Defect(subject, error))
+    except OSError as error:
+        defects.append(Defect(subject, as_refusal(error)))
+
+
+def as_refusal(error: OSError) -> StartupError:
+    return StartupError(f"{error.filename}: {error.strerror}" if error.filename else str(error))

@@ -1,0 +1,110 @@
+"""Tells the coordinators that a machine could not start, or that its next start would fail.
+
+Reports are best effort. Everyone who may run `flotta status` can read them, so they quote no setting's value.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import socket
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import aclosing
+from typing import Final
+from uuid import uuid4
+
+from flotta_cluster.server_names import node_id_of
+from flotta_proto.flotta.gateways_pb2 import ProcessReport
+from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_runtime.beats import next_beat
+from flotta_runtime.errors import StartupError
+from flotta_runtime.logging import get_logger
+from flotta_runtime.notice_kinds import RESTART_BLOCKED
+from flotta_runtime.notice_limits import fit_notices
+from flotta_runtime.process.exit_reasons import exit_reason
+from flotta_runtime.threads import to_thread
+from flotta_runtime.tls.process_tls import TlsError
+
+from flotta_server.cluster_client import ClusterClient
+from flotta_server.data_directory import DataDirectory
+from flotta_server.records import Keyring, Machine
+from flotta_server.service_settings import InvalidSetting
+from flotta_server.start_check import check_start
+
+POLL_S: Final = 1.0
+CHECK_S: Final = 60.0  # for causes other than a changed file
+BLOCKED_CHECK_S: Final = 5.0  # the coordinators forget a notice after 30 s
+
+
+async def report_failed_start(directory: DataDirectory, error: StartupError) -> None:
+    """Reports for the node and the coordinator, whose absence it explains."""
+    try:
+        machine = Machine.read(directory.machine)
+        token = Keyring.read(directory.keyring).current.internal_token
+        client = ClusterClient(machine.coordinators, machine.cluster_id, token, directory.tls_files(machine))
+    except (StartupError, TlsError) as obstacle:
+        get_logger("server").debug("cannot report the failed start", reason=str(obstacle))
+        return
+    ports = machine.ports
+    members = (
+        ("node", node_id_of(machine.name), ports.storage),
+        ("coordinator", machine.address(ports.coordinator), ports.coordinator),
+    )
+    async with aclosing(client), asyncio.TaskGroup() as tasks:
+        for role, name, port in members:
+            report = ProcessReport(
+                role=role,
+                name=name,
+                instance=f"{socket.gethostname()} {machine.listen_address(port)}",
+                run_id=uuid4().hex,
+                stage=ProcessReport.FAILED,
+                error=_public_text(error),
+            )
+            tasks.create_task(client.report(report))
+
+
+async def watch_next_start(
+    directory: DataDirectory, host: str, environ: Mapping[str, str], send: Callable[[ProcessReport], Awaitable[None]]
+) -> None:
+    """Runs until cancelled. It checks as the server's own user, and with its environment."""
+    run = ProcessReport(role="machine", name=host, instance=host, run_id=uuid4().hex, stage=ProcessReport.RUNNING)
+    checked_versions: list[object] = []
+    due_s = -math.inf
+    may_be_noted = True  # an earlier run may have left a notice
+    while True:
+        versions = await to_thread(_versions, directory)
+        if versions != checked_versions or time.monotonic() >= due_s:
+            checked_versions = versions
+            problems = (await check_start(directory, environ, is_running=True)).problems
+            if problems or may_be_noted:
+                report = ProcessReport(notices=fit_notices(_notice(problem.error) for problem in problems))
+                report.MergeFrom(run)
+                await send(report)
+            may_be_noted = bool(problems)
+            due_s = time.monotonic() + (BLOCKED_CHECK_S if problems else CHECK_S)
+        await next_beat(POLL_S)
+
+
+def _versions(directory: DataDirectory) -> list[object]:
+    """Changes when a file is edited, replaced, removed, or gets another owner or mode."""
+    versions: list[object] = []
+    for path in (directory.settings, directory.machine, directory.keyring):
+        try:
+            status = path.stat()
+        except OSError as error:
+            versions.append(error.errno)
+        else:
+            versions.append((status.st_ino, status.st_ctime_ns, status.st_size))
+    return versions
+
+
+def _notice(error: StartupError) -> NodeNotice:
+    text = f"would fail at its next start: {_public_text(error)}; correct that before you restart it"
+    return NodeNotice(kind=RESTART_BLOCKED, text=text)
+
+
+def _public_text(error: StartupError) -> str:
+    if isinstance(error, InvalidSetting):
+        return f"{error.summary} (`flotta server check` on that machine has the details)"
+    return exit_reason(error)

@@ -1,0 +1,201 @@
+"""What `flotta server check` finds, and what a server tells the coordinators about its starts."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import tomllib
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
+import pytest
+from flotta.local_cluster import publish
+from flotta_proto.flotta.gateways_pb2 import ProcessReport
+from flotta_runtime.errors import StartupError
+from flotta_server import inspection, start_reports
+from flotta_server.app import run_machine
+from flotta_server.cluster_client import ClusterClient
+from flotta_server.command import group
+from flotta_server.data_directory import DataDirectory, write
+from flotta_server.keyrings import generate_secrets
+from flotta_server.local_checks import prepare_services
+from flotta_server.options import Options, new_machine, updated_machine
+from flotta_server.records import Archive, Keyring, Machine
+from flotta_server.service_settings import ServiceSettings
+from typer.testing import CliRunner
+
+from scripts.free_ports import free_base_port
+
+KEYRING = Keyring(current=generate_secrets(with_ca=True))
+
+
+@pytest.fixture(scope="module")
+def port():
+    return free_base_port()
+
+
+@pytest.fixture
+def directory(tmp_path, port):
+    """Of a founded machine that is stopped."""
+    directory = DataDirectory(tmp_path / "data")
+    machine = new_machine(Options(directory.root, host="127.0.0.1", port=port), None, {})
+    machine = machine.model_copy(update={"cluster_id": "ours"})
+    write(directory.machine, machine.encode())
+    write(directory.keyring, KEYRING.encode())
+    write(directory.coordinator / "log", b"")
+    prepare_services(directory, ServiceSettings(directory, directory.settings, {}, ()), machine, KEYRING)
+    return directory
+
+
+def files_of(directory):
+    return {path: path.read_bytes() for path in directory.root.rglob("*") if path.is_file()}
+
+
+def change_machine(directory, **changes):
+    write(directory.machine, Machine.read(directory.machine).model_copy(update=changes).encode())
+
+
+async def problems_of(directory):
+    before = files_of(directory)
+    check = await inspection.check(directory.root, {})
+    assert files_of(directory) == before
+    return {problem.subject: str(problem.error) for problem in check.problems}
+
+
+async def start(options):
+    async with AsyncExitStack() as cleanup:
+        await run_machine(options, {}, cleanup)
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "subject", "reason"),
+    [
+        ("settings.toml", "[", "settings", "not valid TOML"),
+        ("settings.toml", "storage.memory_byte = 1", "settings", "did you mean 'memory_bytes'"),
+        ("settings.toml", "storage.zone.name = 'a'", "settings", "zone must be a value, not a table"),
+        ("settings.toml", "storage.memory_bytes = 'much'", "settings", "settings.toml"),
+        ("settings.toml", "admin.tls_mode = 'allow'", "settings", "is set by `flotta server`"),
+        ("settings.toml", "gateway.listen = '127.0.0.1:0'", "ports", "listen must have the port"),
+        ("keyring", "", "files", "is corrupt"),
+        ("coordinator/older-copy", "", "files", "is an older copy"),
+    ],
+)
+async def test_check_finds_what_stops_the_start(directory, monkeypatch, name, content, subject, reason):
+    monkeypatch.setattr(ClusterClient, "report", AsyncMock())
+    assert await problems_of(directory) == {}
+    (directory.root / name).write_text(content)
+    problems = await problems_of(directory)
+    assert problems.keys() == {subject}
+    assert reason in problems[subject]
+    with pytest.raises(StartupError) as refusal:
+        await start(Options(directory.root))
+    assert str(refusal.value) == problems[subject]
+
+
+async def test_files_that_a_start_writes_again_are_no_problem(directory):
+    for path in (directory.certificate, directory.ca, directory.admin_key):
+        path.unlink()
+    assert await problems_of(directory) == {}
+
+
+async def test_file_of_another_user_is_a_problem(directory, monkeypatch):
+    foreign = directory.storage / "db" / "CURRENT"
+    write(foreign, b"")
+    monkeypatch.setattr(os, "access", lambda path, _mode: path != foreign)  # root may access everything
+    assert (await problems_of(directory))["files"].startswith(f"{foreign} is not writable")
+
+
+async def test_running_server_holds_only_its_own_ports(directory, port):
+    with socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.1", port + 9)):
+        assert f"{port}: the port is in use" in (await problems_of(directory))["ports"]
+        with publish(directory.root, {}):
+            assert await problems_of(directory) == {}
+            directory.settings.write_text(f"gateway.http_listen = '127.0.0.1:{port + 9}'")
+            assert f"{port + 9}: the port is in use" in (await problems_of(directory))["ports"]
+
+
+def test_check_exits_with_1_for_a_problem_but_not_for_a_warning(directory):
+    change_machine(directory, archive=Archive(location="/no/such/mount"))
+    words = ["check", "--data", str(directory.root)]
+    warned = CliRunner().invoke(group, [*words, "--json"])
+    answer = json.loads(warned.stdout)
+    assert (warned.exit_code, answer["can_start"], answer["warnings"][0]["subject"]) == (0, True, "archive")
+    directory.settings.write_text("[")
+    refused = CliRunner().invoke(group, words)
+    assert (refused.exit_code, refused.stdout.splitlines()[-1]) == (1, "This machine cannot start.")
+
+
+async def test_effective_settings_name_their_source_and_no_secret(directory):
+    directory.settings.write_text("storage.log_level = 'debug'")
+    change_machine(directory, zone="east")
+    text = await inspection.effective_settings(directory.root, {"FLOTTA_GATEWAY_LOG_LEVEL": "error"})
+    assert f'log_level = "debug"  # {directory.settings}\n' in text
+    assert 'log_level = "error"  # environment variable FLOTTA_GATEWAY_LOG_LEVEL\n' in text
+    assert text.count('zone = "east"  # flotta server\n') == 2
+    assert tomllib.loads(text).keys() == {"coordinator", "storage", "gateway", "admin"}
+    assert KEYRING.current.internal_token not in text
+
+
+def test_zone_is_remembered_until_it_is_cleared(directory):
+    options = Options(directory.root)
+    machine = updated_machine(Machine.read(directory.machine), replace(options, zone="east"), {})
+    assert updated_machine(machine, options, {}).zone == "east"
+    assert updated_machine(machine, replace(options, zone=""), {}).zone == ""
+    with pytest.raises(StartupError, match="--zone must be printable text of at most 128"):
+        updated_machine(machine, replace(options, zone="a\n"), {})
+
+
+async def test_failed_start_is_reported_without_the_value(directory, monkeypatch, port):
+    monkeypatch.setattr(ClusterClient, "report", report := AsyncMock())
+    directory.settings.write_text("storage.log_format = 'hunter2'")
+    with pytest.raises(StartupError, match="hunter2"):
+        await start(Options(directory.root, setup_only=True))
+    report.assert_not_called()
+    with pytest.raises(StartupError, match="hunter2"):
+        await start(Options(directory.root))
+    reports = [call.args[0] for call in report.call_args_list]
+    assert [sent.name for sent in reports] == ["node-127.0.0.1", f"127.0.0.1:{port + 2}"]
+    for sent in reports:
+        assert sent.stage == ProcessReport.FAILED
+        assert sent.error.startswith("[storage] log_format is invalid or unknown")
+        assert "hunter2" not in sent.error
+
+
+async def test_running_server_reports_a_broken_edit_and_its_repair(directory, monkeypatch):
+    monkeypatch.setattr(start_reports, "POLL_S", 0.01)
+    monkeypatch.setattr(start_reports, "BLOCKED_CHECK_S", 3600)
+    reports = asyncio.Queue()
+
+    def edit(text):
+        write(directory.settings, text.encode())
+
+    async with asyncio.TaskGroup() as tasks:
+        watching = tasks.create_task(start_reports.watch_next_start(directory, "db1", {}, reports.put))
+        assert not (await reports.get()).notices
+        edit("storage.memory_byte = 1")
+        (notice,) = (await reports.get()).notices
+        assert notice.kind == "restart-blocked"
+        assert "[storage] memory_byte is invalid or unknown" in notice.text
+        edit("")
+        assert not (await reports.get()).notices
+        watching.cancel()
+
+
+@pytest.mark.parametrize(
+    ("stored", "flags", "reason"),
+    [
+        ({}, {}, "--moved needs --host"),
+        ({}, {"host": "db2:7000"}, "without a port"),
+        ({"cluster_id": None}, {"host": "127.0.0.2"}, "never finished"),
+        ({"coordinators": ("127.0.0.1:1", "127.0.0.3:1")}, {"host": "127.0.0.2"}, "this one has several"),
+    ],
+)
+async def test_refused_move_changes_nothing(directory, stored, flags, reason):
+    change_machine(directory, **stored)
+    before = files_of(directory)
+    with pytest.raises(StartupError, match=reason):
+        await start(Options(directory.root, moved=True, **flags))
+    assert files_of(directory) == before
