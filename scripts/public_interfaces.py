@@ -26,7 +26,7 @@ PROTOCOL = re.compile(r"__(a?enter|a?exit|a?iter|a?next|call|contains|getitem|le
 
 
 def collect() -> Surface:
-    sections = (python_names, commands, settings, http_routes, grpc_messages, metrics, programs)
+    sections = (python_names, commands, settings, http_routes, grpc_messages, metrics, findings, programs)
     return {name: words for section in sections for name, words in section()}
 
 
@@ -221,6 +221,12 @@ def metrics() -> Entries:
     for service, families in asyncio.run(_served()).items():
         for family in families:
             yield f"metric {service} {family.name}", [family.kind, *(f"label:{label}" for label in family.labels)]
+
+
+def findings() -> Entries:
+    from flotta_cluster.health.kinds import KINDS
+
+    yield from ((f"finding {name}", []) for name in KINDS)
 
 
 def programs() -> Entries:

@@ -7,11 +7,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from flotta_cluster.health.findings import HARMLESS_KINDS
+from flotta_cluster.health.kinds import REJECTION_KINDS, is_problem
 from flotta_cluster.health.public_text import mask_urls
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
-
-from flotta_runtime.notice_kinds import REJECTION_KINDS
 
 # Earlier releases have the same limits, so they cannot be raised.
 NOTICES_MAX: Final = 10
@@ -37,7 +35,7 @@ def _worst_first(notices: Iterable[NodeNotice]) -> list[NodeNotice]:
 
     def rank(notice: NodeNotice) -> tuple[bool, bool, int]:
         seen[notice.kind] += 1
-        return notice.kind not in REJECTION_KINDS, notice.kind in HARMLESS_KINDS, seen[notice.kind]
+        return notice.kind not in REJECTION_KINDS, not is_problem(notice.kind), seen[notice.kind]
 
     return sorted(notices, key=rank)
 

@@ -8,13 +8,12 @@ from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.store import FolderStore, Store
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_INCOMPLETE
+from flotta_cluster.health.kinds import ARCHIVE_FAILING, BACKUP_FAILED, BACKUP_INCOMPLETE
 from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import ARCHIVE_FAILING
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.process.tasks import Supervisor
 from flotta_runtime.rates import RequestRates

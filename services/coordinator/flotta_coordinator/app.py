@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from flotta_cluster.features import Feature
-from flotta_cluster.health.findings import LOG_SYNC_HANGS, PEERS_OUTDATED, finding_of_notice
+from flotta_cluster.health.cluster_finding import finding_of
+from flotta_cluster.health.kinds import DISK_FILLING, LOG_SYNC_HANGS, LOG_SYNCS_SLOW, PEERS_OUTDATED
 from flotta_cluster.health.process_findings import outdated_admins
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.peer_identity import Identify
@@ -20,7 +21,6 @@ from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import LOG_SYNCS_SLOW
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.log_sync_metrics import LogSyncMetrics
 from flotta_runtime.readiness import follow_readiness
@@ -340,7 +340,7 @@ class CoordinatorApp:
         self._log.info("formed", cluster_id=identity.cluster_id, number=identity.node_num)
 
     def _own_notices(self, disk: DiskWatch) -> list[ReportedNotice]:
-        texts = {"disk-filling": disk.filling(), LOG_SYNCS_SLOW: disk.slow(), LOG_SYNC_HANGS: disk.hang()}
+        texts = {DISK_FILLING: disk.filling(), LOG_SYNCS_SLOW: disk.slow(), LOG_SYNC_HANGS: disk.hang()}
         texts |= self._certificates.notices() | self._token_file.notices()
         texts |= exposure.plaintext_notices(self._tls)
         texts[PEERS_OUTDATED] = self._coordinators.peers_warning()
@@ -353,13 +353,13 @@ class CoordinatorApp:
         session = self._leadership.session
         now_ms = self._clock.monotonic_ms()
         standing_now = split_switch.notes(self.member, state)
-        notes = [finding_of_notice(one.kind, one.subject, one.text) for one in standing_now]
-        notes += [finding_of_notice(one.kind, self.settings.node_id, one.text) for one in self.member.notices()]
+        notes = [finding_of(one.kind, one.subject, one.text) for one in standing_now]
+        notes += [finding_of(one.kind, self.settings.node_id, one.text) for one in self.member.notices()]
         if session is not None:
             notices = ((node.node_id, one) for node in state.nodes.values() for one in session.notices(node, now_ms))
-            notes += [finding_of_notice(one.kind, name, one.text) for name, one in notices]
+            notes += [finding_of(one.kind, name, one.text) for name, one in notices]
             others = session.notices_of_others(now_ms)
-            notes += [finding_of_notice(notice.kind, address, notice.text) for address, notice in others]
+            notes += [finding_of(notice.kind, address, notice.text) for address, notice in others]
             listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
             notes += outdated_admins([listed])
             notes += leader_findings(self.member, session, state)

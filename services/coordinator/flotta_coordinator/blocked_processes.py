@@ -10,7 +10,8 @@ import asyncio
 from typing import Any, Final
 
 import grpc.aio
-from flotta_cluster.health.findings import ClusterFinding, blocked_finding
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.findings import blocked_finding
 from flotta_cluster.health.health_call import ASK, BLOCKED, CHECK
 from flotta_runtime.beats import next_beat
 from flotta_runtime.rpc.server import Channels, Dial

@@ -7,7 +7,8 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
-from flotta_cluster.health.findings import ClusterFinding, judge
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.findings import judge
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.metrics import Metrics
 from prometheus_client.core import GaugeMetricFamily, Metric

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
 
 from flotta_coordinator.core.machines.machine_findings import machine_findings, without_retired
 from flotta_coordinator.core.operations.failed_backups import failed_backups

@@ -11,7 +11,8 @@ import secrets
 from collections.abc import Awaitable, Callable
 
 from flotta_cluster.errors import NotLeader, ServiceError, Unavailable
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.kinds import COPY_REFUSED, NOT_REACHED
 from flotta_consensus.api import RoleChange
 from flotta_proto.flotta.cluster_pb2 import DiskReport, NodeHeartbeatResponse
 from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
@@ -34,7 +35,7 @@ from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_coordinator.core.known_gateways import KnownGateways
 from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address, with_seed
 from flotta_coordinator.core.machines.standby import avoid_standby
-from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
+from flotta_coordinator.core.node_addresses import ClaimedAddress, NodeAddresses
 from flotta_coordinator.core.operations.copy_reservations import CopyReservations
 from flotta_coordinator.core.operations.split_readiness import NodeReadiness
 from flotta_coordinator.core.planner.node_restrictions import NodeRestrictions, restrictions_of
@@ -50,7 +51,6 @@ from flotta_coordinator.store import MetadataStore, is_set_within
 
 RETRY_MS = 100
 COPY_NOTICE_MS = 600_000  # how long at most operators see that a copied data directory was refused
-COPY_REFUSED = "copy-refused"  # the kind of the notice
 
 
 class LeaderSession:
@@ -103,7 +103,7 @@ class LeaderSession:
         is_recent = copy and now_ms - refused_ms < COPY_NOTICE_MS
         return (
             *self.failure_detector.notices(node),
-            *([ReportedNotice(NOT_FOUND, doubt)] if doubt else []),
+            *([ReportedNotice(NOT_REACHED, doubt)] if doubt else []),
             *([ReportedNotice(COPY_REFUSED, copy)] if is_recent else []),
         )
 

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.features import Feature
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_runtime.clock import Clock
 from flotta_runtime.config.sizes import size_text
 from flotta_runtime.logging import get_logger

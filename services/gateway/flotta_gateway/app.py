@@ -13,6 +13,7 @@ from uuid import uuid4
 
 from flotta_cluster.cluster_ids import cluster_metadata
 from flotta_cluster.health.health_call import ADDRESS, COORDINATORS, CREDENTIALS, PROBLEM, REMARK
+from flotta_cluster.health.kinds import CERTIFICATE_ENDS, MIRROR_OPEN, MIRROR_STOPPED
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -22,7 +23,6 @@ from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.links import hello_of, open_links
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import CERTIFICATE_ENDS, MIRROR_OPEN, MIRROR_STOPPED
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.process.tasks import Supervisor
 from flotta_runtime.readiness import CHECK_MS, follow_readiness

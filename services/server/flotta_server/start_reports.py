@@ -14,13 +14,13 @@ from contextlib import aclosing
 from typing import Final
 from uuid import uuid4
 
+from flotta_cluster.health.kinds import RESTART_BLOCKED
 from flotta_cluster.server_names import node_id_of
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.beats import next_beat
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import RESTART_BLOCKED
 from flotta_runtime.notice_limits import fit_notices
 from flotta_runtime.process.exit_reasons import exit_reason
 from flotta_runtime.threads import to_thread

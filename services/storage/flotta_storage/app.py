@@ -14,8 +14,8 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from flotta_cluster.health.findings import PLAINTEXT_ACCEPTED
 from flotta_cluster.health.health_call import PROBLEM
+from flotta_cluster.health.kinds import INTERNAL_TOKEN_REJECTED, PLAINTEXT_ACCEPTED
 from flotta_consensus import failpoints
 from flotta_consensus.api import Failpoints
 from flotta_consensus.group_host import GroupHost
@@ -28,7 +28,6 @@ from flotta_runtime.connect_failures import ConnectFailures
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import INTERNAL_TOKEN_REJECTED
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.log_sync_metrics import LogSyncMetrics

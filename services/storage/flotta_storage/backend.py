@@ -14,6 +14,20 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 import flotta_native
+from flotta_cluster.health.kinds import (
+    CANNOT_CATCH_UP,
+    CATCHING_UP,
+    CLOCK_OUT_OF_BOUNDS,
+    DISK_FAILING,
+    DISK_SPACE_NEEDED,
+    HISTORIES_DIFFER,
+    KEYS_BLOCKED,
+    MAP_OUTDATED,
+    MARKS_PASSED,
+    REPLICAS_WITHOUT_LEADER,
+    ROWS_UNREADABLE,
+    TRANSACTIONS_INCOMPLETE,
+)
 from flotta_cluster.shard_map import ShardMap
 from flotta_consensus.api import node_of
 from flotta_consensus.core.driver import DriverLimits
@@ -32,15 +46,6 @@ from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import (
-    CATCHING_UP,
-    DISK_FAILING,
-    DISK_SPACE_NEEDED,
-    HISTORIES_DIFFER,
-    KEYS_BLOCKED,
-    MAP_OUTDATED,
-    ROWS_UNREADABLE,
-)
 from flotta_runtime.process.descriptors import database_files_max
 from flotta_runtime.process.disk_space import segment_bytes
 from flotta_runtime.process.disk_watch import DiskWatch
@@ -145,25 +150,25 @@ class Backend:
         parts = self._parts
         host = self.host
         notices = Notices(parts.directory.identity.node_id)
-        notices.add("clock-out-of-bounds", parts.stamps.notice)
+        notices.add(CLOCK_OUT_OF_BOUNDS, parts.stamps.notice)
         if self.stats is not None:
-            notices.add("marks-passed", self.stats.problem)
+            notices.add(MARKS_PASSED, self.stats.problem)
         if self.repairs is not None:
             notices.add(ROWS_UNREADABLE, self.repairs.problem)
             notices.add(DISK_FAILING, self.repairs.failing)
         notices.add(DISK_SPACE_NEEDED, self.disk_account.notice)
         if self.disk is not None:
             add_notices(notices, self.disk)
-        notices.add("replicas-without-leader", self.health.without_leader)
+        notices.add(REPLICAS_WITHOUT_LEADER, self.health.without_leader)
         notices.add(CATCHING_UP, lambda: self.health.notice)
         notices.add(
-            "cannot-catch-up",
+            CANNOT_CATCH_UP,
             lambda: starved_notice(host.starved_followers(), parts.replicas, parts.model.view.numbers),
         )
         notices.add(HISTORIES_DIFFER, self.manager.conflicts_notice)
         notices.add(MAP_OUTDATED, self.manager.outdated_map_notice)
         notices.add(KEYS_BLOCKED, self.recovery.notice)
-        notices.add_advice("transactions-incomplete", self.recovery.incomplete.advice)
+        notices.add(TRANSACTIONS_INCOMPLETE, self.recovery.incomplete.advice)
         return notices
 
     def _new_heartbeats(self) -> Heartbeats:

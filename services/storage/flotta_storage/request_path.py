@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from flotta_cluster.health.kinds import HISTORY_FILES, HISTORY_FILES_OFF
 from flotta_consensus.identity import Identity
 from flotta_native import FastPathLanes
 from flotta_replica.function_threads import FunctionThreads
@@ -158,9 +159,9 @@ class RequestPath:
         self._metrics.registry.register(ticker)
         supervisor.spawn("schedules", ticker.run())
         self._history.start(supervisor)
-        backend.notices.add("history-files", self._history.problem)
+        backend.notices.add(HISTORY_FILES, self._history.problem)
         if not self._history.is_enabled:
-            backend.notices.add_advice("history-files-off", self._watches.advice)
+            backend.notices.add(HISTORY_FILES_OFF, self._watches.advice)
         host.on_role(self._watches.role_changed)
         host.on_role(self._takes.role_changed)
         host.on_fast_path(self.handler.fast_path_applied)

@@ -13,7 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[2]
-from flotta_cluster.health.findings import LINK_BROKEN  # noqa: E402
+
+from flotta_cluster.health.kinds import LINK_BROKEN  # noqa: E402
 
 from bench.harness import host_cluster  # noqa: E402
 from bench.harness.hosts import HOSTS, NAMESPACES, create_hosts, dropping, enter_sandbox, ip_of  # noqa: E402

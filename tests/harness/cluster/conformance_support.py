@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import grpc
-from flotta_cluster.health.findings import QUORUM_LOST
+from flotta_cluster.health.kinds import QUORUM_LOST
 from flotta_proto.flotta import cluster_pb2, storage_pb2
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.config.setting_types import Transport

@@ -150,9 +150,9 @@ def test_automatic_split_waits_for_backups_reports_space_and_stops_if_disabled(c
 
 def test_node_advice_never_counts_as_a_problem(calm):
     (node,), texts = calm.world.storages, ["set something"]
-    node.backend.notices.add_advice("of-a-later-release", lambda: "".join(texts))
+    node.backend.notices.add("history-files-off", lambda: "".join(texts))
     calm.until(lambda: notes(calm, node.name), step_ms=1_000)
-    assert notes(calm, node.name) == [f"of-a-later-release: {node.name}: set something"]
+    assert notes(calm, node.name) == [f"history-files-off: {node.name}: set something"]
     texts.clear()
     calm.until(lambda: not notes(calm, node.name), step_ms=1_000)
 

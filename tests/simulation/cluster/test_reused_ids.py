@@ -4,6 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.health.kinds import HISTORIES_DIFFER, MAP_OUTDATED
 from flotta_coordinator.core.state import NodeStatus
 from flotta_proto.flotta.operator_pb2 import (
     AbandonRestoreRequest,
@@ -14,7 +15,6 @@ from flotta_proto.flotta.operator_pb2 import (
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2 import StagedTableRequest, StageTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import StagedTablesStub
-from flotta_runtime.notice_kinds import HISTORIES_DIFFER, MAP_OUTDATED
 from flotta_storage.core.keys import data_key
 
 from tests.simulation.calm_cluster import small_cluster

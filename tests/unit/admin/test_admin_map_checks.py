@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 import pytest
 from flotta_admin.cluster.map_checks import inconsistencies, troubles
-from flotta_cluster.health.findings import REPLICAS_MISSING, judge
+from flotta_cluster.health.findings import judge
+from flotta_cluster.health.kinds import REPLICAS_MISSING
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.console.nodes_overview import drains, held_shards, summaries
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.health.map_survey import survey
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.kvdb import coordinator_pb2 as pb

@@ -7,7 +7,9 @@ from unittest import mock
 import pytest
 from flotta_admin.backups.copier import Copier
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_FAILED_SHOWN_MS, finding_of_notice
+from flotta_cluster.health.cluster_finding import finding_of
+from flotta_cluster.health.findings import BACKUP_FAILED_SHOWN_MS
+from flotta_cluster.health.kinds import BACKUP_FAILED
 
 
 @pytest.mark.parametrize(("number", "is_reported"), [(errno.EACCES, True), (errno.EIO, True), (errno.ENOTDIR, False)])
@@ -24,4 +26,4 @@ async def test_unusable_directory_is_reported_unless_it_is_mistyped(tmp_path, nu
 
 
 def test_refusal_is_no_problem():
-    assert not finding_of_notice(BACKUP_FAILED, "admin:1", "refused").is_problem
+    assert not finding_of(BACKUP_FAILED, "admin:1", "refused").is_problem

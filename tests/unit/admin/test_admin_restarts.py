@@ -8,7 +8,7 @@ import pytest
 from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_machine, of_node
 from flotta_admin.operations.restarts import may_restart
 from flotta_cluster.errors import NotFound
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.flotta.roster_pb2 import RosterSurvey

@@ -6,7 +6,7 @@ import pytest
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.console.cluster_summary import headline
 from flotta_admin.console.subjects import Place, place_of, place_of_finding
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_storage.queues.led_queues import FINDINGS
 

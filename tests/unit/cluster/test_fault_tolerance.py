@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from itertools import combinations, product
 
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.health.cluster_tolerance import cluster_tolerance
 from flotta_cluster.health.fault_tolerance import fault_tolerance, placement_of, weakest_placements
-from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.processes import CoordinatorAnswer, Peer
 from flotta_proto.flotta.cluster_pb2 import ListNotesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb

@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.health.findings import (
-    ClusterFinding,
-    finding_of_notice,
-    findings_about,
-    judge,
-    no_leader_finding,
-)
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.findings import findings_about, judge, no_leader_finding
 from flotta_cluster.health.map_survey import quorum_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
@@ -44,7 +39,7 @@ def test_quorum_survives_one_of_three_nodes_down() -> None:
 
 def test_lost_quorum_is_reported_once_per_table_by_name() -> None:
     state = cluster(dead=("node-1", "node-2"))
-    note = finding_of_notice("quorum-lost", "default", "what the coordinators wrote down")
+    note = finding_of("quorum-lost", "default", "what the coordinators wrote down")
     findings = found(state, note)
     assert [key for key in findings if key[0] == "quorum-lost"] == [
         ("quorum-lost", "default"),
@@ -74,10 +69,8 @@ def test_shards_without_replicas_yet_have_lost_nothing() -> None:
 def test_unknown_kind_is_a_problem_and_keeps_its_text() -> None:
     state = cluster()
     state.nodes["node-2"].detail.notices.add(kind="replica-damaged", text="node-2: a replica is damaged")
-    restore = finding_of_notice(
-        "restore-interrupted", "orders", "the restore of orders was interrupted: begin it again"
-    )
-    drained = finding_of_notice("node-drained", "node-3", "node-3 is drained")
+    restore = finding_of("restore-interrupted", "orders", "the restore of orders was interrupted: begin it again")
+    drained = finding_of("node-drained", "node-3", "node-3 is drained")
     assert judge(state, [restore, drained]) == (
         ClusterFinding("replica-damaged", "node-2", "node-2: a replica is damaged", True),
         restore,
@@ -87,7 +80,7 @@ def test_unknown_kind_is_a_problem_and_keeps_its_text() -> None:
 
 def test_one_replica_per_node_is_not_a_problem() -> None:
     """A table may be made with a greater replication factor; then it waits for nodes."""
-    note = finding_of_notice("replicas-missing", "orders", "1 shard of orders cannot get 5 replicas")
+    note = finding_of("replicas-missing", "orders", "1 shard of orders cannot get 5 replicas")
     state = cluster()
     state.tables[0].replication_factor = 5
     assert judge(state, [note]) == (note._replace(is_problem=False),)
@@ -98,9 +91,7 @@ def test_one_replica_per_node_is_not_a_problem() -> None:
 
 def test_findings_are_filtered_by_node_or_shard() -> None:
     state = cluster(dead=("node-1", "node-2"))
-    waits = finding_of_notice(
-        "operation-waits", "7", "operation 7 (the move of shard-1) is blocked: shard-1 has no quorum"
-    )
+    waits = finding_of("operation-waits", "7", "operation 7 (the move of shard-1) is blocked: shard-1 has no quorum")
     all_of_it = judge(state, [waits])
     subjects = {
         name: {finding.subject for finding in findings_about(state, all_of_it, name)}
@@ -112,12 +103,12 @@ def test_findings_are_filtered_by_node_or_shard() -> None:
         "node-1": {"node-1", "default", "orders"},
     }
     del state.shards["t10012-0"]
-    assert findings_about(state, (finding_of_notice("k", "", "of shard-10"),), "shard-1") == ()
+    assert findings_about(state, (finding_of("k", "", "of shard-10"),), "shard-1") == ()
 
 
 def test_interrupted_restore_is_reported_for_shards_of_its_table() -> None:
     """The note is about the backup."""
-    state, note = cluster(), finding_of_notice("restore-interrupted", "monday", "default lacks rows")
+    state, note = cluster(), finding_of("restore-interrupted", "monday", "default lacks rows")
     assert findings_about(state, (note,), "shard-0") == ()
     state.partitioning.options.restoring = True
     assert findings_about(state, (note,), "shard-0") == (note,)

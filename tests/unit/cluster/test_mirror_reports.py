@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.health.findings import ClusterFinding, finding_of_notice
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.mirror_reports import (
     SILENCE,
     MirrorReport,
@@ -84,10 +84,10 @@ def test_new_mirror_is_not_stalled() -> None:
 def test_stalled_mirror_is_a_problem_and_unmirrored_table_a_note() -> None:
     """The notices that the gateway has sent about the same are left out, and no others."""
     notices = [
-        finding_of_notice("mirror-stopped", "paris:7000", "mirror orders: the link is cut"),
-        finding_of_notice("mirror-stopped", "paris:7000", "mirror own: taken"),
-        finding_of_notice("mirror-stopped", "paris:7000", "mirrors: mirror_source names this very cluster"),
-        finding_of_notice("node-away", "node-1", "node-1 is away"),
+        finding_of("mirror-stopped", "paris:7000", "mirror orders: the link is cut"),
+        finding_of("mirror-stopped", "paris:7000", "mirror own: taken"),
+        finding_of("mirror-stopped", "paris:7000", "mirrors: mirror_source names this very cluster"),
+        finding_of("node-away", "node-1", "node-1 is away"),
     ]
     reports = [
         MirrorReport("orders", "t1", problem="the link is cut"),
@@ -109,7 +109,7 @@ def test_problem_shared_by_several_mirrors_is_reported_once() -> None:
         MirrorReport("a", problem="taken"),
         MirrorReport("b", problem="taken"),
     ]
-    source = finding_of_notice("mirror-stopped", "paris:7000", f"mirrors: {cut}")
+    source = finding_of("mirror-stopped", "paris:7000", f"mirrors: {cut}")
     assert with_mirrors([source], reports) == (
         ClusterFinding("mirror-stopped", "", f"mirrors t0, t1, t2, t3, t4 and 2 more are stalled: {cut}"),
         ClusterFinding("mirror-left-out", "", "a, b are not mirrored: taken", False),

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from flotta.command_line import overview
 from flotta_cluster.health import process_queries
-from flotta_cluster.health.findings import DISK_HANGS, LOG_SYNC_HANGS, LOOP_BLOCKED
 from flotta_cluster.health.health_call import BLOCKED, CHECK
+from flotta_cluster.health.kinds import DISK_HANGS, LOG_SYNC_HANGS, LOOP_BLOCKED
 from flotta_cluster.health.overview import Overview
 from flotta_cluster.health.process_queries import RpcAnswer
 from flotta_cluster.health.processes import CoordinatorAnswer, Peer

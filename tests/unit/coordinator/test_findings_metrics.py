@@ -6,7 +6,8 @@ import asyncio
 import threading
 from unittest import mock
 
-from flotta_cluster.health.findings import ClusterFinding, finding_of_notice, judge
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.findings import judge
 from flotta_coordinator import findings_metrics
 from flotta_coordinator.findings_metrics import FindingsMetrics
 from flotta_proto.kvdb.coordinator_pb2 import ALIVE, ClusterState, NodeRecord, ShardRecord
@@ -27,8 +28,8 @@ def test_problems_and_notes_are_counted_by_kind_on_scrape() -> None:
     metrics, findings = Metrics("coordinator"), list[ClusterFinding]()
     FindingsMetrics(metrics, lambda: (STATE, findings))
     assert samples(metrics.render()) == []
-    findings += [finding_of_notice("drain-stuck", name, "…") for name in ("node-1", "node-2")]
-    findings.append(finding_of_notice("node-drained", "node-3", "…"))
+    findings += [finding_of("drain-stuck", name, "…") for name in ("node-1", "node-2")]
+    findings.append(finding_of("node-drained", "node-3", "…"))
     assert samples(metrics.render()) == [
         'flotta_coordinator_problems{kind="drain-stuck"} 2.0',
         'flotta_coordinator_notes{kind="node-drained"} 1.0',
@@ -46,7 +47,7 @@ async def test_findings_are_computed_off_the_loop_only_after_changes() -> None:
     with mock.patch.object(findings_metrics, "judge", judged):
         for _ in range(3):
             assert samples(await metrics.scraped()) == []
-        notes = (finding_of_notice("drain-stuck", "node-1", "…"),)
+        notes = (finding_of("drain-stuck", "node-1", "…"),)
         for _ in range(3):
             assert samples(await metrics.scraped()) == ['flotta_coordinator_problems{kind="drain-stuck"} 1.0']
     assert len(threads) == 2 and threading.main_thread() not in threads
@@ -54,7 +55,7 @@ async def test_findings_are_computed_off_the_loop_only_after_changes() -> None:
 
 async def test_concurrent_scrapes_share_one_computation_off_the_loop() -> None:
     metrics, threads = Metrics("coordinator"), list[threading.Thread]()
-    FindingsMetrics(metrics, lambda: (STATE, (finding_of_notice("drain-stuck", "node-1", "…"),)))
+    FindingsMetrics(metrics, lambda: (STATE, (finding_of("drain-stuck", "node-1", "…"),)))
     both = asyncio.Barrier(2)
 
     async def meet() -> None:

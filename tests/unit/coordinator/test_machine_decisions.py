@@ -6,6 +6,7 @@ import pytest
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.health.cluster_counts import count_cluster
 from flotta_cluster.health.findings import judge
+from flotta_cluster.health.kinds import MACHINE_DOWN, NO_ARCHIVE
 from flotta_coordinator.core.commands.copy_commands import RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode, RemoveNode
 from flotta_coordinator.core.commands.table_commands import (
@@ -16,8 +17,6 @@ from flotta_coordinator.core.commands.table_commands import (
 )
 from flotta_coordinator.core.machines.inventory import machines_of, retired_hosts
 from flotta_coordinator.core.machines.machine_findings import (
-    MACHINE_DOWN,
-    NO_ARCHIVE,
     NOT_FAULT_TOLERANT,
     machine_findings,
 )

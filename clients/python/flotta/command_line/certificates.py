@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import OWN_CERTIFICATE_ENDS
 from flotta_cluster.health.processes import OTHER_TLS, Peer
 from flotta_runtime.tls.certificate_warnings import used_certificates, warnings
 from flotta_runtime.tls.process_tls import Tls
@@ -22,4 +23,4 @@ def own_certificate_findings(tls: Tls | None) -> Iterator[ClusterFinding]:
     if tls is not None:
         ours = [one for one in used_certificates(tls.content) if one.is_own]
         if text := "".join(warnings(ours, time.time())):
-            yield ClusterFinding("own-certificate-ends", "", f"this command line: {text}", False)
+            yield finding_of(OWN_CERTIFICATE_ENDS, "", f"this command line: {text}")

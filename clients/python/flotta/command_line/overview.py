@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
+from flotta_cluster.health.cluster_finding import finding_of
 from flotta_cluster.health.cluster_tolerance import cluster_tolerance
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.kinds import OPEN_TO_ALL, TOKEN_UNCHECKED
 from flotta_cluster.health.map_survey import in_order, quorum_of, survey
 from flotta_cluster.health.members import MEMBERS_MAX, ask_members
 from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
@@ -44,9 +45,7 @@ from flotta.errors import FlottaError
 OTHERS_MAX = 32
 """The most gateways that are asked although the command does not name them."""
 ADVICE = AddressAdvice("correct --coordinators, or its source", "name them with --coordinators")
-TOKEN_UNCHECKED = ClusterFinding(
-    "token-unchecked", "", "no credential exists yet, so your token has not been verified", False
-)
+UNCHECKED = finding_of(TOKEN_UNCHECKED, "", "no credential exists yet, so your token has not been verified")
 
 
 async def gather(
@@ -74,8 +73,8 @@ async def gather(
     is_served = any(peer.up for peer in peers)
     findings = (
         *findings_of(replies, state, named, found, ADVICE, is_served=is_served, probed=probed, shards=shards),
-        *(ClusterFinding("open-to-all", "", text, False) for text in open_to_all(old, tls)),
-        *([TOKEN_UNCHECKED] if has_token and not all(one.health.checks_tokens for one in named) else ()),
+        *(finding_of(OPEN_TO_ALL, "", text) for text in open_to_all(old, tls)),
+        *([UNCHECKED] if has_token and not all(one.health.checks_tokens for one in named) else ()),
     )
     if state is None or shards is None or not state.map_version:
         return Overview(peers, replies.peers, findings=findings, admins=replies.admins)

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.health.fault_tolerance import (
     FaultTolerance,
     Impairments,
@@ -15,7 +16,8 @@ from flotta_cluster.health.fault_tolerance import (
     weakest_placements,
     with_zones,
 )
-from flotta_cluster.health.findings import DISK_NEARLY_FULL, ClusterFinding, stalled_processes
+from flotta_cluster.health.findings import stalled_processes
+from flotta_cluster.health.kinds import DISK_NEARLY_FULL
 from flotta_cluster.health.process_findings import coordinator_placement
 from flotta_cluster.health.processes import CoordinatorAnswer
 

@@ -1,8 +1,7 @@
 """What `flotta status` and the admin service report about a cluster: its problems, and facts worth knowing. Pure.
 
-Coordinators keep notes about what they cannot repair, and processes report notices about themselves. Each has a kind, a
-subject and a sentence. An unknown kind counts as a problem, also for the command lines of earlier releases. So a new
-kind that needs no action travels as *advice*, in fields of its own.
+Coordinators keep notes about what they cannot repair, and processes report notices about themselves. Each has a kind
+from `kinds.py`, a subject and a sentence.
 """
 
 from __future__ import annotations
@@ -10,109 +9,43 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from flotta_proto.flotta.cluster_pb2 import ListNotesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.health.causes import apply_causes
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.health_call import DISK_CODE
+from flotta_cluster.health.kinds import CERTIFICATE_IS_SHORT as CERTIFICATE_IS_SHORT
+from flotta_cluster.health.kinds import (
+    DISK_HANGS,
+    LOOP_BLOCKED,
+    MAJORITY_ON_ONE_MACHINE,
+    NO_COORDINATOR_LEADS,
+    NO_LEADER,
+    NO_SHARDS,
+    NODE_AWAY,
+    QUORUM_IN_DOUBT,
+    QUORUM_LOST,
+    REPLICAS_MISSING,
+    RESTORE_KINDS,
+    STALLED_KINDS,
+)
 from flotta_cluster.health.map_survey import MapSurvey, Quorum, ThinShard, survey
 from flotta_cluster.text_format import count, name_some
 
-QUORUM_LOST: Final = "quorum-lost"
-REPLICAS_MISSING: Final = "replicas-missing"
-NO_SHARDS: Final = "no-shards"
-NODE_DRAINED: Final = "node-drained"
-NODE_CUT_OFF: Final = "node-cut-off"
-"""A node is DEAD for the coordinators, but its port answers."""
-NODE_NOT_REACHED: Final = "node-not-reached"
-"""The stage at which the caller's own connection to a DEAD node fails."""
-PROCESS_FAILING: Final = "process-failing"
-"""A process is in a crash loop."""
-PROCESS_EXITED: Final = "process-exited"
-"""A process has failed, and may be running again."""
-PROCESS_STOPPED: Final = "process-stopped"
-"""A member that is down was shut down cleanly."""
-PROCESS_SILENT: Final = "process-silent"
-"""A member that is down has reported no exit."""
-BACKUP_FAILED: Final = "backup-failed"
-"""The newest backup failed. Only advice: it may have been a one-off, and the alerts watch the age of backups."""
 BACKUP_FAILED_SHOWN_MS: Final = 7 * 86_400_000  # the cluster may take no more backups
-DISK_NEARLY_FULL: Final = "disk-nearly-full"
-NODE_TLS_MISMATCH: Final = "node-tls-mismatch"
-"""While TLS is being turned on or off, other processes cannot reach a node, now or in the next round."""
-DISK_HANGS: Final = "disk-hangs"
-"""The event loop of a process is blocked, and one of its threads hangs in disk I/O."""
-LOOP_BLOCKED: Final = "loop-blocked"
-"""The event loop of a process is blocked for another reason."""
-LOG_SYNC_HANGS: Final = "log-sync-hangs"
-"""A process answers, but cannot write its Raft log."""
-STALLED_KINDS: Final = frozenset({DISK_HANGS, LOOP_BLOCKED, LOG_SYNC_HANGS})
-"""The subject of these kinds runs, but its replicas do not work."""
-LINK_BROKEN: Final = "link-broken"
-NODE_FLAPPING: Final = "node-flapping"
-RESTORE_RUNNING: Final = "restore-running"
-RESTORE_INTERRUPTED: Final = "restore-interrupted"
-RESTORE_KINDS: Final = (RESTORE_RUNNING, RESTORE_INTERRUPTED)
-"""Kinds of notes about tables that still lack rows of a backup."""
-BACKUP_INCOMPLETE: Final = "backup-incomplete"
-"""The backups leave out some tables, which may be intended."""
-ARCHIVE_STOPPED: Final = "archive-stopped"
-"""No admin service writes an archive that the cluster expects."""
-GATEWAY_SILENT: Final = "gateway-silent"
-CERTIFICATE_ENDS: Final = "certificate-ends"
-CERTIFICATE_IS_SHORT: Final = "certificate-is-short"
-"""The certificate ends within weeks, because it was made for a short time."""
-MIRROR_STOPPED: Final = "mirror-stopped"
-MIRROR_LEFT_OUT: Final = "mirror-left-out"
-"""A table of the source is not mirrored, for example because a table here has its name."""
-KEPT_TABLES: Final = "kept-tables"
-"""Rows that mirrors have removed still take up space."""
-PLAINTEXT_ACCEPTED: Final = "plaintext-accepted"
-"""A process with TLS also accepts connections without it, as its `tls_mode` says."""
-PEERS_OUTDATED: Final = "peers-outdated"
-"""A coordinator was started with `peers` that differ from the roster."""
-GROWTH_BLOCKED: Final = "growth-blocked"
-"""A table with the option `grow` needs to split, and cannot until an operator acts."""
-GROWTH_WAITS: Final = "growth-waits"
-"""It will split later, or more shards would not help."""
-TABLE_LARGE: Final = "table-large"
-"""A table without that option has large shards."""
-REPLICAS_DIFFER: Final = "replicas-differ"
-"""The background check found different replicas, or an index that does not match its rows."""
-CHECK_OVERDUE: Final = "check-overdue"
-INDEX_INVALID_ROWS: Final = "index-invalid-rows"
-ADVICE_KINDS: Final = frozenset({GROWTH_WAITS, TABLE_LARGE, INDEX_INVALID_ROWS, BACKUP_FAILED})
-"""Kinds of notes and notices that the coordinators list as advice."""
-HARMLESS_KINDS: Final = ADVICE_KINDS.union(
-    {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED},
-    {PEERS_OUTDATED, BACKUP_INCOMPLETE},
-)
-"""Kinds of notes and notices that require no action."""
-
-
-class ClusterFinding(NamedTuple):
-    """One fact about a cluster that an operator should read."""
-
-    kind: str  # never changes: programs compare it
-    subject: str  # a node, table, shard, operation, backup or process; empty: the whole cluster
-    text: str  # what is wrong, and what to do
-    is_problem: bool = True  # False: no action is required
-
-
-def finding_of_notice(kind: str, subject: str, text: str) -> ClusterFinding:
-    """A note of the coordinators, or a notice of a process, as a finding."""
-    return ClusterFinding(kind, subject, text, kind not in HARMLESS_KINDS)
 
 
 def blocked_finding(role: str, name: str, cause: str) -> ClusterFinding:
     """`cause`: from the process's answer to a health check."""
     if cause == DISK_CODE:
         advice = "check the disk (dmesg, iostat -x), and whether its file system is frozen"
-        return ClusterFinding(DISK_HANGS, name, f"{role} {name} is blocked because its disk hangs: {advice}")
+        return finding_of(DISK_HANGS, name, f"{role} {name} is blocked because its disk hangs: {advice}")
     advice = "check its CPU, memory and disk, and restart it if this lasts"
-    return ClusterFinding(LOOP_BLOCKED, name, f"{role} {name} is running, but its event loop is blocked: {advice}")
+    return finding_of(LOOP_BLOCKED, name, f"{role} {name} is running, but its event loop is blocked: {advice}")
 
 
 def stalled_processes(findings: Iterable[ClusterFinding]) -> set[str]:
@@ -120,15 +53,19 @@ def stalled_processes(findings: Iterable[ClusterFinding]) -> set[str]:
 
 
 def findings_of_notes(listed: ListNotesResponse) -> list[ClusterFinding]:
-    advice = (ClusterFinding(note.kind, note.subject, note.text, is_problem=False) for note in listed.advice)
-    return [*(finding_of_notice(note.kind, note.subject, note.text) for note in listed.notes), *advice]
+    advice = (finding_of(note.kind, note.subject, note.text).as_note() for note in listed.advice)
+    return [*(finding_of(note.kind, note.subject, note.text) for note in listed.notes), *advice]
 
 
 def judge(
-    state: pb.ClusterState,
-    notes: Iterable[ClusterFinding] = (),
-    shards: MapSurvey | None = None,
-    running: Collection[str] = (),
+    state: pb.ClusterState, notes: Iterable[ClusterFinding] = (), shards: MapSurvey | None = None
+) -> tuple[ClusterFinding, ...]:
+    """All findings that the coordinators know. The arguments are those of `map_findings`."""
+    return apply_causes(map_findings(state, notes, shards), state.nodes.values())
+
+
+def map_findings(
+    state: pb.ClusterState, notes: Iterable[ClusterFinding], shards: MapSurvey | None, running: Collection[str] = ()
 ) -> tuple[ClusterFinding, ...]:
     """The findings from the shard map, from the notices in its node records, and from the coordinators' notes, each
     once. `shards`: the survey of the map, if the caller has kept it; then `state` need not have the shards. `running`:
@@ -143,10 +80,9 @@ def judge(
     reported = {(one.kind, one.subject) for one in without}
     standing = [_weighed(note, thin_tables) for note in notes if (note.kind, note.subject) not in reported]
     explained = {note.subject for note in standing if note.kind == REPLICAS_MISSING}
-    restarting = {note.subject for note in standing if note.kind == PROCESS_FAILING}
     thin = [shard for shard in shards.thin if shards.table_name(shard.shard_id) not in explained]
     return (
-        *_of_nodes(state, shards.held, {*running, *restarting}),
+        *_of_nodes(state, shards.held),
         *([_no_shards(state)] if shards.is_empty else []),
         *without,
         *_leaderless(shards.without_leader),
@@ -225,23 +161,22 @@ def no_leader_finding(
     text = (
         f"{what}; {served}; nodes, shards and tables cannot be listed, changed or repaired without a leader; {advice}"
     )
-    return ClusterFinding("no-coordinator-leads", "", text)
+    return finding_of(NO_COORDINATOR_LEADS, "", text)
 
 
 def _no_shards(state: pb.ClusterState) -> ClusterFinding:
     what = "there are no shards yet:" if state.nodes else "the cluster is empty: register storage nodes, then"
-    return ClusterFinding(NO_SHARDS, "", f"{what} run `flotta init`")
+    return finding_of(NO_SHARDS, "", f"{what} run `flotta init`")
 
 
-def _of_nodes(state: pb.ClusterState, held: Mapping[str, int], explained: Collection[str]) -> Iterator[ClusterFinding]:
-    """`explained`: nodes for which another finding has the advice."""
+def _of_nodes(state: pb.ClusterState, held: Mapping[str, int]) -> Iterator[ClusterFinding]:
     nodes = [state.nodes[name] for name in sorted(state.nodes)]
     for node in nodes:
         if node.status != pb.ALIVE:
-            advice = "" if node.node_id in explained else ": check its log, then restart it with its data directory"
-            yield ClusterFinding("node-away", node.node_id, _away(node, held.get(node.node_id, 0)) + advice)
+            advice = ": check its log, then restart it with its data directory"
+            yield finding_of(NODE_AWAY, node.node_id, _away(node, held.get(node.node_id, 0)), advice)
     for node in nodes:
-        yield from (finding_of_notice(notice.kind, node.node_id, notice.text) for notice in node.detail.notices)
+        yield from (finding_of(notice.kind, node.node_id, notice.text) for notice in node.detail.notices)
 
 
 def _away(node: pb.NodeRecord, held: int) -> str:
@@ -259,7 +194,7 @@ def _without_quorum(shards: MapSurvey, running: Collection[str]) -> Iterator[Clu
         lost = {shard_id: quorum for shard_id, quorum in found.items() if quorum.is_lost}
         if lost:
             dead = sorted({node_id for quorum in lost.values() for node_id in quorum.dead})
-            yield ClusterFinding(QUORUM_LOST, table, quorum_lost_text(table, list(lost), dead, running))
+            yield finding_of(QUORUM_LOST, table, quorum_lost_text(table, list(lost), dead, running))
         doubtful = {shard_id: quorum for shard_id, quorum in found.items() if quorum.is_doubtful}
         if doubtful:
             silent = sorted({node_id for quorum in doubtful.values() for node_id in quorum.silent})
@@ -267,21 +202,21 @@ def _without_quorum(shards: MapSurvey, running: Collection[str]) -> Iterator[Clu
                 f"{count(len(doubtful), 'shard')} of {table} ({name_some(list(doubtful))}) may have lost quorum "
                 f"because {_are(silent, 'SUSPECT')}: writes are blocked until more nodes respond"
             )
-            yield ClusterFinding("quorum-in-doubt", table, text)
+            yield finding_of(QUORUM_IN_DOUBT, table, text)
 
 
 def _leaderless(shards: Sequence[str]) -> Iterator[ClusterFinding]:
     if shards:
         one = shards[0]
         many = f"{one} has no leader" if len(shards) == 1 else f"{len(shards)} shards have no leader"
-        yield ClusterFinding("no-leader", one, f"{many}, so writes are blocked; see `flotta why {one}`")
+        yield finding_of(NO_LEADER, one, f"{many}, so writes are blocked; see `flotta why {one}`")
 
 
 def _weighed(note: ClusterFinding, thin_tables: Iterable[str]) -> ClusterFinding:
     """A table may ask for more replicas than there are nodes. For tables other than `default`, that is a problem only
     if they have fewer replicas than the nodes allow."""
     if note.kind == REPLICAS_MISSING and note.subject not in thin_tables:
-        return note._replace(is_problem=False)
+        return note.as_note()
     return note
 
 
@@ -294,7 +229,7 @@ def _fewer_replicas(shards: Sequence[ThinShard]) -> Iterator[ClusterFinding]:
     many = f"{len(shards)} shards have" if len(shards) > 1 else f"{least.shard_id} has"
     example = f"; {least.shard_id} has {least.has}" if len(shards) > 1 else f": {least.has}"
     text = f"{many} fewer than {count(factor, 'replica')}{example}; see `flotta why {least.shard_id}`"
-    yield ClusterFinding(REPLICAS_MISSING, least.shard_id, text)
+    yield finding_of(REPLICAS_MISSING, least.shard_id, text)
 
 
 def _majority_on(machine: str, shards: Sequence[str]) -> ClusterFinding:
@@ -302,7 +237,7 @@ def _majority_on(machine: str, shards: Sequence[str]) -> ClusterFinding:
         f"machine {machine} has most replicas of {count(len(shards), 'shard')} ({name_some(shards)}), so its failure "
         f"would block their writes; add a machine, or see `flotta why {shards[0]}`"
     )
-    return ClusterFinding("majority-on-one-machine", machine, text, is_problem=False)
+    return finding_of(MAJORITY_ON_ONE_MACHINE, machine, text)
 
 
 def _are(nodes: Sequence[str], status: str) -> str:

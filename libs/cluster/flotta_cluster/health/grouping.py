@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from flotta_cluster.health.findings import ClusterFinding
-
-DOWN_KINDS: Final = ("node-away", "coordinator-down", "gateway-down")
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.kinds import DOWN_KINDS
 
 
 class FindingGroup(NamedTuple):

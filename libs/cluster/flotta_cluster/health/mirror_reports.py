@@ -14,7 +14,8 @@ from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse, MirrorStatus
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.health.findings import MIRROR_LEFT_OUT, MIRROR_STOPPED, ClusterFinding, finding_of_notice
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import MIRROR_LEFT_OUT, MIRROR_STOPPED
 from flotta_cluster.text_format import count, name_some
 
 SILENT_MS: Final = 7_000  # a source that works answers more often
@@ -118,7 +119,7 @@ def mirror_findings(reports: Iterable[MirrorReport]) -> list[ClusterFinding]:
         if one.problem:
             names.setdefault((one.table_id is not None, one.problem), []).append(one.name)
     return [
-        finding_of_notice(
+        finding_of(
             MIRROR_STOPPED if is_mirror else MIRROR_LEFT_OUT,
             some[0] if len(some) == 1 else "",
             f"{_subject(some, is_mirror=is_mirror)}: {problem}",

@@ -8,8 +8,8 @@ from typing import Any
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.health.fault_tolerance import FaultTolerance
-from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.map_survey import MapSurvey, shard_condition
 from flotta_cluster.health.mirror_reports import MirrorReport
 from flotta_cluster.health.processes import UNKNOWN, Peer
@@ -100,7 +100,7 @@ class Overview:
         return any(peer.answers for peer in (*self.gateways, *self.coordinators))
 
     def as_json(self) -> dict[str, Any]:
-        findings = [one._asdict() for one in self.findings]
+        findings = [one.as_json() for one in self.findings]
         assessment = {"problems": self.problems, "remarks": self.remarks, "findings": findings}
         return asdict(self) | assessment | {"healthy": not self.problems}
 

@@ -6,7 +6,7 @@ are others.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -14,23 +14,33 @@ from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
+from flotta_cluster.health.causes import apply_causes
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.connection_failures import Stage
 from flotta_cluster.health.fault_tolerance import Impairments, Placement, placement_of
 from flotta_cluster.health.findings import (
+    blocked_finding,
+    findings_of_notes,
+    map_findings,
+    no_leader_finding,
+    stalled_processes,
+)
+from flotta_cluster.health.kinds import (
+    ADMIN_OUTDATED,
     CERTIFICATE_ENDS,
+    CLUSTERS_MIXED,
+    COORDINATOR_DOWN,
+    COORDINATOR_NOT_REACHED,
+    COORDINATOR_NOT_READY,
+    GATEWAY_DOWN,
+    GATEWAY_NOT_REACHED,
+    GATEWAY_REMARK,
     GATEWAY_SILENT,
     NODE_NOT_REACHED,
-    PROCESS_FAILING,
+    NODES_UNHEARD,
     PROCESS_SILENT,
     PROCESS_STOPPED,
     STALLED_KINDS,
-    ClusterFinding,
-    blocked_finding,
-    finding_of_notice,
-    findings_of_notes,
-    judge,
-    no_leader_finding,
-    stalled_processes,
 )
 from flotta_cluster.health.map_survey import MapSurvey
 from flotta_cluster.health.overview import CheckSummary
@@ -45,8 +55,6 @@ from flotta_cluster.health.processes import (
     Peer,
 )
 
-CLUSTERS_MIXED = "clusters-mixed"
-"""The kind of finding for addresses of two clusters."""
 TLS_ADVICE = "compare the TLS settings on both sides; to change them in a running cluster, use tls_mode"
 
 
@@ -128,19 +136,19 @@ def findings_of(
     observed = (*blocked, *probed)
     notes = [note for note in _notes(reported.answers, named) if note not in observed]
     running = {one.subject for one in probed if one.kind != NODE_NOT_REACHED} | stalled_processes(notes)
-    answering = running | {answer.peer.address for answer in reported.answers if answer.peer.up or answer.blocked_by}
+    answering = {answer.peer.address for answer in reported.answers if answer.peer.up}
     absences = (PROCESS_SILENT, PROCESS_STOPPED)
     notes = [note for note in notes if note.kind not in absences or note.subject not in answering]
-    explained = {note.subject for note in notes if note.kind == PROCESS_FAILING}
-    return (
-        *([ClusterFinding(CLUSTERS_MIXED, "", reported.mixed)] if reported.mixed else ()),
-        *_of_gateways(named, explained),
-        *_of_coordinators(reported.answers, state, advice, explained, is_served=is_served),
-        *(notes if state is None else judge(state, notes, shards, running)),
+    findings = (
+        *([finding_of(CLUSTERS_MIXED, "", reported.mixed)] if reported.mixed else ()),
+        *(_gateway_down(answer) for answer in named if not answer.peer.up),
+        *_of_coordinators(reported.answers, state, advice, is_served=is_served),
+        *(notes if state is None else map_findings(state, notes, shards, running)),
         *observed,
         *outdated_admins([answer.gateways for answer in reported.answers if answer.gateways is not None]),
         *_remarks(named, others, reported.answers),
     )
+    return apply_causes(findings, () if state is None else state.nodes.values())
 
 
 def coordinator_placement(
@@ -203,36 +211,38 @@ def _notes(answers: Sequence[CoordinatorAnswer], gateways: Sequence[GatewayAnswe
     notes = _peer_exits(answers) if reported is None else findings_of_notes(reported)
     texts = {note.text for note in notes}
     said = ((peer.address, health.problem) for peer, health in gateways if health.problem not in ("", *texts))
-    return [*notes, *(finding_of_notice(CERTIFICATE_ENDS, address, text) for address, text in said)]
+    return [*notes, *(finding_of(CERTIFICATE_ENDS, address, text) for address, text in said)]
 
 
 def _peer_exits(answers: Sequence[CoordinatorAnswer]) -> list[ClusterFinding]:
     """Without a leader there are no notes, but each coordinator knows why others have failed."""
     exits = max((answer.peer_exits for answer in answers), key=len, default=())
-    return [ClusterFinding(notice.kind, "", notice.text, notice.kind == PROCESS_FAILING) for notice in exits]
+    return [finding_of(notice.kind, "", notice.text) for notice in exits]
 
 
-def _of_gateways(answers: Sequence[GatewayAnswer], explained: Collection[str]) -> Iterator[ClusterFinding]:
-    for peer, health in answers:
-        if not peer.up:
-            why = f": {health.not_ready}" if health.not_ready else ""
-            yield ClusterFinding(
-                "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}{why}{_advice(peer, explained)}"
-            )
+def _gateway_down(answer: GatewayAnswer) -> ClusterFinding:
+    peer = answer.peer
+    why = f": {answer.health.not_ready}" if answer.health.not_ready else ""
+    text = f"gateway {peer.address}: {peer.state}{why}{_cause(peer)}"
+    return finding_of(GATEWAY_DOWN, peer.address, text, _restart_advice(peer))
+
+
+def _coordinator_down(peer: Peer) -> ClusterFinding:
+    text = f"coordinator {peer.address}: {peer.state}{_cause(peer)}"
+    return finding_of(COORDINATOR_DOWN, peer.address, text, _restart_advice(peer))
 
 
 def _of_coordinators(
     answers: Sequence[CoordinatorAnswer],
     state: pb.ClusterState | None,
     advice: AddressAdvice,
-    explained: Collection[str],
     *,
     is_served: bool | None,
 ) -> Iterator[ClusterFinding]:
     for answer in answers:
         if answer.peer.state == OTHER_SERVICE:
             text = f"the service at {answer.peer.address} is not a coordinator: {advice.correct}"
-            yield ClusterFinding("coordinator-down", answer.peer.address, text)
+            yield finding_of(COORDINATOR_DOWN, answer.peer.address, text)
     answers = [answer for answer in answers if answer.peer.state != OTHER_SERVICE]
     members = _members(answers)
     yield from _of_unreached(answers, members, advice)
@@ -246,16 +256,15 @@ def _of_coordinators(
         yield (found if are_some else found._replace(text=f"{found.text}; if there are others, {advice.add}"))
     for peer in silent:
         if state is not None or not peer.seems_down:
-            text = f"coordinator {peer.address}: {peer.state}{_advice(peer, explained)}"
-            yield ClusterFinding("coordinator-down", peer.address, text)
+            yield _coordinator_down(peer)
     for answer in answers:
         address = answer.peer.address
         if answer.not_ready and state is not None and not _is_stalled(answer):
             text = f"coordinator {address} is not participating: {answer.not_ready}; check that the others can reach it"
-            yield ClusterFinding("coordinator-not-ready", address, text)
-        yield from (finding_of_notice(notice.kind, address, notice.text) for notice in answer.notices)
+            yield finding_of(COORDINATOR_NOT_READY, address, text)
+        yield from (finding_of(notice.kind, address, notice.text) for notice in answer.notices)
     if state is not None and all(answer.nodes is None for answer in answers):
-        yield ClusterFinding("nodes-unheard", "", "no coordinator returned the nodes' warnings")
+        yield finding_of(NODES_UNHEARD, "", "no coordinator returned the nodes' warnings")
 
 
 def _of_unreached(
@@ -266,12 +275,12 @@ def _of_unreached(
         peer = answer.peer
         if peer.state == REPORTING:
             text = f"coordinator {peer.address} cannot be queried from here, but the other coordinators reach it"
-            yield ClusterFinding("coordinator-not-reached", peer.address, text, False)
+            yield finding_of(COORDINATOR_NOT_REACHED, peer.address, text)
         elif not peer.up and not answer.blocked_by and answer not in members:
             known = ", ".join(sorted({member.member for member in members}))
             hint = f"; unless it is another address of one of the members ({known}), {advice.correct}"
-            text = f"coordinator {peer.address}: {peer.state}{_advice(peer) if peer.why else hint}"
-            yield ClusterFinding("coordinator-down", peer.address, text)
+            text = f"coordinator {peer.address}: {peer.state}{_cause(peer) if peer.why else hint}"
+            yield finding_of(COORDINATOR_DOWN, peer.address, text)
 
 
 def outdated_admins(lists: Sequence[GatewayList]) -> Iterator[ClusterFinding]:
@@ -282,7 +291,7 @@ def outdated_admins(lists: Sequence[GatewayList]) -> Iterator[ClusterFinding]:
                 f"admin service {address} runs a release whose backups and restores can contain half of a transaction "
                 "across shards: upgrade it, and then take a new backup"
             )
-            yield ClusterFinding("admin-outdated", address, text)
+            yield finding_of(ADMIN_OUTDATED, address, text)
 
 
 def _remarks(
@@ -291,42 +300,42 @@ def _remarks(
     """Remarks about all gateways, and the problems of those that the command does not name."""
     for peer, health in (*named, *others):
         if health.remark:
-            yield ClusterFinding("gateway-remark", peer.address, f"gateway {peer.address}: {health.remark}", False)
+            yield finding_of(GATEWAY_REMARK, peer.address, f"gateway {peer.address}: {health.remark}")
     for peer, health in others:
         if health.not_ready:
-            yield ClusterFinding(
-                "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}: {health.not_ready}"
-            )
+            yield finding_of(GATEWAY_DOWN, peer.address, f"gateway {peer.address}: {peer.state}: {health.not_ready}")
         elif peer.state == OTHER_TLS:  # its clients may have other settings than the caller
             text = f"gateway {peer.address} cannot be queried from here: it {peer.why}"
-            yield ClusterFinding("gateway-not-reached", peer.address, text, False)
+            yield finding_of(GATEWAY_NOT_REACHED, peer.address, text)
         elif peer.why:
-            text = f"gateway {peer.address}: {peer.state}{_advice(peer)}"
-            yield ClusterFinding("gateway-down", peer.address, text)
+            text = f"gateway {peer.address}: {peer.state}{_cause(peer)}"
+            yield finding_of(GATEWAY_DOWN, peer.address, text)
         elif not peer.answers:
             cause = f" ({peer.failure})" if peer.failure else ""
             text = (
                 f"gateway {peer.address} reports to the coordinators but is unreachable from here{cause}: if clients "
                 "cannot reach it either, start it with an address that they can reach (--advertise HOST:PORT)"
             )
-            yield ClusterFinding("gateway-not-reached", peer.address, text, False)
+            yield finding_of(GATEWAY_NOT_REACHED, peer.address, text)
     silent = {one.address: one.silent_ms for answer in answers if answer.gateways for one in answer.gateways.silent}
     for address, silent_ms in sorted(silent.items()):
         text = (
             f"gateway {address} has not reported for {silent_ms // 1000} s: if it is still running, it may "
             "accept tokens revoked since then, for up to an hour"
         )
-        yield ClusterFinding(GATEWAY_SILENT, address, text, False)
+        yield finding_of(GATEWAY_SILENT, address, text)
 
 
-def _advice(peer: Peer, explained: Collection[str] = ()) -> str:
-    """`explained`: processes for which another finding has the advice."""
+def _cause(peer: Peer) -> str:
     if peer.state == OTHER_TLS:
         return f": it {peer.why}; {TLS_ADVICE}"
     if peer.state == UNRESOLVED:
         return "; correct the address or the DNS record, which on Kubernetes exists only while the pod does"
     if peer.why:
         return f": {peer.why}; replace it (no restart is needed)"
-    failure = f": {peer.failure}" if peer.failure else ""
-    needs_restart = peer.failure_stage in ("", Stage.REFUSED, Stage.STALLED) and peer.address not in explained
-    return failure + ("; restart it, or check its log" if peer.seems_down and needs_restart else "")
+    return f": {peer.failure}" if peer.failure else ""
+
+
+def _restart_advice(peer: Peer) -> str:
+    needs_restart = peer.seems_down and peer.failure_stage in ("", Stage.REFUSED, Stage.STALLED)
+    return "; restart it, or check its log" if needs_restart else ""

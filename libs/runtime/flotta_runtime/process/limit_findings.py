@@ -9,6 +9,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from flotta_cluster.health.kinds import (
+    CONNECTIONS_EXHAUSTED,
+    CONNECTIONS_NEAR_LIMIT,
+    CPU_QUOTA_REACHED,
+    CPU_STARVED,
+    CPU_THROTTLED,
+    FILES_NEAR_LIMIT,
+    MEMORY_NEAR_LIMIT,
+    is_problem,
+)
 from flotta_cluster.text_format import byte_size
 
 NEAR: Final = 0.9  # of a limit
@@ -53,7 +63,10 @@ class ResourceSample:
 class LimitFinding(NamedTuple):
     kind: str
     text: str  # continues the name of the process
-    is_problem: bool
+
+    @property
+    def is_problem(self) -> bool:
+        return is_problem(self.kind)
 
 
 def limit_findings(samples: Sequence[ResourceSample]) -> list[LimitFinding]:
@@ -79,12 +92,12 @@ def _of_descriptors(first: ResourceSample, last: ResourceSample) -> Iterator[Lim
             text += f", or {remedy}, which is {last.files.limit}"
         has_refused = port in first.ports and refused > first.ports[port].refused
         if has_refused or connections.used >= connections.limit:
-            yield LimitFinding("connections-exhausted", f"refuses new connections, because it has {text}", True)
+            yield LimitFinding(CONNECTIONS_EXHAUSTED, f"refuses new connections, because it has {text}")
         else:
-            yield LimitFinding("connections-near-limit", f"has {text}", False)
+            yield LimitFinding(CONNECTIONS_NEAR_LIMIT, f"has {text}")
     if last.files is not None and last.files.is_near_limit:
         text = f"has {last.files.used} of at most {last.files.limit} files open, and exits if they run out: {remedy}"
-        yield LimitFinding("files-near-limit", text, True)
+        yield LimitFinding(FILES_NEAR_LIMIT, text)
 
 
 def _of_memory(sample: ResourceSample) -> Iterator[LimitFinding]:
@@ -94,7 +107,7 @@ def _of_memory(sample: ResourceSample) -> Iterator[LimitFinding]:
                 f"uses {byte_size(usage.used)} of its memory limit of {byte_size(usage.limit)} ({name}), so it may "
                 "be slowed down or killed: raise the limit, or lower its memory settings"
             )
-            yield LimitFinding("memory-near-limit", text, False)
+            yield LimitFinding(MEMORY_NEAR_LIMIT, text)
 
 
 def _of_cpu(first: ResourceSample, last: ResourceSample) -> Iterator[LimitFinding]:
@@ -109,7 +122,7 @@ def _of_cpu(first: ResourceSample, last: ResourceSample) -> Iterator[LimitFindin
                 f"is throttled {share:.0%} of the time by a CPU quota of {quota.cores:.2g} cores, so its requests "
                 "are slower: raise the CPU limit of its container or unit"
             )
-            yield LimitFinding("cpu-throttled" if is_small else "cpu-quota-reached", text, is_small)
+            yield LimitFinding(CPU_THROTTLED if is_small else CPU_QUOTA_REACHED, text)
     waiting_s = last.loop_waiting_s - first.loop_waiting_s
     running_s = last.loop_running_s - first.loop_running_s
     if waiting_s >= max(STARVED_SHARE * elapsed_s, STARVED_RATIO * running_s):
@@ -117,4 +130,4 @@ def _of_cpu(first: ResourceSample, last: ResourceSample) -> Iterator[LimitFindin
             f"waits for a CPU core {min(1.0, waiting_s / elapsed_s):.0%} of the time, so its requests are slower: "
             "check what else runs on its machine (top)"
         )
-        yield LimitFinding("cpu-starved", text, False)
+        yield LimitFinding(CPU_STARVED, text)

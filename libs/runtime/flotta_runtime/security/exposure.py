@@ -7,7 +7,7 @@ for them, and without TLS it assumes that there are no limits.
 
 from __future__ import annotations
 
-from flotta_cluster.health.findings import PLAINTEXT_ACCEPTED
+from flotta_cluster.health.kinds import PLAINTEXT_ACCEPTED
 from flotta_cluster.older_peers import TLS_MODE_WORDS
 
 from flotta_runtime.config.addresses import split_address

@@ -14,12 +14,13 @@ from urllib.parse import urlsplit
 
 import jwt
 from flotta_cluster.errors import Unauthenticated
+from flotta_cluster.health.kinds import TOKEN_KEYS_REJECTED
 
 from flotta_runtime.beats import next_beat
 from flotta_runtime.config.texts import read_text
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import TOKEN_KEYS_REJECTED, rejection_notices
+from flotta_runtime.rejection_notices import rejection_notices
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.fetched_keys import FetchedKeys
 from flotta_runtime.security.loopback import is_loopback

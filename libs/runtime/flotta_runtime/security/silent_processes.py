@@ -7,15 +7,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
 from flotta_cluster import older_peers
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.connection_failures import ConnectionFailure, Stage
-from flotta_cluster.health.findings import (
+from flotta_cluster.health.findings import blocked_finding
+from flotta_cluster.health.kinds import (
     CERTIFICATE_ENDS,
     NODE_CUT_OFF,
     NODE_NOT_REACHED,
     NODE_TLS_MISMATCH,
     PLAINTEXT_ACCEPTED,
-    ClusterFinding,
-    blocked_finding,
 )
 from flotta_cluster.health.processes import NO_ANSWER, GatewayAnswer, Health
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -51,7 +51,7 @@ async def of_silent_processes(
         if failure is not None and (not failure.has_connected or failure.stage is Stage.STALLED):
             return _not_reached(name, address, failure)
         if uses_tls and (reason := await to_thread(outdated_certificate_at, address)):
-            return ClusterFinding(CERTIFICATE_ENDS, name, f"{name} is silent: {reason}; replace its tls_cert_file")
+            return finding_of(CERTIFICATE_ENDS, name, f"{name} is silent: {reason}; replace its tls_cert_file")
         if name not in dead:
             return None
         if not (probe := await to_thread(probe_port, tls, address)).answers:
@@ -60,7 +60,7 @@ async def of_silent_processes(
         if health.blocked_by:
             return blocked_finding("node", name, health.blocked_by)
         cause = _describe_cut_off(health, probe.mismatch)
-        return ClusterFinding(
+        return finding_of(
             NODE_CUT_OFF, name, f"{name} is DEAD for the coordinators, but a process at {address} {cause}"
         )
 
@@ -74,7 +74,7 @@ async def of_silent_processes(
 
 
 def _not_reached(name: str, address: str, failure: ConnectionFailure) -> ClusterFinding:
-    return ClusterFinding(NODE_NOT_REACHED, name, f"{name} at {address}, from here: {failure.describe(address)}", False)
+    return finding_of(NODE_NOT_REACHED, name, f"{name} at {address}, from here: {failure.describe(address)}")
 
 
 def _describe_cut_off(health: Health, mismatch: str) -> str:
@@ -110,5 +110,5 @@ def _optional_mode(node: pb.NodeRecord) -> str:
 
 def _tls_mismatch(node: pb.NodeRecord, tls: Tls | None, advice: str) -> ClusterFinding | None:
     if mismatch := probe_port(tls, node.address).mismatch:
-        return ClusterFinding(NODE_TLS_MISMATCH, node.node_id, f"{node.node_id} at {node.address} {mismatch}{advice}")
+        return finding_of(NODE_TLS_MISMATCH, node.node_id, f"{node.node_id} at {node.address} {mismatch}{advice}")
     return None

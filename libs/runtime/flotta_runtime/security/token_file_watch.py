@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from flotta_cluster.health.kinds import INTERNAL_TOKEN_REJECTED
+
 from flotta_runtime.config.settings import TokenSettings
-from flotta_runtime.notice_kinds import INTERNAL_TOKEN_REJECTED, rejection_notices
+from flotta_runtime.rejection_notices import rejection_notices
 from flotta_runtime.threads import to_thread
 
 POLL_S: Final = 1.0

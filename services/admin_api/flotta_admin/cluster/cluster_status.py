@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.health.cluster_tolerance import cluster_tolerance
-from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.health.overview import Overview, node_rows
 from flotta_cluster.health.process_findings import (

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from typing import Literal
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
-from flotta_cluster.health import findings as cluster_findings
-from flotta_cluster.health.findings import NO_SHARDS
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.kinds import NO_SHARDS
 from flotta_cluster.health.map_survey import quorum_of
 from flotta_cluster.tables.table_options import configured_options
 from flotta_cluster.tables.table_records import shards_of, tables_of
@@ -122,9 +122,7 @@ def _partitioning(state: coordinator_pb2.ClusterState) -> Partitioning:
     return Partitioning.model_validate(state.partitioning)
 
 
-def summary(
-    state: coordinator_pb2.ClusterState, found: Sequence[cluster_findings.ClusterFinding] = ()
-) -> ClusterSummary:
+def summary(state: coordinator_pb2.ClusterState, found: Sequence[ClusterFinding] = ()) -> ClusterSummary:
     """The cluster's summary. Its shards are those of `default`, as KvDB's clients expect; the findings are about all
     tables. The finding `NO_SHARDS` is left out, since `total_shards` says the same."""
     shown = [one for one in found if one.kind != NO_SHARDS]

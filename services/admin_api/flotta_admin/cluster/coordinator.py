@@ -26,7 +26,8 @@ from flotta_cluster.errors import (
     Unavailable,
 )
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_cluster.health.findings import ClusterFinding, findings_of_notes, judge
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.findings import findings_of_notes, judge
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.shard_map import RECORDS_METADATA
 from flotta_cluster.tables.table_options import (

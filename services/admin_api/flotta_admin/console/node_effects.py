@@ -12,11 +12,17 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from flotta_cluster.health.findings import LOG_SYNC_HANGS
+from flotta_cluster.health.kinds import (
+    DISK_FAILING,
+    DISK_NEARLY_FULL,
+    LOG_SYNC_HANGS,
+    LOG_SYNCS_SLOW,
+    NOT_REACHED,
+    ROWS_UNREADABLE,
+)
 from flotta_cluster.health.map_survey import quorum_of
 from flotta_cluster.text_format import count, name_some
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_runtime.notice_kinds import DISK_FAILING, DISK_NEARLY_FULL, LOG_SYNCS_SLOW, ROWS_UNREADABLE
 
 from flotta_admin.cluster.convert import natural_key
 from flotta_admin.console.nodes_overview import Drain
@@ -61,7 +67,6 @@ def _lost_without(state: pb.ClusterState, node_id: str) -> int:
     return sum(quorum_of(after, shard).is_lost and not quorum_of(state, shard).is_lost for shard in held)
 
 
-NOT_REACHED: Final = "not-reached"
 """The kind of notice for a node that does not answer at the address that it gives."""
 TAKES_NOTHING: Final = frozenset({NOT_REACHED, DISK_NEARLY_FULL, DISK_FAILING, LOG_SYNC_HANGS})
 TAKES_NO_LEADERSHIP: Final = TAKES_NOTHING | {ROWS_UNREADABLE, LOG_SYNCS_SLOW}

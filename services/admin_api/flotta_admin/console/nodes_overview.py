@@ -7,25 +7,34 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.health.findings import LOG_SYNC_HANGS, NODE_DRAINED, ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.kinds import (
+    CLOCK_OUT_OF_BOUNDS,
+    DISK_FAILING,
+    DISK_FILLING,
+    DISK_NEARLY_FULL,
+    DRAIN_STUCK,
+    LOG_SYNC_HANGS,
+    LOG_SYNCS_SLOW,
+    NODE_DRAINED,
+    ROWS_UNREADABLE,
+)
 from flotta_cluster.health.map_survey import MapSurvey
 from flotta_cluster.health.table_health import HEALTHY, QUORUM_LOST, WORST_FIRST, ShardJudge
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_runtime.notice_kinds import DISK_FAILING, DISK_NEARLY_FULL, LOG_SYNCS_SLOW, ROWS_UNREADABLE
 
 from flotta_admin.cluster.convert import natural_key
 from flotta_admin.cluster.counted_map import CountedMap
 
-DRAIN_STUCK: Final = "drain-stuck"
 DRAINS: Final = ("drain", "decommission")
 DISK: Final = {
     DISK_FAILING: "corrupting files",
     DISK_NEARLY_FULL: "nearly full",
     ROWS_UNREADABLE: "unreadable rows",
-    "disk-filling": "filling up",
+    DISK_FILLING: "filling up",
 }
-CLOCK: Final = {"clock-out-of-bounds": "skewed"}
+CLOCK: Final = {CLOCK_OUT_OF_BOUNDS: "skewed"}
 SYNCS: Final = {LOG_SYNC_HANGS: "hanging", LOG_SYNCS_SLOW: "slow"}
 
 Drain = Literal["", "draining", "stuck", "drained"]

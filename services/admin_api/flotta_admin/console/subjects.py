@@ -7,24 +7,22 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.health.findings import (
-    ARCHIVE_STOPPED,
-    BACKUP_FAILED,
-    BACKUP_INCOMPLETE,
-    GROWTH_BLOCKED,
-    GROWTH_WAITS,
-    INDEX_INVALID_ROWS,
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.kinds import (
+    LIMIT_NEAR,
     LINK_BROKEN,
-    MIRROR_LEFT_OUT,
-    MIRROR_STOPPED,
-    QUORUM_LOST,
-    REPLICAS_MISSING,
-    RESTORE_KINDS,
-    TABLE_LARGE,
-    ClusterFinding,
+    MAJORITY_ON_ONE_MACHINE,
+    NO_COORDINATOR_LEADS,
+    NODES_UNHEARD,
+    QUEUE_BEHIND,
+    QUEUE_DEAD_JOBS,
+    QUEUE_STALLED,
+    Subject,
+    Topic,
+    subject_of,
+    topic_of,
 )
 from flotta_proto.flotta.cluster_pb2 import Decision
-from flotta_runtime.notice_kinds import ARCHIVE_FAILING, MIRROR_OPEN
 
 from flotta_admin.cluster.counted_map import CountedMap
 
@@ -34,35 +32,19 @@ class Place(NamedTuple):
     text: str
 
 
-ABOUT_TABLES = (
-    QUORUM_LOST,
-    REPLICAS_MISSING,
-    GROWTH_BLOCKED,
-    GROWTH_WAITS,
-    TABLE_LARGE,
-    "quorum-in-doubt",
-    "leader-zone-unmet",
-    "many-shards",
-)
-ABOUT_INDEXES = (INDEX_INVALID_ROWS, "index-duplicates", "index-stalled")  # the subject is their table
-ABOUT_MIRRORS = (MIRROR_STOPPED, MIRROR_LEFT_OUT, MIRROR_OPEN)  # the subject is a table only if one is affected
-ABOUT_OPERATIONS = ("operation-waits",)
-
 _BACKUPS = Place("backups", "Backups")
 _NODES = Place("nodes", "Nodes")
 _TABLES = Place("tables", "Tables")
 _WAITING_QUEUES = Place("queues?having=ready", "Queues with ready jobs")
 _PROCESSES = Place("#processes", "Processes")
+PLACES_BY_TOPIC: dict[Topic | None, Place] = {Topic.BACKUPS: _BACKUPS, Topic.QUEUES: Place("queues", "Queues")}
 PLACES_BY_KIND = {
-    **dict.fromkeys((*RESTORE_KINDS, ARCHIVE_FAILING, ARCHIVE_STOPPED, BACKUP_FAILED, BACKUP_INCOMPLETE), _BACKUPS),
-    **dict.fromkeys((LINK_BROKEN, "majority-on-one-machine", "nodes-unheard"), _NODES),
-    "limit-near": _TABLES,
-    "queue-stalled": _WAITING_QUEUES,
-    "queue-behind": _WAITING_QUEUES,
-    "queue-dead-jobs": Place("queues?having=dead", "Queues with dead jobs"),
-    "queue-paused": Place("queues", "Queues"),
-    "schedules-stopped": Place("queues", "Queues"),
-    "no-coordinator-leads": _PROCESSES,
+    **dict.fromkeys((LINK_BROKEN, MAJORITY_ON_ONE_MACHINE, NODES_UNHEARD), _NODES),
+    LIMIT_NEAR: _TABLES,
+    QUEUE_STALLED: _WAITING_QUEUES,
+    QUEUE_BEHIND: _WAITING_QUEUES,
+    QUEUE_DEAD_JOBS: Place("queues?having=dead", "Queues with dead jobs"),
+    NO_COORDINATOR_LEADS: _PROCESSES,
 }
 """Kinds whose subject is empty, has no page, or is only the process that reports them."""
 
@@ -78,17 +60,18 @@ def place_of_finding(view: CountedMap, finding: ClusterFinding, addresses: Conta
 def place_of(view: CountedMap, subject: str, kind: str = "") -> Place | None:
     """None if no page is about the subject, or if it no longer exists. Only the kind distinguishes a node from a table
     with the same name."""
-    if kind in PLACES_BY_KIND:
-        return PLACES_BY_KIND[kind]
-    if kind in ABOUT_OPERATIONS and subject.isdecimal():
+    topic = topic_of(kind)
+    if place := PLACES_BY_KIND.get(kind) or PLACES_BY_TOPIC.get(topic):
+        return place
+    if subject_of(kind) is Subject.OPERATION and subject.isdecimal():
         return Place(f"operation?number={subject}", f"Operation {subject}")
-    if kind in ABOUT_INDEXES and subject in view.tables_by_name:
+    if topic is Topic.INDEXES and subject in view.tables_by_name:
         return Place(f"indexes?table={quote(subject, '')}", f"Indexes of {subject}")
-    if kind in ABOUT_MIRRORS and subject not in view.tables_by_name:
+    if topic is Topic.MIRRORS and subject not in view.tables_by_name:
         return _TABLES
     shard = subject in view.state.shards
     table = view.tables_by_name.get(subject) or view.tables_by_id.get(table_of(subject) if shard else subject)
-    if subject in view.state.nodes and not (table and kind in ABOUT_TABLES):
+    if subject in view.state.nodes and not (table and subject_of(kind) is Subject.TABLE):
         return Place(f"node?id={quote(subject, '')}", f"Node {subject}")
     if table is None:
         return None

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from flotta_cluster.health.kinds import ADMIN_KEY_UNUSABLE
 from flotta_runtime.logging import get_logger
 
 from flotta_admin.settings import AdminSettings
 
 POLL_S: Final = 1.0
-KEY_UNUSABLE: Final = "admin-key-unusable"
 
 
 class AdminKeys:
@@ -33,7 +33,11 @@ class AdminKeys:
     def notices(self) -> dict[str, str]:
         """By kind of notice. An operator who has replaced a leaked key must learn that it is still valid."""
         reasons = "; ".join(self._errors.values())
-        return {KEY_UNUSABLE: f"{reasons}. The previous key stays valid; fix this before a restart"} if reasons else {}
+        return (
+            {ADMIN_KEY_UNUSABLE: f"{reasons}. The previous key stays valid; fix this before a restart"}
+            if reasons
+            else {}
+        )
 
     async def follow(self, on_change: Callable[[frozenset[str]], None]) -> None:
         while True:

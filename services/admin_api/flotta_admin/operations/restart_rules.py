@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.health.findings import STALLED_KINDS, ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.kinds import DISK_NEARLY_FULL, REJECTION_KINDS, RESTART_BLOCKED, STALLED_KINDS
 from flotta_cluster.health.map_survey import expected_replicas
 from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import PLANNER, name_some
@@ -19,7 +20,6 @@ from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, REJECTION_KINDS, RESTART_BLOCKED
 
 from flotta_admin.operations.surviving_coordinator import completeness
 

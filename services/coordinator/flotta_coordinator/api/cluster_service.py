@@ -9,7 +9,7 @@ from dataclasses import replace
 from flotta_cluster.errors import NotFound
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.health.findings import ADVICE_KINDS
+from flotta_cluster.health.kinds import Topic, topic_of, travels_as_advice
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
@@ -36,7 +36,6 @@ DECISIONS_MAX = 1_000
 RELEASE_CHARS_MAX = 100
 COORDINATORS_MAX = 16  # addresses that are taken from a heartbeat
 BROKEN_LINKS_MAX = 1_000
-NOT_ABOUT_NODES = ("queue-", "schedules-")  # kinds of advice that the node only happens to notice
 
 
 def _check_heartbeat(request: pb.NodeHeartbeatRequest) -> None:
@@ -165,16 +164,17 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session = self._member.leadership.require()
         notices = session.notices_of_others(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in notices]
-        advice = [note for note in notes if note.kind in ADVICE_KINDS]
+        advice = [note for note in notes if travels_as_advice(note.kind)]
         for finding in leader_findings(self._member, session, state):
             section = notes if finding.is_problem else advice
             section.append(pb.Note(kind=finding.kind, subject=finding.subject, text=finding.text))
         capacity = self._member.planner_loop.advise(state)
         advice += [pb.Note(kind=note.kind, subject=note.subject, text=note.text) for note in capacity]
         for notice, node_ids in session.nodes_by_advice(state).items():
-            nodes = "" if notice.kind.startswith(NOT_ABOUT_NODES) else f"{name_some(node_ids)}: "
+            # A node only happens to notice the state of queues.
+            nodes = "" if topic_of(notice.kind) is Topic.QUEUES else f"{name_some(node_ids)}: "
             advice.append(pb.Note(kind=notice.kind, subject=node_ids[0], text=nodes + notice.text))
-        listed = pb.ListNotesResponse(notes=[note for note in notes if note.kind not in ADVICE_KINDS], advice=advice)
+        listed = pb.ListNotesResponse(notes=[note for note in notes if not travels_as_advice(note.kind)], advice=advice)
         for source, target in session.links.broken(self._member.clock.monotonic_ms())[:BROKEN_LINKS_MAX]:
             listed.broken_links.add(source=source.address, target=target.address)
         self._add_checks(listed)

@@ -11,8 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.connection_failures import describe_resolution
-from flotta_cluster.health.findings import LINK_BROKEN, ClusterFinding
+from flotta_cluster.health.kinds import LINK_BROKEN
 from flotta_cluster.text_format import name_some
 from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure
 
@@ -89,7 +90,7 @@ class BrokenLinks:
             failures = [(target, self._failures[source][1][target.address]) for source, target in links]
             causes = _describe_causes(failures, origins or {})
             text = f"connections fail {_describe_hosts(host, links)}: {_describe_links(links)}; {causes}"
-            findings.append(ClusterFinding(LINK_BROKEN, "", text))
+            findings.append(finding_of(LINK_BROKEN, "", text))
         return findings
 
     def _runs(self, address: str, now_ms: int) -> bool:

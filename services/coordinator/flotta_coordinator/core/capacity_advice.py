@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from flotta_cluster.hashing import shard_name
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import LIMIT_NEAR, MANY_REPLICAS, MANY_SHARDS
 from flotta_cluster.text_format import byte_size, name_some
 
 from flotta_coordinator.core import checks
@@ -35,7 +36,7 @@ def limit_warnings(state: ClusterState) -> Iterator[ClusterFinding]:
     if crowded := [node_id for node_id, count in held.most_common() if count >= WARNING_SHARE * REPLICAS_PER_NODE]:
         nodes = name_some([f"{node_id} ({held[node_id]:,})" for node_id in crowded])
         text = f"many replicas on {nodes}: plan for at most {REPLICAS_PER_NODE} per node; add nodes or merge shards"
-        yield ClusterFinding("many-replicas", crowded[0], text, is_problem=False)
+        yield finding_of(MANY_REPLICAS, crowded[0], text)
     for items, count, limit, remedy in (
         ("tables", len(state.tables), checks.TABLES_MAX, "drop unused ones"),
         ("shards", len(state.shards), checks.SHARDS_IN_ALL_MAX, "merge shards or drop tables"),
@@ -44,7 +45,7 @@ def limit_warnings(state: ClusterState) -> Iterator[ClusterFinding]:
     ):
         if count >= WARNING_SHARE * limit:
             text = f"the cluster has {count:,} {items}, and the limit is {limit:,}: {remedy}"
-            yield ClusterFinding("limit-near", "", text, is_problem=False)
+            yield finding_of(LIMIT_NEAR, "", text)
 
 
 def merge_advice(state: ClusterState, sizes: SizeReports, shard_bytes: int, now_ms: int) -> Iterator[ClusterFinding]:
@@ -63,7 +64,7 @@ def merge_advice(state: ClusterState, sizes: SizeReports, shard_bytes: int, now_
                 "for about a second; watches must reload their rows, mirrors copy the table again, and point-in-time "
                 "restore has a gap until the next full backup"
             )
-            yield ClusterFinding("many-shards", table.name, text, is_problem=False)
+            yield finding_of(MANY_SHARDS, table.name, text)
 
 
 def _settled_bytes(state: ClusterState, table: Table, sizes: SizeReports, now_ms: int) -> int | None:

@@ -16,7 +16,8 @@ from itertools import count
 
 from flotta_cluster.cluster_limits import KEEP_MS_MAX
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.health.findings import KEPT_TABLES, ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import KEPT_TABLES
 from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace, kept_table_name
 from flotta_cluster.text_format import name_some
 
@@ -142,7 +143,7 @@ def kept_table_advice(state: ClusterState) -> Iterator[ClusterFinding]:
             f"rows that mirrors have removed are kept in {name_some(names)}: `flotta mirror kept` shows for how long, "
             f"and `flotta table drop {shlex.quote(names[0])}` frees the space now"
         )
-        yield ClusterFinding(KEPT_TABLES, names[0] if len(names) == 1 else "", text, is_problem=False)
+        yield finding_of(KEPT_TABLES, names[0] if len(names) == 1 else "", text)
 
 
 def _has_expired(table: Table, now_ms: int) -> bool:

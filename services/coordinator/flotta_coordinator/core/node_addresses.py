@@ -17,7 +17,6 @@ RETRY_MS: Final = 1_000  # the same if it does not answer, or if its recorded ad
 GRACE_MS: Final = 3_000  # an address that fails for longer is in doubt; the node may be about to open its port
 BUSY_MS: Final = 30_000  # the same if the node answered there before, and nothing does now: it may be overloaded
 SILENT_MS: Final = 10_000  # an address that was reported longer ago is forgotten
-NOT_FOUND: Final = "not-reached"  # the kind of the notice
 NO_RESPONSE: Final = "nothing responds there"
 _WILDCARDS: Final = ("0.0.0.0", "[::]")
 

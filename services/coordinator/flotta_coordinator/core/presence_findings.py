@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flotta_cluster.health.findings import GATEWAY_SILENT, ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import ADMIN_SILENT, GATEWAY_ADDRESS_SHARED, GATEWAY_SILENT
 from flotta_cluster.text_format import duration
 from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
 
@@ -21,13 +22,13 @@ def presence_findings(
     """With credentials, `Gateways/List` returns the silent gateways, and its callers add a warning of their own."""
     if not has_credentials:
         yield from _silent(GATEWAY_SILENT, "gateway", gateways, now_ms)
-    yield from _silent("admin-silent", "admin service", admins, now_ms)
+    yield from _silent(ADMIN_SILENT, "admin service", admins, now_ms)
     for address, number in gateways.shared_addresses(now_ms).items():
         text = (
             f"{number} gateways report the address {address}, so they are listed and checked as one: start each with "
             "an address of its own (--advertise HOST:PORT)"
         )
-        yield ClusterFinding("gateway-address-shared", address, text, is_problem=False)
+        yield finding_of(GATEWAY_ADDRESS_SHARED, address, text)
 
 
 def _silent(kind: str, noun: str, known: KnownGateways[T], now_ms: int) -> Iterator[ClusterFinding]:
@@ -39,4 +40,4 @@ def _silent(kind: str, noun: str, known: KnownGateways[T], now_ms: int) -> Itera
                 f"{noun} {info.address} has not reported for {duration(silent_ms)}, and did not shut down cleanly: "
                 "check its log and restart it, unless it was replaced"
             )
-            yield ClusterFinding(kind, info.address, text, is_problem=False)
+            yield finding_of(kind, info.address, text)

@@ -12,13 +12,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from flotta_cluster.health.findings import (
-    PROCESS_EXITED,
-    PROCESS_FAILING,
-    PROCESS_SILENT,
-    PROCESS_STOPPED,
-    ClusterFinding,
-)
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import PROCESS_EXITED, PROCESS_FAILING, PROCESS_SILENT, PROCESS_STOPPED
 from flotta_cluster.text_format import count, duration
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
 
@@ -156,7 +151,7 @@ def _of_heard(process: _Process, failures: Sequence[_Failure], now_ms: int) -> I
         others = failures
     if others:
         text = f"{report.role} {report.name} is running, but a process with its name failed: {_tally(others, now_ms)}"
-        yield ClusterFinding(PROCESS_EXITED, report.name, text, False)
+        yield finding_of(PROCESS_EXITED, report.name, text)
     elif failures:
         yield _of_failures(process, failures, now_ms)
 
@@ -166,10 +161,10 @@ def _of_failures(process: _Process, failures: Sequence[_Failure], now_ms: int) -
     tally = _tally(failures, now_ms)
     who = f"{report.role} {report.name}"
     if report.stage == ProcessReport.RUNNING:
-        return ClusterFinding(PROCESS_EXITED, report.name, f"{who} was restarted after it failed: {tally}", False)
+        return finding_of(PROCESS_EXITED, report.name, f"{who} was restarted after it failed: {tally}")
     if _count_recent(failures, now_ms) >= LOOP_FAILURES and now_ms - process.reported_ms < LOOP_PAUSE_MS:
-        return ClusterFinding(PROCESS_FAILING, report.name, f"{who} keeps failing and restarting: {tally}")
-    return ClusterFinding(PROCESS_EXITED, report.name, f"{who} failed: {tally}", False)
+        return finding_of(PROCESS_FAILING, report.name, f"{who} keeps failing and restarting: {tally}")
+    return finding_of(PROCESS_EXITED, report.name, f"{who} failed: {tally}")
 
 
 def _count_recent(failures: Sequence[_Failure], now_ms: int) -> int:
@@ -188,22 +183,22 @@ def _of_absence(process: _Process, silent_ms: int | None, now_ms: int) -> Iterat
     age = duration(now_ms - process.reported_ms)
     if report.stage == ProcessReport.STOPPED:
         text = f"{who} was shut down cleanly {age} ago, and has not reported a start since"
-        yield ClusterFinding(PROCESS_STOPPED, report.name, text, False)
+        yield finding_of(PROCESS_STOPPED, report.name, text)
     elif report.stage == ProcessReport.RUNNING:
         silence = "" if silent_ms is None else f"has sent no heartbeat for {duration(silent_ms)}, and "
         text = (
             f"{who} {silence}has reported neither a shutdown nor an error, so it was killed, is frozen, or is cut "
             f"off; its last report came from {process.origin}"
         )
-        yield ClusterFinding(PROCESS_SILENT, report.name, text, False)
+        yield finding_of(PROCESS_SILENT, report.name, text)
     elif report.stage == ProcessReport.STARTING and not process.failures:
         text = f"{who} began to start {age} ago, and has not reported since{_describe_limits(report)}"
-        yield ClusterFinding(PROCESS_SILENT, report.name, text, False)
+        yield finding_of(PROCESS_SILENT, report.name, text)
 
 
 def _of_limits(process: _Process, now_ms: int) -> Iterator[ClusterFinding]:
     report = process.report
     if now_ms - process.reported_ms < LIMITS_TTL_MS:
-        for notices, is_problem in ((report.notices, True), (report.advice, False)):
-            for notice in notices:
-                yield ClusterFinding(notice.kind, report.name, f"{report.role} {report.name} {notice.text}", is_problem)
+        who = f"{report.role} {report.name}"
+        yield from (finding_of(notice.kind, report.name, f"{who} {notice.text}") for notice in report.notices)
+        yield from (finding_of(notice.kind, report.name, f"{who} {notice.text}").as_note() for notice in report.advice)

@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Final
 
 import grpc.aio
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.health.overview import CheckSummary
 from flotta_proto.flotta import self_check_pb2 as pb
 from flotta_proto.flotta.self_check_pb2_grpc import SelfCheckStub

@@ -16,7 +16,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from flotta_cluster.health.findings import CHECK_OVERDUE, REPLICAS_DIFFER, ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import CHECK_OVERDUE, REPLICAS_DIFFER
 from flotta_cluster.health.overview import CheckSummary
 from flotta_cluster.text_format import count, duration
 
@@ -179,7 +180,7 @@ class CheckSchedule:
         findings = [_difference(state, shard, record) for shard, record in differing[:DIFFERENCES_SHOWN_MAX]]
         if (hidden := len(differing) - len(findings)) > 0:
             text = f"the replicas of {count(hidden, 'more shard')} differ; `flotta check` lists them"
-            findings.append(ClusterFinding(REPLICAS_DIFFER, "", text))
+            findings.append(finding_of(REPLICAS_DIFFER, "", text))
         overdue = [(shard, record) for shard, record in recorded if self._is_overdue(record, now_ms)]
         if overdue and not self._is_catching_up(now_ms):
             shard, record = min(overdue, key=lambda pair: pair[1].since_ms)
@@ -187,7 +188,7 @@ class CheckSchedule:
                 f"the background check is overdue for {count(len(overdue), 'shard')}; {shard.shard_id} has waited "
                 f"{duration(now_ms - record.since_ms)}: {self._why_late(state, shard)}"
             )
-            findings.append(ClusterFinding(CHECK_OVERDUE, shard.shard_id, text))
+            findings.append(finding_of(CHECK_OVERDUE, shard.shard_id, text))
         return findings
 
     def _is_overdue(self, record: CheckRecord, now_ms: int) -> bool:
@@ -222,4 +223,4 @@ def _is_alive(state: ClusterState, node_id: str) -> bool:
 def _difference(state: ClusterState, shard: Shard, record: CheckRecord) -> ClusterFinding:
     verdict = "failed its background check" if record.is_checked else "awaits its background check"
     text = f"{shard.shard_id} of {state.tables[shard.table].name} {verdict}: {record.difference}"
-    return ClusterFinding(REPLICAS_DIFFER, shard.shard_id, text)
+    return finding_of(REPLICAS_DIFFER, shard.shard_id, text)

@@ -1,13 +1,14 @@
 """Notices: problems that a node sees itself, and reports with each heartbeat.
 
-A notice is about a problem that no other process can see, and that an operator should solve. Its kind is for programs,
-and never changes. Its text names the node, the problem, and what to do.
+A notice is about a problem that no other process can see, and that an operator should solve. Its kind is from
+`flotta_cluster.health.kinds`. Its text names the node, the problem, and what to do.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from flotta_cluster.health.kinds import travels_as_advice
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 
 Problem = Callable[[], str]
@@ -21,11 +22,9 @@ class Notices:
         self._advice: dict[str, Problem] = {}
 
     def add(self, kind: str, problem: Problem) -> None:
-        self._sources[kind] = problem
-
-    def add_advice(self, kind: str, advice: Problem) -> None:
-        """Advice never counts as a problem. The coordinators name the nodes that give it."""
-        self._advice[kind] = advice
+        """A note travels as advice. The coordinators name the nodes that give it."""
+        sources = self._advice if travels_as_advice(kind) else self._sources
+        sources[kind] = problem
 
     def advice(self) -> list[NodeNotice]:
         return [NodeNotice(kind=kind, text=text) for kind, advice in self._advice.items() if (text := advice())]

@@ -13,10 +13,9 @@ from pathlib import Path
 from typing import Final, Literal
 
 import flotta_native
-from flotta_cluster.health.findings import LOG_SYNC_HANGS
+from flotta_cluster.health.kinds import DISK_FILLING, DISK_NEARLY_FULL, LOG_SYNC_HANGS, LOG_SYNCS_SLOW
 from flotta_replica.api import Engine
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, LOG_SYNCS_SLOW
 from flotta_runtime.process.disk_space import NO_SPACE_ERRNOS, DiskSpace, free_space_text, no_space_errno_in
 from flotta_runtime.process.disk_watch import DiskWatch, disk_space_of
 
@@ -84,7 +83,7 @@ def add_notices(notices: Notices, disk: DiskWatch) -> None:
         text = disk.slow()
         return text and f"{text}; no leaders are placed on it"
 
-    notices.add("disk-filling", lambda: "" if refusal(disk) else disk.filling())
+    notices.add(DISK_FILLING, lambda: "" if refusal(disk) else disk.filling())
     notices.add(DISK_NEARLY_FULL, full)
     notices.add(LOG_SYNCS_SLOW, slow)
     notices.add(LOG_SYNC_HANGS, disk.hang)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from flotta_cluster.health.kinds import QUEUE_BEHIND, QUEUE_DEAD_JOBS, QUEUE_PAUSED, QUEUE_STALLED
 from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from flotta_runtime.top_counters import OTHERS
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -72,19 +73,19 @@ class LedQueue:
 
 
 FINDINGS: Final[dict[str, tuple[Callable[[LedQueue], bool], str]]] = {
-    "queue-stalled": (
+    QUEUE_STALLED: (
         LedQueue.is_stalled,
         "stalled queues have ready jobs but no working consumer: {}; start their workers, or check their logs",
     ),
-    "queue-behind": (
+    QUEUE_BEHIND: (
         LedQueue.is_behind,
         "jobs have waited for over an hour in: {}; add workers, restart those that hang, or raise the limits",
     ),
-    "queue-dead-jobs": (
+    QUEUE_DEAD_JOBS: (
         LedQueue.has_dead_jobs,
         "queues have dead jobs: {}; `flotta queue dead` shows their errors",
     ),
-    "queue-paused": (
+    QUEUE_PAUSED: (
         LedQueue.is_paused,
         "paused queues accept jobs, but hand out none: {}; `flotta queue resume` ends a pause",
     ),

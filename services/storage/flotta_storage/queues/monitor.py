@@ -46,7 +46,7 @@ class QueueMonitor(Collector):
         self._queues: dict[_QueueId, LedQueue] = {}  # of the last round
         self._advice = dict.fromkeys(FINDINGS, "")
         for kind in FINDINGS:
-            notices.add_advice(kind, partial(self._advice.__getitem__, kind))
+            notices.add(kind, partial(self._advice.__getitem__, kind))
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:

@@ -16,6 +16,7 @@ from typing import Final
 
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags, table_of
+from flotta_cluster.health.kinds import SCHEDULES_STOPPED
 from flotta_cluster.text_format import name_some
 from flotta_consensus.api import Committed, Outcome, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import TXN, Operation, Reply
@@ -43,7 +44,7 @@ class Ticker(Collector):
         self._led: dict[Replica, ShardSchedules] = {}
         self._busy: set[Replica] = set()
         self._log = get_logger("storage.queues")
-        notices.add_advice("schedules-stopped", self.advice)
+        notices.add(SCHEDULES_STOPPED, self.advice)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:

@@ -24,8 +24,8 @@ from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.beats import until_beat_s
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import REASON_CHARS_MAX
 from flotta_runtime.process.disk_account import DiskAccount
+from flotta_runtime.rejection_notices import REASON_CHARS_MAX
 from flotta_runtime.release import release
 
 from flotta_storage.cluster.hello import refused_by

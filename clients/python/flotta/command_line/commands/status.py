@@ -11,9 +11,9 @@ from typing import Annotated
 import typer
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.health.grouping import group_findings
+from flotta_cluster.health.kinds import CLUSTERS_MIXED
 from flotta_cluster.health.mirror_reports import summary
 from flotta_cluster.health.overview import Overview
-from flotta_cluster.health.process_findings import CLUSTERS_MIXED
 from flotta_cluster.health.processes import OTHER_TLS, REPORTING, Peer
 from flotta_cluster.size_display import size_json
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse

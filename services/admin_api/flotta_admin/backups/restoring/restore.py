@@ -26,12 +26,12 @@ from flotta_backup.stores.store import reason
 from flotta_cluster.cluster_limits import OUTCOME_CHARS_MAX
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, table_of
+from flotta_cluster.health.kinds import DISK_NEARLY_FULL
 from flotta_cluster.tables.table_records import shards_of, tables_of
 from flotta_cluster.text_format import name_some
 from flotta_native import key_hashes
 from flotta_proto.kvdb.coordinator_pb2 import ALIVE, ShardDetail, ShardRecord
 from flotta_runtime.clock import Clock
-from flotta_runtime.notice_kinds import DISK_NEARLY_FULL
 from flotta_runtime.saved_rows import SavedRow, encode_row
 
 from flotta_admin.backups.restoring import earlier_coordinators, restored_credentials, restored_tables

@@ -7,7 +7,7 @@ from collections.abc import Container, Iterable
 from typing import Final, NamedTuple
 
 from fastapi import APIRouter
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.text_format import sentence
 from starlette.responses import Response
 

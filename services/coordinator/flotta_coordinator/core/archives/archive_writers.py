@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from flotta_cluster.health.findings import ARCHIVE_STOPPED, ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import ARCHIVE_STOPPED
 from flotta_cluster.times import format_time
 from flotta_proto.flotta.gateways_pb2 import AdminService
 
@@ -81,7 +82,8 @@ def stopped_archives(expected: Archives, admins: Sequence[AdminService]) -> Iter
                 "so newer changes cannot be restored: start one with that `archive` setting or, if you turned "
                 "archiving off, run `flotta archive --end`"
             )
-        yield ClusterFinding(ARCHIVE_STOPPED, place, text, is_problem=not older)
+        finding = finding_of(ARCHIVE_STOPPED, place, text)
+        yield finding.as_note() if older else finding
 
 
 def _writers(admins: Sequence[AdminService]) -> dict[str, set[str]]:

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final, NamedTuple, cast
 
 from flotta_cluster.hashing import shard_name
-from flotta_cluster.health.findings import INDEX_INVALID_ROWS
+from flotta_cluster.health.kinds import INDEX_DUPLICATES, INDEX_INVALID_ROWS, INDEX_STALLED
 from flotta_cluster.older_peers import DUPLICATE_PREFIX
 from flotta_proto.flotta.cluster_pb2 import IndexReport
 from flotta_proto.flotta.indexes_pb2 import IndexStatus
@@ -72,7 +72,7 @@ class IndexReports:
             if status.error and (index.error or status.error_kind == IndexStatus.DUPLICATES):
                 yield _violation_note(table, index, status)
             if status.waits_for:
-                yield Note("index-stalled", table.name, f"the build of {name} is blocked: {status.waits_for}")
+                yield Note(INDEX_STALLED, table.name, f"the build of {name} is blocked: {status.waits_for}")
             if status.invalid_rows:
                 text = f"some rows do not fit {name}, so its queries omit them: see `flotta index scan --invalid`"
                 yield Note(INDEX_INVALID_ROWS, table.name, text)
@@ -107,4 +107,4 @@ def _violation_note(table: Table, index: IndexRecord, status: IndexStatus) -> No
         f"the {adjective} index {index.spec.name} of {table.name} {what} {VIOLATIONS[status.error_kind]}: "
         f"repair the rows that `flotta index list` shows{then}"
     )
-    return Note("index-duplicates" if is_about_duplicates else INDEX_INVALID_ROWS, table.name, text)
+    return Note(INDEX_DUPLICATES if is_about_duplicates else INDEX_INVALID_ROWS, table.name, text)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import MACHINE_DOWN, MACHINE_RETIRING, NO_ARCHIVE, NOT_FAULT_TOLERANT
 from flotta_proto.flotta.gateways_pb2 import AdminService
 from flotta_runtime.security.loopback import host_of
 
@@ -16,30 +16,25 @@ from flotta_coordinator.core.machines.standby import has_grown
 from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.state import ClusterState
 
-NOT_FAULT_TOLERANT: Final = "not-fault-tolerant"
-NO_ARCHIVE: Final = "no-archive"
-MACHINE_DOWN: Final = "machine-down"
-MACHINE_RETIRING: Final = "machine-retiring"
-
 
 def machine_findings(
     state: ClusterState, machines: Sequence[ServerMachine], admins: Sequence[AdminService], wait: str
 ) -> Iterator[ClusterFinding]:
     """`admins`: those that run. `wait`: why a roster change has not begun or finished, if that is known."""
     if text := _why_not_fault_tolerant(state, machines, wait):
-        yield ClusterFinding(NOT_FAULT_TOLERANT, "", text, is_problem=False)
+        yield finding_of(NOT_FAULT_TOLERANT, "", text)
     # Only an admin service knows of a new archive, and the state has it a little later.
     if admins and not state.archives and not any(admin.archive for admin in admins):
         text = "there is no archive, so changes are not backed up continuously: run `flotta server` with --archive"
-        yield ClusterFinding(NO_ARCHIVE, "", text, is_problem=False)
+        yield finding_of(NO_ARCHIVE, "", text)
     for machine in machines:
         name = machine.name
         if machine.is_leaving and not machine.is_retired:
             text = f"machine {name} is being retired: `flotta server list` shows what it waits for"
-            yield ClusterFinding(MACHINE_RETIRING, name, text, is_problem=False)
+            yield finding_of(MACHINE_RETIRING, name, text)
         elif not (machine.is_alive or machine.is_leaving or has_only_coordinator(machines, machine)):
             text = f"if machine {name} is permanently lost, run `flotta server retire {name}`"
-            yield ClusterFinding(MACHINE_DOWN, name, text, is_problem=False)
+            yield finding_of(MACHINE_DOWN, name, text)
 
 
 def without_retired(findings: Sequence[ClusterFinding], machines: Sequence[ServerMachine]) -> list[ClusterFinding]:

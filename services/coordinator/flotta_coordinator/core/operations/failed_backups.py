@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from flotta_cluster.health.findings import BACKUP_FAILED, BACKUP_FAILED_SHOWN_MS, ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.findings import BACKUP_FAILED_SHOWN_MS
+from flotta_cluster.health.kinds import BACKUP_FAILED
 from flotta_runtime.system_errors import system_error_note
 
 from flotta_coordinator.core.state import Operation, OperationKind, OperationStatus
@@ -23,4 +25,4 @@ def failed_backups(operations: Iterable[Operation], now_ms: int) -> Iterator[Clu
             f"the newest backup (operation {newest.number}) failed{system_error_note(newest.outcome)}: see "
             "`flotta ops` for the cause, and take another backup"
         )
-        yield ClusterFinding(BACKUP_FAILED, str(newest.number), text, is_problem=False)
+        yield finding_of(BACKUP_FAILED, str(newest.number), text)

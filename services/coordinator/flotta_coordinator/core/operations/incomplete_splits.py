@@ -5,12 +5,10 @@ The operation of such a split has ended, so nothing else shows that its parents 
 
 from __future__ import annotations
 
-from typing import Final
+from flotta_cluster.health.kinds import SPLIT_INCOMPLETE
 
 from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Note, ShardPhase
-
-SPLIT_INCOMPLETE: Final = "split-incomplete"
 
 
 def incomplete_splits(state: ClusterState) -> list[Note]:

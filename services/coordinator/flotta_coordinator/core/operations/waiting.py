@@ -7,13 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
-from flotta_cluster.health.findings import (
-    GROWTH_BLOCKED,
-    HARMLESS_KINDS,
-    NODE_FLAPPING,
-    RESTORE_KINDS,
-    drop_lost_advice,
-)
+from flotta_cluster.health.findings import drop_lost_advice
+from flotta_cluster.health.kinds import GROWTH_BLOCKED, NODE_FLAPPING, OPERATION_WAITS, RESTORE_KINDS, is_problem
 
 from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.messages import name_some
@@ -29,7 +24,6 @@ from flotta_coordinator.core.state import (
     OperationStatus,
 )
 
-OPERATION_WAITS = "operation-waits"
 IDLE_MS = 10_000  # a move without progress for longer waits, unless a snapshot is copied; one to a silent node always
 _OF_NODES = (OperationKind.DRAIN, OperationKind.DECOMMISSION)
 _OF_TABLES = (OperationKind.REPLICATION_FACTOR, OperationKind.SHARD_COUNT)
@@ -102,8 +96,8 @@ def _without_quorum(view: ClusterView, shards: list[ShardView]) -> Iterator[str]
 def _noted(state: ClusterState, operation: Operation) -> Iterator[str]:
     table = state.tables.get(operation.subject)
     subject = operation.subject if table is None else table.name
-    unrelated = (*HARMLESS_KINDS, GROWTH_BLOCKED)
-    yield from (note.text for note in state.notes.values() if note.subject == subject and note.kind not in unrelated)
+    problems = (note for note in state.notes.values() if is_problem(note.kind) and note.kind != GROWTH_BLOCKED)
+    yield from (note.text for note in problems if note.subject == subject)
     if operation.kind is OperationKind.REBALANCE:
         yield from (note.text for note in state.notes.values() if note.kind == NODE_FLAPPING)
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from flotta_cluster.health.findings import TABLE_LARGE, drop_lost_advice
+from flotta_cluster.health.findings import drop_lost_advice
+from flotta_cluster.health.kinds import TABLE_LARGE
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from flotta_cluster.health.findings import GROWTH_BLOCKED, GROWTH_WAITS, TABLE_LARGE
+from flotta_cluster.health.kinds import GROWTH_BLOCKED, GROWTH_WAITS, TABLE_LARGE
 from flotta_cluster.text_format import PLANNER
 from flotta_runtime.config.sizes import size_text
 

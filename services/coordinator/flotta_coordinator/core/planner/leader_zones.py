@@ -9,14 +9,14 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
+from flotta_cluster.health.kinds import LEADER_ZONE_UNMET
+
 from flotta_coordinator.core.commands.planner_commands import Standing
 from flotta_coordinator.core.planner.balance import exchanged, movable
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import NodeView, ShardView
 from flotta_coordinator.core.planner.repairs import next_leader
 from flotta_coordinator.core.state import Purpose
-
-LEADER_ZONE_UNMET = "leader-zone-unmet"
 
 
 def transfer_to_leader_zones(draft: PlanDraft) -> None:

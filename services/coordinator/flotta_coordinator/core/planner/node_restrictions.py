@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from flotta_cluster.health.findings import LOG_SYNC_HANGS
-from flotta_runtime.notice_kinds import (
+from flotta_cluster.health.kinds import (
     DISK_FAILING,
     DISK_NEARLY_FULL,
     DISK_SPACE_NEEDED,
+    LOG_SYNC_HANGS,
     LOG_SYNCS_SLOW,
     ROWS_UNREADABLE,
 )

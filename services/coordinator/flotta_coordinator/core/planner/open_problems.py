@@ -9,14 +9,16 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 
-from flotta_cluster.health.findings import (
+from flotta_cluster.health.findings import quorum_lost_text
+from flotta_cluster.health.kinds import (
+    DEAD_NOT_REPLACED,
+    DRAIN_STUCK,
     NODE_DRAINED,
     NODE_FLAPPING,
     QUORUM_LOST,
     REPLICAS_MISSING,
     RESTORE_INTERRUPTED,
     RESTORE_RUNNING,
-    quorum_lost_text,
 )
 
 from flotta_coordinator.core.commands.planner_commands import Standing
@@ -26,9 +28,6 @@ from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.planner.repairs import is_lost
 from flotta_coordinator.core.state import Purpose
-
-DEAD_KEPT = "dead-not-replaced"
-DRAIN_STUCK = "drain-stuck"
 
 
 def unresolved_problems(draft: PlanDraft, without_node: Mapping[Purpose, list[ShardView]]) -> list[Standing]:
@@ -55,7 +54,7 @@ def _dead_kept(draft: PlanDraft, shards: list[ShardView]) -> Iterator[Standing]:
     for node_id in sorted({node_id for shard in shards for node_id in shard.members if is_lost(draft, node_id)}):
         held = [shard for shard in shards if node_id in shard.members]
         yield Standing(
-            DEAD_KEPT,
+            DEAD_NOT_REPLACED,
             node_id,
             f"{node_id} has been DEAD for too long, and no other node can take its replicas of {_names(held)}: "
             "restart it, or add a node",

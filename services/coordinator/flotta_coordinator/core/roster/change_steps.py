@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
+from flotta_cluster.health.kinds import ROSTER_CHANGE_STUCK
 from flotta_consensus.api import Members, node_of
 from flotta_consensus.core.host import MembershipChange
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
@@ -18,7 +19,6 @@ from flotta_coordinator.core.recovery.coordinator_transitions import holder_of
 from flotta_coordinator.core.recovery.recovery_rules import Answer
 from flotta_coordinator.core.state import Recoveries, Roster
 
-ROSTER_CHANGE_STUCK: Final = "roster-change-stuck"
 STUCK_AFTER_MS: Final = 60_000
 
 
@@ -98,4 +98,4 @@ def stuck_change(roster: Roster, reason: str, now_ms: int) -> list[ClusterFindin
     names = ", ".join(member.node_id for member in roster.target)
     cause = reason or "the leader's last step has not taken effect"
     text = f"the change of the coordinators to {names} is stuck: {cause}; fix that, or run `flotta coordinator cancel`"
-    return [ClusterFinding(ROSTER_CHANGE_STUCK, "", text)]
+    return [finding_of(ROSTER_CHANGE_STUCK, "", text)]

@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
+from flotta_cluster.health.kinds import MIRROR_TOKEN_REJECTED
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import MIRROR_TOKEN_REJECTED, rejection_notices
+from flotta_runtime.rejection_notices import rejection_notices
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.threads import to_thread
 
