@@ -30,6 +30,7 @@ pytestmark = [pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")
 NODES = ("node-1", "node-2", "node-3")
 ROUNDS = 10  # of each caller, between two faults
 PAUSE_S = 0.003
+READS = ("get", "page", "count")
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +63,9 @@ async def client(cluster):
 class GrowingRange:
     """A writer adds numbered rows under a prefix, one after the other. Each kind of read shows how many there are."""
 
-    def __init__(self, cluster, client, prefix):
+    def __init__(self, cluster, client, prefix, reads=READS):
+        readers = {"get": self._get, "page": self._page, "count": self._count}
+        self._steps = (self._add, *(readers[read] for read in reads))
         self._writer = Client(
             cluster.gateway_address()
         )  # without request ids, puts are answered before they are applied
@@ -75,7 +78,6 @@ class GrowingRange:
 
     @asynccontextmanager
     async def running(self):
-        self._steps = (self._add, self._get, self._page, self._count)
         async with asyncio.TaskGroup() as tasks:
             for step in self._steps:
                 tasks.create_task(self._repeat(step))
@@ -204,8 +206,9 @@ async def test_a_follower_replicates_and_answers_heartbeats_while_its_read_hangs
         assert codes(1 + ROUNDS) == [Status.NOT_FOUND] * (1 + ROUNDS)
 
 
-async def test_a_planted_stale_read_is_found(cluster, client, faults):
-    rows = GrowingRange(cluster, client, "planted/")
+@pytest.mark.parametrize("read", READS)
+async def test_a_planted_stale_read_is_found(cluster, client, faults, read):
+    rows = GrowingRange(cluster, client, f"planted-{read}/", [read])
     (faults / "stale").touch()
     try:
         async with rows.running():
