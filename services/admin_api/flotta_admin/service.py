@@ -140,6 +140,7 @@ class AdminService:
             tls=self._tls,
         )
         self._supervisor = Supervisor("admin")
+        self._keyring_version = settings.keyring_version or ""
         self._presence: AdminPresence | None = None
         self._log = get_logger("admin", service="admin")
 
@@ -164,7 +165,7 @@ class AdminService:
         self._supervisor.spawn("readiness", self._watch_readiness())
         archive = "" if self._archiver is None else self._archiver.report.place
         address = self._advertise or self._http.listen
-        self._presence = AdminPresence(self._coordinators, address, archive, self._notices)
+        self._presence = AdminPresence(self._coordinators, address, archive, self._notices, self._keyring_version)
         self._supervisor.spawn("presence", self._presence.run(self._list.roster_version))
         self._supervisor.spawn("backup times", self._backup_times.run(self.context.known_map), critical=False)
         if self._archiver is not None:

@@ -99,6 +99,11 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         description="File with a second API key, for rotating the key without downtime. Reloaded every second; the "
         "file may be missing or empty.",
     )
+    keyring_version: OptionalName = Field(
+        default=None,
+        description="Set by `flotta server` (preview): the ids of this machine's secrets, from which the other "
+        "machines learn its step of a rotation.",
+    )
     allowed_ips: NetworkList = Field(
         default=("127.0.0.1/32", "::1/128", "172.16.0.0/12", "10.0.0.0/8", "192.168.0.0/16"),
         description="Networks (CIDR) allowed to send requests. Only the socket's address is checked; headers such as "

@@ -127,7 +127,7 @@ class DataDirectory:
             write(self.certificate, certificates.issue(ca, machine.host, now))
 
     def write_admin_keys(self, keyring: Keyring) -> None:
-        """The previous key is left out, which shows other machines that this one has switched."""
+        """The previous key is left out: no other machine needs it, and 0.9.0 takes that as the sign of a switch."""
         write_secret(self.second_admin_key, (keyring.upcoming or keyring.current).admin_key)
         write_secret(self.admin_key, keyring.current.admin_key)
 

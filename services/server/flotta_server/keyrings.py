@@ -51,3 +51,12 @@ def finish(keyring: Keyring) -> Keyring:
     if keyring.upcoming is not None:
         raise StartupError("this machine still uses the old secrets: run `flotta server rotate switch` first")
     return Keyring(current=keyring.current)
+
+
+def accepts(version: str, secrets: Secrets) -> bool:
+    """Whether a machine with this `Keyring.version` accepts the secrets."""
+    return secrets.secrets_id in version.split(",")
+
+
+def presents(version: str, secrets: Secrets) -> bool:
+    return secrets.secrets_id == version.partition(",")[0]

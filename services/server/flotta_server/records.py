@@ -93,7 +93,8 @@ class Keyring(Record):
 
     @property
     def version(self) -> str:
-        """Differs after each step of a rotation. It is not secret."""
+        """The ids of the accepted secrets, beginning with the current ones. It differs after each step of a rotation,
+        and is not secret."""
         return ",".join(secrets.secrets_id for secrets in self.accepted)
 
 

@@ -1,8 +1,10 @@
 """`flotta server rotate`: changes this machine's keyring, and waits until its supervisor has applied it.
 
-A machine's admin keys change after its services have restarted, so the keys that it accepts show its last step.
+A machine restarts its admin service last, which then announces the keyring's version to the coordinators.
 
-Invariant: a machine takes a step only after all machines have taken the one before.
+Invariants:
+- A machine takes a step only after all machines have taken the one before.
+- Of other machines, only the coordinators are called. Their admin ports may be closed to this one.
 """
 
 from __future__ import annotations
@@ -68,21 +70,21 @@ class Rotation:
     async def trust(self, path: Path) -> str:
         keyring = keyrings.trust(self._keyring, NewSecrets.read(path))
         if self._keyring.upcoming not in (None, keyring.upcoming):  # no machine may be using the secrets that it drops
-            await self._require_of_all("has switched to other secrets", accepted=keyring.current)
+            await self._require_of_all(keyrings.presents, keyring.current, "has switched to other secrets")
         await self._apply(keyring)
         advice = f"give applications {self._tls.ca_file}, and run `flotta server rotate switch` on each"
         return f"{self.host}: trust is done. After the last machine, {advice}."
 
     async def switch(self) -> str:
         keyring = keyrings.switch(self._keyring)
-        await self._require_of_all("has not done `rotate trust` with the same file", accepted=keyring.current)
+        await self._require_of_all(keyrings.accepts, keyring.current, "has not done `rotate trust` with the same file")
         await self._apply(keyring)
         return f"{self.host}: switch is done. After the last machine, run `flotta server rotate finish` on each."
 
     async def finish(self) -> str:
         keyring = keyrings.finish(self._keyring)
         previous = self._keyring.previous
-        await self._require_of_all("has not done `rotate switch`", accepted=keyring.current, rejected=previous)
+        await self._require_of_all(keyrings.presents, keyring.current, "has not done `rotate switch`")
         async with self._connect() as cluster:
             await cluster.set_operator_token(keyring.current.operator_token)
         await self._apply(keyring)
@@ -95,29 +97,41 @@ class Rotation:
         token = self._keyring.current.internal_token
         return aclosing(ClusterClient(machine.coordinators, machine.cluster_id, token, self._tls))
 
-    async def _get(self, address: str, secrets: Secrets, *path: str) -> Any:
-        api = AdminApi(f"https://{address}", secrets.admin_key, self._request_ms, self._tls)
+    async def _ask_own_admin(self, secrets: Secrets, *path: str) -> Any:
+        api = AdminApi(f"https://{self._own_admin}", secrets.admin_key, self._request_ms, self._tls)
         return await asyncio.to_thread(api.get, "admin", *path)
 
-    async def _rejection(self, address: str, secrets: Secrets) -> str:
-        """Why an admin service refuses these secrets; empty if it accepts them."""
+    async def _has_admin_key(self, secrets: Secrets) -> bool:
         try:
-            await self._get(address, secrets, "nodes")
-        except NotAllowedError as error:
-            return str(error)
-        return ""
+            await self._ask_own_admin(secrets, "nodes")
+        except NotAllowedError:
+            return False
+        return True
 
-    async def _require_of_all(self, otherwise: str, *, accepted: Secrets, rejected: Secrets | None = None) -> None:
+    async def _announced_versions(self) -> dict[str, set[str]]:
+        """By host. A silent machine has none. One that has just restarted may have an outdated one as well."""
+        async with self._connect() as cluster:
+            machines = (await cluster.machines()).machines
+            admins = (await cluster.gateways()).admins
+        versions = {machine.host: set[str]() for machine in machines if not has_left(machine)}
+        for admin in admins:
+            host = host_of(admin.address)
+            if host not in versions:
+                continue
+            if not admin.HasField("keyring_version"):
+                raise StartupError(
+                    "a machine runs release 0.9.0, which does not report the steps of a rotation: upgrade all "
+                    "machines, and repeat this step. `flotta status` shows their releases"
+                )
+            versions[host].add(admin.keyring_version)
+        return versions
+
+    async def _require_of_all(self, has: Callable[[str, Secrets], bool], secrets: Secrets, otherwise: str) -> None:
         async def check() -> None:
-            async with self._connect() as cluster:
-                hosts = [machine.host for machine in (await cluster.machines()).machines if not has_left(machine)]
-                admins = {host_of(admin.address): admin.address for admin in (await cluster.gateways()).admins}
-            for host in hosts:
-                if host not in admins:
+            for host, versions in (await self._announced_versions()).items():
+                if not versions:
                     raise NotYet(f"{host} does not respond: start it, or retire it")
-                if reason := await self._rejection(admins[host], accepted):
-                    raise StartupError(f"{host} {otherwise}, or cannot be asked: {reason}")
-                if rejected is not None and not await self._rejection(admins[host], rejected):
+                if not all(has(version, secrets) for version in versions):
                     raise StartupError(f"{host} {otherwise}")
 
         await _wait_for(check, min(self._timeout_s, PEERS_S))
@@ -136,7 +150,7 @@ class Rotation:
         if machine.address(machine.ports.coordinator) in machine.coordinators:
             names.append(coordinator_id_of(machine.name))
         for name in names:
-            verdict = await self._get(self._own_admin, self._keyring.current, "may-restart", name)
+            verdict = await self._ask_own_admin(self._keyring.current, "may-restart", name)
             if not verdict["may_restart"]:
                 raise NotYet(verdict["reasons"][0])
 
@@ -147,8 +161,10 @@ class Rotation:
             raise StartupError(f"no server runs in {self._directory.root}: start it, and repeat this step")
         if server.addresses[SERVER_KEYRING] != keyring.version:
             raise NotYet("the services are restarting")
-        lacks_new_key = await self._rejection(self._own_admin, keyring.upcoming or keyring.current)
-        if lacks_new_key or (keyring.previous and not await self._rejection(self._own_admin, keyring.previous)):
+        if (await self._announced_versions()).get(self.host) != {keyring.version}:
+            raise NotYet("the coordinators have not heard of this machine's secrets")
+        has_new_key = await self._has_admin_key(keyring.upcoming or keyring.current)
+        if not has_new_key or (keyring.previous and await self._has_admin_key(keyring.previous)):
             raise NotYet("the admin service is reloading its keys")
 
 

@@ -168,6 +168,7 @@ class ServiceSettings:
                 "api_key": None,
                 "api_key_file": directory.admin_key,
                 "api_key_also_file": directory.second_admin_key,
+                "keyring_version": keyring.version,
                 **_archive_settings(machine),
             }
         return values

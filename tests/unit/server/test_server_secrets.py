@@ -20,11 +20,7 @@ from flotta_server.data_directory import DataDirectory
 from flotta_server.options import Options, new_machine
 from flotta_server.records import CertificateFiles, Keyring, NewSecrets
 
-OLD = Keyring(current=keyrings.generate_secrets(with_ca=True))
-NEW = NewSecrets(replaces=OLD.current.secrets_id, secrets=keyrings.generate_secrets(with_ca=True))
-TRUSTING = keyrings.trust(OLD, NEW)
-SWITCHED = keyrings.switch(TRUSTING)
-FINISHED = keyrings.finish(SWITCHED)
+from tests.unit.server.keyring_steps import FINISHED, NEW, OLD, SWITCHED, TRUSTING
 
 
 @pytest.mark.parametrize("host", ["db1.example.com", "10.0.0.1", "fd00::1"])

@@ -30,11 +30,17 @@ class AdminPresence:
     kind."""
 
     def __init__(
-        self, coordinators: CoordinatorClient, listen: str, archive: str, notices: Callable[[], Mapping[str, str]]
+        self,
+        coordinators: CoordinatorClient,
+        listen: str,
+        archive: str,
+        notices: Callable[[], Mapping[str, str]],
+        keyring_version: str = "",
     ) -> None:
         self._coordinators = coordinators
         self._mine = AdminService(admin_id=uuid4().hex, address=named(listen), release=release(), whole_backups=True)
         self._mine.archive = archive[:PLACE_CHARS_MAX]
+        self._mine.keyring_version = keyring_version
         self._notices = notices
         self._log = get_logger("admin.presence")
 

@@ -25,6 +25,7 @@ from flotta_coordinator.core.machines.inventory import retired_hosts
 from flotta_coordinator.member import Context, MemberService, at_leader, reply_of, require_text
 
 TEXT_CHARS_MAX = 1_000
+_ADMIN_TEXTS = ("admin_id", "address", "release", "archive", "keyring_version")
 
 
 class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
@@ -42,7 +43,7 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         self._member.leadership.require().gateways.bye(request.gateway_id)
         return pb.LeaveResponse()
 
-    @at_leader(check=lambda request: _check(request.admin, "admin_id", "address", "release", "archive"))
+    @at_leader(check=lambda request: _check(request.admin, *_ADMIN_TEXTS))
     async def AnnounceAdmin(self, request: pb.AnnounceAdminRequest, context: Context) -> pb.AnnounceAdminResponse:
         admin = request.admin
         self._take(self._member.leadership.require().admins, admin.admin_id, admin, leaving=request.leaving)
