@@ -74,3 +74,19 @@ _POOL: Final = ThreadPool(32, "flotta-blocking")
 def to_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
     """Like `asyncio.to_thread`, but starts at once, without context variables."""
     return asyncio.get_running_loop().run_in_executor(_POOL, partial(function, *args, **kwargs))
+
+
+async def run_in_daemon_thread(function: Callable[[], T]) -> T:
+    """Runs `function` in a daemon thread and returns its result. A thread of `asyncio.to_thread` would keep the process
+    from ending, and a name server may be silent for longer than any timeout here."""
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()  # a caller that gives up must not cancel it
+
+    def run() -> None:
+        try:
+            result.set_result(function())
+        except BaseException as error:  # re-raised in the caller
+            result.set_exception(error)
+
+    threading.Thread(target=run, name="flotta-network", daemon=True).start()
+    return await asyncio.wrap_future(result)

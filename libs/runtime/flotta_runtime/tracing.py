@@ -23,8 +23,9 @@ from flotta_cluster.trace_context import TraceContext, parse
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.threads import run_in_daemon_thread
 from flotta_runtime.throttle import Throttle
-from flotta_runtime.web.client import fetch_url, run_in_daemon_thread
+from flotta_runtime.web.client import fetch_url
 
 SPANS_MAX: Final = 4_096
 POST_SPANS_MAX: Final = 512

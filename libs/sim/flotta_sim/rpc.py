@@ -176,6 +176,10 @@ class SimChannel:
 
         return call
 
+    def is_connecting_by_name(self) -> bool:
+        """The simulated network has no name servers."""
+        return False
+
     async def reach(self, timeout_s: float) -> None:
         """Never waits. Raises Unavailable if the process is down and its machine is up. Otherwise returns, even if no
         response will come."""

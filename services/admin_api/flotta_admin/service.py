@@ -51,7 +51,7 @@ from flotta_admin.operations.key_files import AdminKeys
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.root_path import below
-from flotta_admin.settings import AdminSettings
+from flotta_admin.settings import OWN_MACHINE, AdminSettings
 
 PROBE_EVERY_S = 1.0
 
@@ -126,7 +126,8 @@ class AdminService:
         app = make_app(context, self._codes)
         self._console = ConsoleOnDemand(context, callers, seals, self._codes)
         app.mount(console_paths.PATH, self._console)
-        guard = Guard(app, callers, settings.networks(), self.metrics, SYSTEM_CLOCK, rates)
+        allows_self = OWN_MACHINE in settings.allowed_ips
+        guard = Guard(app, callers, settings.networks(), self.metrics, SYSTEM_CLOCK, rates, allows_self=allows_self)
         answered = Rate()
         failed = Rate()
         self.context.figures.watch(

@@ -34,11 +34,15 @@ from flotta_admin.root_path import check_root_path
 
 SHORT_KEEP_MS: Final = 3 * 3_600_000
 """A shorter retention deletes nothing until it is confirmed: `12m` or `120m` may be meant as months."""
+OWN_MACHINE: Final = "self"
+"""In `allowed_ips`: a client with the address that it has connected to."""
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 def _networks(values: tuple[str, ...]) -> tuple[str, ...]:
     for value in values:
+        if value == OWN_MACHINE:
+            continue
         try:
             ipaddress.ip_network(value)
         except ValueError as error:
@@ -106,8 +110,8 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
     )
     allowed_ips: NetworkList = Field(
         default=("127.0.0.1/32", "::1/128", "172.16.0.0/12", "10.0.0.0/8", "192.168.0.0/16"),
-        description="Networks (CIDR) allowed to send requests. Only the socket's address is checked; headers such as "
-        "X-Forwarded-For are ignored.",
+        description="Networks (CIDR) allowed to send requests, and `self` (preview) for this machine at any of its "
+        "addresses. Only the socket's address is checked; headers such as X-Forwarded-For are ignored.",
         json_schema_extra=env("KVDB_ADMIN_SECURITY_ALLOWED_IPS"),
     )
     call_timeout_ms: DurationMs = Field(
@@ -212,7 +216,7 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         return _for_header(key, "the key in api_key_also_file")
 
     def networks(self) -> tuple[Network, ...]:
-        return tuple(ipaddress.ip_network(value) for value in self.allowed_ips)
+        return tuple(ipaddress.ip_network(value) for value in self.allowed_ips if value != OWN_MACHINE)
 
 
 def named(listen: str) -> str:

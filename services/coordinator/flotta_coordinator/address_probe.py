@@ -16,6 +16,7 @@ from flotta_proto.kvdb.kvstore_pb2 import PingRequest
 from flotta_proto.kvdb.kvstore_pb2_grpc import KVServiceStub
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
+from flotta_runtime.network.dialing import wait_for_lookups
 from flotta_runtime.rpc.server import Dial
 
 from flotta_coordinator.core.commands.node_commands import HelloNode
@@ -71,7 +72,7 @@ class AddressProbe:
         others = [(node.node_id, node.store_id) for node in nodes if node.address == address and node.store_id]
         if not any(name != node_id for name, _ in others):
             return ""
-        answer = await self._ping(address)
+        answer = await self._ping(address, may_wait=False)  # the node's hello has a short timeout
         return answer.node_id if answer is not None and answer in others and answer.node_id != node_id else ""
 
     async def _probe(self, session: LeaderSession, node_id: str, place: ClaimedAddress) -> None:
@@ -93,10 +94,13 @@ class AddressProbe:
             # The next heartbeat or probe tries this again.
             self._log.info("a node answered, but its address could not be recorded", node=node_id, reason=error.message)
 
-    async def _ping(self, address: str) -> PingAnswer | None:
-        """Uses a new connection. An old one could lead to a process that others cannot reach."""
+    async def _ping(self, address: str, *, may_wait: bool = True) -> PingAnswer | None:
+        """Uses a new connection. An old one could lead to a process that others cannot reach. `may_wait`: for a slow
+        name lookup."""
         target = self._dial(address)
         try:
+            if may_wait:
+                await wait_for_lookups([target])
             answer = await KVServiceStub(target.grpc).Ping(PingRequest(), timeout=ASK_TIMEOUT_MS / 1000)
         except grpc.aio.AioRpcError as error:
             return None if error.code() in NO_ANSWER else PingAnswer("", "")

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self
 
 from flotta_cluster.cluster_limits import SHARDS_MAX
-from flotta_runtime.config.addresses import all_interfaces
 from flotta_runtime.config.setting_types import (
     DURATION,
     DurationMs,
@@ -19,6 +18,7 @@ from flotta_runtime.config.setting_types import (
     env,
 )
 from flotta_runtime.config.settings import GrpcSettings, ProcessIdentity
+from flotta_runtime.network.listening import all_interfaces
 from pydantic import Field, model_validator
 
 from flotta_coordinator.core.failure_detector import Timeouts

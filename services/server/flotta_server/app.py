@@ -18,6 +18,7 @@ from flotta_runtime.logging import buffer_stderr, configure
 from flotta_server import local_checks, messages
 from flotta_server.data_directory import DataDirectory, write
 from flotta_server.first_start import claim_directory
+from flotta_server.host_names import warn_about
 from flotta_server.move import at_new_address, check_move
 from flotta_server.options import Options, updated_machine
 from flotta_server.records import Keyring, Machine
@@ -77,6 +78,7 @@ async def _run_locked(
         print(messages.retired(directory, machine))
         return
     directory.require_sole_coordinator(machine)
+    warn_about(machine.host)
     keyring = Keyring.read(directory.keyring)
     settings = ServiceSettings(directory, directory.settings, environ, await local_checks.resolve(machine.host))
     loaded = local_checks.prepare_services(directory, settings, machine, keyring)

@@ -7,13 +7,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
 import grpc.aio
-from flotta_cluster.errors import Timeout
+from flotta_cluster.errors import Timeout, Unavailable
 from flotta_cluster.permissions import ANONYMOUS
 from flotta_proto.flotta import access_pb2, gateways_pb2, machines_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
 from flotta_proto.flotta.machines_pb2_grpc import MachinesStub
+from flotta_runtime.config.addresses import LOOKUP_S
 from flotta_runtime.logging import get_logger
+from flotta_runtime.network.dialing import SILENT_NAME_SERVERS, wait_for_lookups
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, dialer
@@ -52,7 +54,7 @@ class ClusterClient:
     async def probe(self, address: str) -> str:
         """Why a coordinator cannot connect to the address; empty if it can."""
         request = machines_pb2.ProbeAddressRequest(address=address)
-        response = await self._call(lambda channel: MachinesStub(channel).Probe, request)
+        response = await self._call(lambda channel: MachinesStub(channel).Probe, request, extra_s=LOOKUP_S)
         return response.error
 
     async def report(self, report: gateways_pb2.ProcessReport) -> None:
@@ -107,18 +109,28 @@ class ClusterClient:
             request = access_pb2.GrantRequest(name=name, grant=grant, by=AUTHOR)
             await self._call(lambda channel: AccessStub(channel).Grant, request)
 
-    async def _call(self, method: Callable[[grpc.aio.Channel], Callable[..., Awaitable[T]]], request: Any) -> T:
+    async def _call(
+        self, method: Callable[[grpc.aio.Channel], Callable[..., Awaitable[T]]], request: Any, extra_s: float = 0.0
+    ) -> T:
         return await self._retry(
-            lambda channel, timeout_s: method(channel.grpc)(request, timeout=timeout_s, metadata=channel.metadata)
+            lambda channel, timeout_s: method(channel.grpc)(request, timeout=timeout_s, metadata=channel.metadata),
+            extra_s,
         )
 
-    async def _retry(self, call: Callable[[Channel, float], Awaitable[T]]) -> T:
+    async def _retry(self, call: Callable[[Channel, float], Awaitable[T]], extra_s: float = 0.0) -> T:
+        """`extra_s`: how much longer than usual the leader may take."""
         self._tls.refresh()
+        if not await wait_for_lookups([self.link.channels[address] for address in self.link.in_order()]):
+            raise Unavailable(f"no coordinator can be reached: {SILENT_NAME_SERVERS}")
         now_s = asyncio.get_running_loop().time
-        deadline_s = now_s() + REQUEST_S
+        deadline_s = now_s() + REQUEST_S + extra_s
         try:
             return await self.link.call_until(
-                call, lambda: deadline_s - now_s(), retry_unknown=(Timeout,), attempt_s=ATTEMPT_S, hedge_ms=HEDGE_MS
+                call,
+                lambda: deadline_s - now_s(),
+                retry_unknown=(Timeout,),
+                attempt_s=ATTEMPT_S + extra_s,
+                hedge_ms=HEDGE_MS,
             )
         except NotServed as failures:
             raise failures.refused or failures.last from None

@@ -12,14 +12,15 @@ from typing import Final
 
 from flotta_cluster.errors import OtherCluster, PermissionDenied, ServiceError, Unauthenticated
 from flotta_proto.flotta import machines_pb2
-from flotta_runtime.config.addresses import split_address
 from flotta_runtime.errors import StartupError
+from flotta_runtime.network.dialing import connection_error
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.loopback import host_of, is_loopback
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta_server.cluster_client import ClusterClient
+from flotta_server.host_names import warn_about
 from flotta_server.local_checks import require_reachable
 from flotta_server.records import Keyring, Machine
 
@@ -44,6 +45,7 @@ async def check_join(machine: Machine, keyring: Keyring, tls: TlsFiles, skew_max
         async with connect(keyring.current.internal_token) as cluster:
             listed = await cluster.machines()
             name = choose_name(machine, listed.machines)
+            warn_about(*(other.host for other in listed.machines if not has_left(other)))
             await _check_rotation(cluster, listed.machines, keyring, tls)
             sent_ms = time.time() * 1000
             cluster_ms = (await cluster.credentials()).date.time_ms
@@ -103,17 +105,7 @@ async def _check_rotation(
 
 async def _handshakes(addresses: Sequence[str], tls: TlsFiles) -> list[OSError | None]:
     context = Tls(tls).client_context()
-
-    async def handshake(address: str) -> OSError | None:
-        try:
-            async with asyncio.timeout(CONNECT_S):
-                _, writer = await asyncio.open_connection(*split_address(address), ssl=context)
-        except OSError as error:
-            return error
-        writer.transport.abort()
-        return None
-
-    return await asyncio.gather(*map(handshake, addresses))
+    return await asyncio.gather(*(connection_error(address, CONNECT_S, context) for address in addresses))
 
 
 async def _check_handshakes(addresses: Sequence[str], tls: TlsFiles) -> None:
@@ -126,7 +118,7 @@ async def _check_handshakes(addresses: Sequence[str], tls: TlsFiles) -> None:
         if isinstance(error, ssl.SSLCertVerificationError):
             advice = "check this machine's clock" if error.verify_code in DATE_ERRORS else FOREIGN_FILE
             raise StartupError(f"{address} is not trusted ({error.verify_message}); {advice}")
-        reasons.append(f"{address}: {str(error) or 'timed out'}")
+        reasons.append(f"{address}: {error}")
     raise StartupError(
         f"no coordinator in the join file responds ({'; '.join(reasons)}): check the firewall, or {FRESH_FILE}"
     )

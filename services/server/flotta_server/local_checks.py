@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -17,6 +17,8 @@ from flotta_runtime.config.addresses import split_address
 from flotta_runtime.config.settings import TokenSettings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.launch import ports
+from flotta_runtime.network import dialing
+from flotta_runtime.network.listening import bind_all
 from flotta_runtime.threads import to_thread
 
 from flotta_server.certificates import check_supplied
@@ -24,7 +26,6 @@ from flotta_server.data_directory import DataDirectory
 from flotta_server.records import Keyring, Machine
 from flotta_server.service_settings import ARCHIVE_FOLDER, ServiceSettings, listen_addresses
 
-RESOLVE_S: Final = 15.0
 CONNECT_S: Final = 2.0
 
 
@@ -94,26 +95,19 @@ async def s3_archive_problem(machine: Machine, admin: TokenSettings) -> str:
 
 async def resolve(host: str) -> list[str]:
     try:
-        async with asyncio.timeout(RESOLVE_S):
-            results = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except OSError as error:
-        raise StartupError(f"--host {host} does not resolve: {error.strerror or 'timed out'}") from error
-    return sorted({str(address[0]) for *_, address in results})
+        return sorted(await dialing.resolve(host))
+    except dialing.UnresolvedError as error:
+        raise StartupError(f"--host {error}") from error
 
 
 async def connect(address: str) -> str:
     """The connection error, or an empty string if something listens there."""
-    try:
-        async with asyncio.timeout(CONNECT_S):
-            _, writer = await asyncio.open_connection(*split_address(address))
-    except OSError as error:
-        return error.strerror or str(error) or "timed out"
-    writer.close()
-    return ""
+    error = await dialing.connection_error(address, CONNECT_S)
+    return "" if error is None else str(error)
 
 
 async def require_reachable(machine: Machine, port: int, probe: Callable[[str], Awaitable[str]]) -> None:
-    """Listens on the port, and expects a connection from `probe`, which works like `connect`."""
+    """Listens on the port as its service will, and expects a connection from `probe`, which works like `connect`."""
     called = asyncio.Event()
 
     def accept(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -121,7 +115,10 @@ async def require_reachable(machine: Machine, port: int, probe: Callable[[str], 
         writer.close()
 
     address = machine.address(port)
-    async with await asyncio.start_server(accept, *split_address(machine.listen_address(port))):
+    listen = machine.listen_address(port)
+    async with AsyncExitStack() as servers:
+        for bound in await to_thread(bind_all, *split_address(listen), listen, "gRPC"):
+            await servers.enter_async_context(await asyncio.start_server(accept, sock=bound))
         if reason := await probe(address):
             raise StartupError(f"the cluster cannot reach {address} ({reason}): check --host, DNS and the firewall")
         try:

@@ -27,7 +27,8 @@ from flotta_runtime.threads import to_thread
 from flotta_server import local_checks
 from flotta_server.cluster_client import ClusterClient
 from flotta_server.data_directory import DataDirectory
-from flotta_server.options import Options, parse_host
+from flotta_server.host_names import parse_host, parse_new_host
+from flotta_server.options import Options
 from flotta_server.records import Keyring, Machine, Ports
 from flotta_server.service_settings import ServiceSettings
 
@@ -44,7 +45,7 @@ def at_new_address(machine: Machine, options: Options, now_ms: int) -> Machine:
         raise StartupError(f"--moved: {machine.host} was retired from its cluster")
     if machine.coordinators != (machine.address(machine.ports.coordinator),):
         raise StartupError(f"--moved is only for a cluster of one machine, and this one has several: {REPLACE_INSTEAD}")
-    host = parse_host(options.host)
+    host = machine.host if parse_host(options.host) == machine.host else parse_new_host(options.host)
     ports = machine.ports if options.port is None else Ports.starting_at(options.port)
     changes = {
         "host": host,

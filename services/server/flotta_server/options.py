@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,16 +10,16 @@ from typing import Final
 
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_coordinator.core.checks import ZONE_CHARS_MAX
-from flotta_runtime.config.addresses import join_address, shown
+from flotta_runtime.config.addresses import join_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import LogFormat, LogLevel
 
+from flotta_server.host_names import parse_host, parse_new_host
 from flotta_server.records import Archive, CertificateFiles, JoinFile, Machine, Ports
 from flotta_server.service_settings import kept_s3_settings, s3_settings_in
 
 NO_ARCHIVE: Final = "off"
 NAME_CHARS_MAX: Final = 100  # ids have 128, with a prefix and a number
-_HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([a-z0-9][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9][a-z0-9_-]{0,62}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +46,7 @@ def new_machine(options: Options, join_file: JoinFile | None, environ: Mapping[s
         raise StartupError("--host is required at the first start: the name at which others reach this machine")
     if join_file is not None:
         _check_certificate_source(options, has_ca=join_file.keyring.current.ca is not None)
-    host = parse_host(options.host)
+    host = parse_new_host(options.host)
     ports = Ports.starting_at(options.port)
     archive = join_file.archive if join_file else None
     if options.archive is not None:
@@ -92,19 +90,6 @@ def updated_machine(machine: Machine, options: Options, environ: Mapping[str, st
             check_archive(archive)
             changes["archive"] = archive
     return machine.model_copy(update=changes)
-
-
-def parse_host(text: str) -> str:
-    """One spelling for each host, because the cluster compares them as text."""
-    try:
-        address = ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
-    except ValueError:
-        if not _HOST_NAME.fullmatch(text.lower()):
-            raise StartupError(f"--host {shown(text)} must be a host name or an IP address, without a port") from None
-        return text.lower()
-    if address.is_unspecified:
-        raise StartupError(f"--host {text} is a wildcard: give the address at which others reach this machine")
-    return str(address)
 
 
 def _parse_zone(text: str) -> str:

@@ -12,9 +12,10 @@ import hashlib
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, Self
 
-from flotta_runtime.config.addresses import all_interfaces, join_address
+from flotta_runtime.config.addresses import join_address
 from flotta_runtime.config.texts import decode_text
 from flotta_runtime.errors import StartupError
+from flotta_runtime.network.listening import all_interfaces
 from flotta_runtime.security.loopback import is_loopback
 from pydantic import BaseModel, ConfigDict, Field
 

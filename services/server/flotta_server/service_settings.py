@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from flotta_admin.settings import AdminSettings
+from flotta_admin.settings import OWN_MACHINE, AdminSettings
 from flotta_backup.stores.places import in_s3
 from flotta_cluster.server_names import coordinator_id_of, node_id_of
 from flotta_coordinator.settings import CoordinatorSettings
@@ -45,6 +45,7 @@ SERVICES: Final[Mapping[str, type[TokenSettings]]] = {
 """In the order of their start."""
 ARCHIVE_FOLDER: Final = "archive"
 HISTORY_DISK_BYTES: Final = "16GiB"
+PRIVATE_IPV6: Final = "fc00::/7"
 S3_KEY_SETTINGS: Final = ("s3_access_key_id", "s3_secret_access_key", "s3_session_token")
 
 Values = dict[str, Any]
@@ -180,7 +181,8 @@ class ServiceSettings:
         if service == "admin":
             values["backup_dir"] = self._directory.backups
             private = AdminSettings.model_fields["allowed_ips"].default
-            values["allowed_ips"] = (*private, *self._own_ips)  # the command line connects to the machine's host
+            # The command line connects to the machine's host, whose address may change, or belong to a NAT.
+            values["allowed_ips"] = (*private, PRIVATE_IPV6, OWN_MACHINE, *self._own_ips)
             values |= self._stored_s3_settings(machine)
         return values
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any, ClassVar, Self
 from flotta_cluster.machines import MACHINE_CHARS_MAX
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
-from flotta_runtime.config.addresses import all_interfaces, join_address, split_address
+from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.config.setting_types import (
     SIZE,
     Address,
@@ -23,7 +23,9 @@ from flotta_runtime.config.setting_types import (
 )
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.sizes import size_text
+from flotta_runtime.network.listening import wildcard_for
 from flotta_runtime.process.memory import available_bytes
+from flotta_runtime.security.loopback import host_of
 from pydantic import AfterValidator, Field, model_validator
 
 from flotta_storage.history.memory import HISTORY_BYTES
@@ -210,10 +212,10 @@ class StorageSettings(TracedSettings):
     @model_validator(mode="before")
     @classmethod
     def _listen_as_reached(cls, values: Any) -> Any:
-        """Listen on IPv6 by default if others reach this node over IPv6."""
-        if not isinstance(values, dict) or "listen" in values or not str(values.get("advertise", "")).startswith("["):
+        """By default, also listen on IPv6 if others may reach this node that way."""
+        if not isinstance(values, dict) or "listen" in values or not values.get("advertise"):
             return values
-        return {**values, "listen": all_interfaces(f"[::]:{_PORT}")}
+        return {**values, "listen": join_address(wildcard_for(host_of(str(values["advertise"]))), _PORT)}
 
     @model_validator(mode="after")
     def _tls_fits(self) -> Self:

@@ -59,6 +59,26 @@ def test_paths_with_a_key(path: str) -> None:
     assert needs_key(path)
 
 
+@pytest.mark.parametrize(
+    ("allows_self", "client", "status"), [(True, "192.0.2.1", 200), (True, "192.0.2.2", 403), (False, "192.0.2.1", 403)]
+)
+async def test_own_machine_can_be_allowed_at_any_address(allows_self: bool, client: str, status: int) -> None:
+    async def app(scope: Any, receive: Any, send: Any) -> None:
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+
+    events: list[Any] = []
+
+    async def send(message: Any) -> None:
+        events.append(message)
+
+    clock = ManualClock()
+    callers = Callers("right", Credentials.unenforced(), clock)
+    guard = Guard(app, callers, DEFAULT, Metrics("admin"), clock, allows_self=allows_self)
+    addresses = {"client": (client, 1), "server": ("192.0.2.1", 8089)}
+    await guard({"type": "http", "method": "GET", "path": "/livez", "headers": [], **addresses}, send, send)
+    assert events[0]["status"] == status
+
+
 async def test_address_that_tries_many_keys_is_throttled() -> None:
     async def app(scope: Any, receive: Any, send: Any) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})

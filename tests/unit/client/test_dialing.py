@@ -4,11 +4,14 @@ import base64
 import select
 import socket
 import ssl
+import threading
 from contextlib import ExitStack, contextmanager
 
 import pytest
 from flotta import UnavailableError
+from flotta.command_line import process_health
 from flotta.transport import dial
+from flotta.transport.status import RpcError
 from flotta.urls import parse_url
 from flotta_proto.kvdb.gateway_pb2 import PutResponse, Status
 from flotta_runtime.tls.process_tls import Tls
@@ -94,6 +97,42 @@ def test_a_silent_connection_to_the_only_address_is_not_awaited(kind, monkeypatc
         monkeypatch.setattr(dial._Dial, "_resolve", lambda _: [(socket.AF_INET, ("127.0.0.1", next(ports)))])
         assert put(kind, "db.test:7000", timeout_ms=20_000) == 7
     assert authorities(peers) == ["db.test:7000"]
+
+
+@pytest.fixture
+def name_server(monkeypatch):
+    """Every name is 127.0.0.1, but lookups hang until the event is set."""
+    answers = threading.Event()
+
+    def resolve(_host, port, **_):
+        answers.wait()
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    yield answers
+    answers.set()
+
+
+@both
+@pytest.mark.usefixtures("name_server")
+def test_a_slow_lookup_is_named_as_the_cause(kind, refusing):
+    with pytest.raises(UnavailableError, match=r"db\.test cannot be resolved in time: check the name servers"):
+        put(kind, f"db.test:{refusing}", timeout_ms=100)
+
+
+async def test_status_waits_for_a_slow_lookup(name_server, refusing, monkeypatch):
+    call = process_health.AsyncChannels.call
+
+    async def answer_after_a_timeout(*arguments):
+        try:
+            return await call(*arguments)
+        except RpcError:
+            name_server.set()
+            raise
+
+    monkeypatch.setattr(process_health.AsyncChannels, "call", answer_after_a_timeout)
+    answer = await process_health.ask_gateway(f"db.test:{refusing}", 0.5, None)
+    assert "refused" in answer.health.details
 
 
 @pytest.mark.usefixtures("three_attempts")

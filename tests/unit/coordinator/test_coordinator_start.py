@@ -19,6 +19,7 @@ from flotta_replica.node import formation
 from flotta_replica.node.formation import AdmissionDelayed, NodeKind, agree, check_one_cluster, check_recalled
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.errors import StartupError
+from flotta_runtime.network.listening import all_interfaces
 from flotta_runtime.rpc.server import Channel, Dial
 
 PEERS = "c1=h:9001,c2=h:9002,c3=h:9003"
@@ -29,7 +30,7 @@ def load(*argv: str) -> CoordinatorSettings:
 
 
 def test_coordinator_binds_the_port_of_its_own_address() -> None:
-    assert load("--node-id", "c2", "--peers", PEERS).listen == "0.0.0.0:9002"
+    assert load("--node-id", "c2", "--peers", PEERS).listen == all_interfaces("h:9002")
     assert load("--node-id", "c2", "--peers", PEERS, "--listen", "127.0.0.1:0").listen == "127.0.0.1:0"
     assert load().listen == "0.0.0.0:9001"
     assert load("--peers", "coordinator-1=[fd00::1]:9004").listen == "[::]:9004"

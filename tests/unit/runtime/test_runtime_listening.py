@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from flotta_runtime.errors import StartupError
-from flotta_runtime.web.listening import PORTS_TRIED, bind_all, close_all
+from flotta_runtime.network.listening import PORTS_TRIED, bind_all, close_all
 
 HERE, THERE = "127.0.0.1", "127.0.0.2"
 

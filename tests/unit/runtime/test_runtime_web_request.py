@@ -6,7 +6,8 @@ import ssl
 from pathlib import Path
 
 import pytest
-from flotta_runtime.web.client import fetch_url, run_in_daemon_thread
+from flotta_runtime.threads import run_in_daemon_thread
+from flotta_runtime.web.client import fetch_url
 
 from tests.harness.network.certificates import Authority
 from tests.harness.network.web_answers import body, endless, web_answers

@@ -24,7 +24,7 @@ from flotta_server.data_directory import DataDirectory
 from flotta_server.first_start import claim_directory
 from flotta_server.join_checks import check_clock, choose_name
 from flotta_server.keyrings import generate_secrets
-from flotta_server.local_checks import prepare_services, require_reachable
+from flotta_server.local_checks import connect, prepare_services, require_reachable
 from flotta_server.options import Options, new_machine, updated_machine
 from flotta_server.records import JoinFile, Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
@@ -73,6 +73,11 @@ def settings_of(options: Options, machine: Machine, environ: dict[str, str]):
         ({"host": "0"}, "must be a host name"),
         ({"host": "db1:7000"}, "without a port"),
         ({"host": "0.0.0.0"}, "is a wildcard"),
+        ({"host": "db_1"}, "refuse a name with an underscore"),
+        ({"host": "db-.example"}, "ends in a hyphen"),
+        ({"host": "db-"}, "ends in a hyphen"),
+        ({"host": "db.1st"}, "begins with a digit"),
+        ({"host": "fe80::1%eth0"}, "scope"),
         ({"archive": ""}, "must be an absolute path"),
         ({"archive": "/no/such/mount"}, "missing or not writable"),
         ({"archive": "s3://bucket"}, "must name a folder"),
@@ -298,6 +303,29 @@ def joined_directory(options: Options) -> DataDirectory:
     directory.machine.write_bytes(new_machine(options, None, {}).model_copy(update=changes).encode())
     directory.keyring.write_bytes(KEYRING.encode())
     return directory
+
+
+@pytest.mark.parametrize("host", ["1db", "10.0.0.1", "a-1.2.b--c", "xn--bcher-kva.example", "::ffff:10.0.0.1"])
+def test_usual_hosts_are_accepted(options, host):
+    assert new_machine(replace(options, host=host), None, {}).host
+
+
+async def test_machine_with_a_name_that_is_now_refused_starts_with_a_warning(options, monkeypatch, capsys):
+    directory = joined_directory(options)
+    directory.machine.write_bytes(Machine.read(directory.machine).model_copy(update={"host": "db_1"}).encode())
+    monkeypatch.setattr("flotta_runtime.network.dialing.resolve", AsyncMock(return_value=["127.0.0.1"]))
+    monkeypatch.setattr("flotta_server.supervisor.Supervisor.run", run := AsyncMock())
+    async with AsyncExitStack() as cleanup:
+        await run_machine(replace(options, host="db_1"), {}, cleanup)
+    run.assert_awaited()
+    assert "db_1: Java's TLS clients refuse" in capsys.readouterr().err
+
+
+@pytest.mark.system  # `make test` does not require IPv6 on loopback
+@pytest.mark.parametrize("ip", ["127.0.0.1", "::1"])
+async def test_name_with_an_address_of_either_family_is_reachable(options, port, monkeypatch, ip):
+    monkeypatch.setattr("flotta_runtime.network.dialing.resolve", AsyncMock(return_value=[ip]))
+    await require_reachable(new_machine(replace(options, host="db1"), None, {}), port, connect)
 
 
 async def test_start_asks_briefly_whether_the_machine_was_retired(options, monkeypatch, capsys):

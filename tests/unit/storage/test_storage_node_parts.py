@@ -13,6 +13,7 @@ from flotta_embedded.testing import SimEngine
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_replica.codec import encode_value
 from flotta_runtime.config.settings_load import SettingsError, load_settings
+from flotta_runtime.network.listening import all_interfaces
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.server import Channel
 from flotta_storage.cluster.map_model import MapModel
@@ -229,7 +230,8 @@ def test_settings() -> None:
     assert made.data_dir == Path("/tmp/x")
     assert settings("--listen", "10.0.0.1:0").advertised(77) == "10.0.0.1:77"
     assert settings("--advertise", "node1:8001").advertised(77) == "node1:8001"
-    assert settings("--advertise", "node1:8001").listen == "0.0.0.0:8001"
+    assert settings("--advertise", "node1:8001").listen == all_interfaces("node1:8001")
+    assert settings("--advertise", "10.0.0.1:9").listen == "0.0.0.0:8001"
     assert settings("--advertise", "[fd00::1]:9").listen == "[::]:8001"
     assert settings("--advertise", "[fd00::1]:9", "--listen", "10.0.0.1:9").listen == "10.0.0.1:9"
     with pytest.raises(SettingsError, match="coordinators"):

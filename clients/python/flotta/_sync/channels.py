@@ -28,7 +28,7 @@ from flotta._observers.running_calls import note_retries
 from flotta._sync.connection import Connection
 from flotta._sync.primitives import Event, Interrupt, from_any_thread
 from flotta.transport.calls import SHORT, Kind, Rpc
-from flotta.transport.dial import dial
+from flotta.transport.dial import NameLookup, connect_timeout, dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
 from flotta.transport.wire import Wire
 
@@ -54,6 +54,7 @@ class _Dialing:
     second_dial_s: float = field(default_factory=lambda: time.monotonic() + SECOND_DIAL_S)
     late_callers: Iterator[int] = field(default_factory=count)  # `next` is atomic
     has_connected: bool = False
+    lookup: NameLookup = field(default_factory=NameLookup)  # of the first attempt
 
 
 @dataclass
@@ -204,12 +205,12 @@ class Channels:
                 if sum(not connection.core.ended for connection in pool.connections) >= CONNECTIONS_MAX:
                     raise not_sent(f"all connections to it are full; the limit is {CONNECTIONS_MAX}")
                 dialing = _Dialing()
-                self._dial(pool, address, kind, dialing)
+                dialing.lookup = self._dial(pool, address, kind, dialing)
                 pool.dialing = dialing  # only now, so that an interrupt leaves none that never ends
             if dialing.second_dial_s < end_s and self._needs_second_dial(dialing):
                 self._dial(pool, address, kind, dialing)
             if not self._closed.is_set() and not dialing.done.wait(end_s - time.monotonic()):
-                raise copy(pool.failure) or _connect_timeout(timeout_s)
+                raise copy(pool.failure) or connect_timeout(timeout_s, dialing.lookup)
             if failure := copy(pool.failure):
                 raise failure
         raise not_sent(CLOSED)
@@ -220,8 +221,8 @@ class Channels:
             return False
         return next(dialing.late_callers) == 0
 
-    def _dial(self, pool: _Pool, address: str, kind: Kind, dialing: _Dialing) -> None:
-        dial(address, self.tls, kind, from_any_thread(partial(self._adopt, pool, address, kind, dialing)))
+    def _dial(self, pool: _Pool, address: str, kind: Kind, dialing: _Dialing) -> NameLookup:
+        return dial(address, self.tls, kind, from_any_thread(partial(self._adopt, pool, address, kind, dialing)))
 
     def _adopt(self, pool: _Pool, address: str, kind: Kind, dialing: _Dialing, result: Wire | RpcError) -> None:
         if dialing.has_connected:
@@ -323,9 +324,3 @@ class Stream:
 
     def _is_ready(self) -> bool:
         return bool(self._call.stream and self._call.stream.messages) or self._has_ended()
-
-
-def _connect_timeout(timeout_s: float) -> RpcError:
-    failure = not_sent(f"no answer within {max(0.0, timeout_s):.1f} s")
-    failure.is_connect_timeout = True
-    return failure

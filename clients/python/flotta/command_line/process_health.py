@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from flotta_cluster.health import process_queries
 from flotta_cluster.health.process_queries import Reason, RpcAnswer
 from flotta_cluster.health.processes import NO_ANSWER, UNREACHABLE, CoordinatorAnswer, Diagnosis, GatewayAnswer
+from flotta_runtime.config.addresses import LOOKUP_S
 from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.tls.process_tls import Tls
 
@@ -36,12 +37,25 @@ async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[proces
     failures: dict[str, RpcError] = {}  # by their details
     channels = AsyncChannels(tls)
 
+    async def call_after_lookup(path: str, request: bytes, timeout_s: float) -> Rpc:
+        """Slow name servers must not make a healthy cluster look dead."""
+        lookup_end_s = time.monotonic() + LOOKUP_S
+        began_in_lookup = False  # such an attempt has had only a part of its time
+        while True:
+            try:
+                return await channels.call(address, Rpc(Kind.ALONE, path, request, time.monotonic() + timeout_s))
+            except RpcError as error:
+                is_late = error.is_connect_timeout or error.code is Code.DEADLINE_EXCEEDED
+                if not (error.is_lookup_pending or (began_in_lookup and is_late)) or time.monotonic() > lookup_end_s:
+                    raise
+                began_in_lookup = error.is_lookup_pending
+
     async def call(path: str, request: bytes, timeout_s: float) -> RpcAnswer:
         try:
-            done = await channels.call(address, Rpc(Kind.ALONE, path, request, time.monotonic() + timeout_s))
+            done = await call_after_lookup(path, request, timeout_s)
         except RpcError as error:
             failures[error.details] = error
-            code = Code.DEADLINE_EXCEEDED if error.is_connect_timeout else error.code
+            code = Code.DEADLINE_EXCEEDED if error.is_connect_timeout and not error.is_lookup_pending else error.code
             return RpcAnswer(code.name, error.details, b"", error.trailers)
         return RpcAnswer(Code.OK.name, "", done.reply or b"", done.trailers)
 

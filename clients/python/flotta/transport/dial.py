@@ -56,15 +56,35 @@ class _BlockedServerError(ValueError):
         self.cause = cause
 
 
-def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
+class NameLookup:
+    """The progress of a dial's lookup, for callers that time out."""
+
+    pending_name = ""  # empty before and after the lookup, and for an IP address
+
+
+def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> NameLookup:
     """`deliver` is called once, in any thread, with the connection or with the error."""
-    run = _Dial(address, tls if tls is not None and tls.dials else None, kind, deliver).run
-    if not start_thread(run):
-        run()
+    attempt = _Dial(address, tls if tls is not None and tls.dials else None, kind, deliver)
+    if not start_thread(attempt.run):
+        attempt.run()
+    return attempt.lookup
+
+
+def connect_timeout(timeout_s: float, lookup: NameLookup) -> RpcError:
+    """The error of a caller that stops waiting for a dial."""
+    reason = f"no answer within {max(0.0, timeout_s):.1f} s"
+    name = lookup.pending_name
+    if name:
+        reason = f"the name {name} cannot be resolved in time: check the name servers (DNS), or raise the timeout"
+    failure = not_sent(reason)
+    failure.is_connect_timeout = True
+    failure.is_lookup_pending = bool(name)
+    return failure
 
 
 class _Dial:
     def __init__(self, address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
+        self.lookup = NameLookup()
         self._address = address
         self._tls = tls
         self._kind = kind
@@ -93,10 +113,14 @@ class _Dial:
         if sys.platform != "win32" and self._target.path:
             return [(socket.AF_UNIX, self._target.path)]
         host, port = self._target[:2] if self._proxy is None else (self._proxy.hostname or "", self._proxy.port)
+        is_numeric = ":" in host or host.replace(".", "").isdecimal()
+        self.lookup.pending_name = "" if is_numeric else host
         try:  # bytes need no codec, which takes long to import
             places = socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             raise ValueError(f"the name {host} cannot be resolved: {describe(error)}") from error
+        finally:
+            self.lookup.pending_name = ""
         if sys.platform == "win32" and host == "localhost":  # Windows tries a closed port on ::1 for two seconds
             places.sort(key=lambda place: place[0] != socket.AF_INET)
         return [(family, place) for family, _, _, _, place in places]

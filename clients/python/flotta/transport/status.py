@@ -34,11 +34,13 @@ class RpcError(Exception):
     """`was_sent`: a server may have the request; otherwise it may always be retried. `others_answered`: the server has
     answered other requests meanwhile, so there is no reason to fail over. `certificate`: the certificate problem that
     prevents a connection, if one is known. `is_failover`: the gateway is silent or cut off, and the call should move to
-    another one. `is_connect_timeout`: the server did not answer while the connection was being made. `is_proxied`: the
-    connection was to go through a proxy."""
+    another one. `is_connect_timeout`: the server did not answer while the connection was being made.
+    `is_lookup_pending`: its name was still being looked up then. `is_proxied`: the connection was to go through a
+    proxy."""
 
     others_answered = is_failover = False
     is_connect_timeout = False
+    is_lookup_pending = False
     is_proxied = False
     certificate = ""
 

@@ -15,7 +15,8 @@ from flotta_consensus.api import Members, node_of
 from flotta_replica.machine import Machine
 from flotta_replica.node.group import Founders
 from flotta_replica.node.member_changes import MemberTargets
-from flotta_runtime.config.addresses import all_interfaces, check_address, check_id, split_address
+from flotta_runtime.config.addresses import check_address, check_id, split_address
+from flotta_runtime.network.listening import all_interfaces
 from flotta_runtime.security.loopback import is_loopback
 
 from flotta_embedded.database.built_in_commands import MEMBERS_MAX

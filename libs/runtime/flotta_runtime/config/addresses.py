@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+LOOKUP_S = 30.0
+"""How long a name lookup may take: longer than the system's resolver needs to give up on two name servers. It never
+counts against the timeout for connecting. `native/src/link/lookup.rs` has the same limit."""
+
 
 def split_address(address: str) -> tuple[str, int]:
     """Host and port of a valid address. An IPv6 host is returned without its brackets."""
@@ -11,13 +15,6 @@ def split_address(address: str) -> tuple[str, int]:
 
 def join_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def all_interfaces(address: str) -> str:
-    """The address to bind so that host:port is reachable from outside: all interfaces, including IPv6 if the host is an
-    IPv6 address."""
-    host, _, port = address.rpartition(":")
-    return f"[::]:{port}" if host.startswith("[") else f"0.0.0.0:{port}"
 
 
 def shown(text: str) -> str:

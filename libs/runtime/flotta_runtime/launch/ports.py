@@ -24,6 +24,8 @@ def is_taken(host: str, port: int) -> bool:
         for address in addresses:
             with socket.socket(family) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                if family == socket.AF_INET6:  # as the services do
+                    probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
                 probe.bind((address, port))
     except OSError as error:
         return error.errno == errno.EADDRINUSE

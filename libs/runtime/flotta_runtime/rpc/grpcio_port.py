@@ -9,10 +9,10 @@ import grpc.aio
 
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.errors import StartupError
+from flotta_runtime.network.listening import bind_all, close_all
 from flotta_runtime.rpc.grpcio_tls import server_credentials
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import Tls
-from flotta_runtime.web.listening import bind_all, close_all
 
 
 class GrpcioPort:

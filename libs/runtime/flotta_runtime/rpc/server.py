@@ -178,6 +178,14 @@ class Channel:
             self._spare.get_state(try_to_connect=True)
             self._spare_at = time.monotonic() + RESOLVE_MS / 1000
 
+    def is_connected(self) -> bool:
+        return self.grpc.get_state() is grpc.ChannelConnectivity.READY
+
+    def is_connecting_by_name(self) -> bool:
+        """Whether the address has a name, and the attempt to connect has no result yet. Begins that attempt."""
+        pending = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
+        return self._has_name and self.grpc.get_state(try_to_connect=True) in pending
+
     async def reach(self, timeout_s: float) -> None:
         """Return once the server is reached and, if `own` was given, this process knows its own cluster. Otherwise, or
         if the server is known to belong to another cluster, raises Unavailable. Then no request was sent."""

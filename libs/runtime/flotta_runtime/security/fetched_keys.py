@@ -27,7 +27,8 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.rates import RequestRates
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.token_keys import Keys, NoKeys, keys_in
-from flotta_runtime.web.client import fetch_url, run_in_daemon_thread
+from flotta_runtime.threads import run_in_daemon_thread
+from flotta_runtime.web.client import fetch_url
 
 EVERY_S: Final = 300.0
 AGAIN_S: Final = 10.0  # between fetches while there are no keys, or while tokens are shown that no key has signed

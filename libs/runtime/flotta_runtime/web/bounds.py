@@ -71,6 +71,11 @@ class ConnectionLimit:
         connection.transport.abort()
 
 
+def _unmapped(ip: str) -> str:
+    """An IPv6 socket reports an IPv4 address as ::ffff:a.b.c.d."""
+    return ip.removeprefix("::ffff:") if "." in ip else ip
+
+
 class BoundedHttp(HttpToolsProtocol):
     open_connections: ClassVar[ConnectionLimit]
 
@@ -87,6 +92,9 @@ class BoundedHttp(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        if self.client is not None and self.server is not None:
+            self.client = (_unmapped(self.client[0]), self.client[1])
+            self.server = (_unmapped(self.server[0]), self.server[1])
         self._start_timer()
         self.open_connections.enter(self)
 

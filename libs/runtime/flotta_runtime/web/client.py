@@ -7,39 +7,19 @@ not get lost.
 
 from __future__ import annotations
 
-import asyncio
 import http.client
 import socket
 import threading
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Mapping
-from concurrent.futures import Future
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 
 from flotta_runtime.release import release
 from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 LOCATION_CHARS_MAX: Final = 200
-
-T = TypeVar("T")
-
-
-async def run_in_daemon_thread(asking: Callable[[], T]) -> T:
-    """Runs `asking` in a daemon thread and returns its result. A thread of `asyncio.to_thread` would keep the process
-    from ending, and a name server may be silent for longer than any timeout here."""
-    found: Future[T] = Future()
-    found.set_running_or_notify_cancel()  # a caller that gives up must not cancel it
-
-    def run() -> None:
-        try:
-            found.set_result(asking())
-        except BaseException as error:  # re-raised in the caller
-            found.set_exception(error)
-
-    threading.Thread(target=run, name="web request", daemon=True).start()
-    return await asyncio.wrap_future(found)
 
 
 def fetch_url(

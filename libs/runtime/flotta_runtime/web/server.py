@@ -21,12 +21,12 @@ from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import CONTENT_TYPE, Metrics
+from flotta_runtime.network.listening import bind_all, close_all
 from flotta_runtime.readiness import Readiness, ReadyMetric
 from flotta_runtime.release import release
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.web.bounds import bounded_http
-from flotta_runtime.web.listening import bind_all, close_all
 from flotta_runtime.web.optional_tls import OptionalTlsAcceptor
 
 Scope = MutableMapping[str, Any]

@@ -84,8 +84,11 @@ class Guard:
         metrics: Metrics,
         clock: Clock,
         rates: RequestRates | None = None,
+        *,
+        allows_self: bool = False,
     ) -> None:
         self._app = app
+        self._allows_self = allows_self
         self._clock = clock
         self._rates = rates
         self._callers = callers
@@ -131,7 +134,7 @@ class Guard:
 
     async def _refusal(self, scope: Scope, headers: dict[bytes, bytes]) -> RefusedCaller | None:
         client = scope.get("client")
-        if client is None or not is_allowed(client[0], self._networks):
+        if client is None or not (is_allowed(client[0], self._networks) or self._is_self(scope)):
             return RefusedCaller(403, NOT_ALLOWED)
         if not needs_key(scope["path"]):
             return None
@@ -139,6 +142,9 @@ class Guard:
         authorization = None if shown is None else shown.decode("latin-1")
         found = await self._callers.find(client[0], headers.get(API_KEY_HEADER, b""), authorization)
         return found if isinstance(found, RefusedCaller) else _refusal_of(found, scope)
+
+    def _is_self(self, scope: Scope) -> bool:
+        return self._allows_self and _host(scope) == scope["server"][0]
 
     def _wait_ms(self, scope: Scope) -> int:
         """0, or the time after which this address may send its next request."""

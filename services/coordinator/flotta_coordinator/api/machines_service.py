@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Sequence
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
 from flotta_proto.flotta import machines_pb2 as pb
 from flotta_proto.flotta import machines_pb2_grpc
-from flotta_runtime.config.addresses import check_address, split_address
+from flotta_runtime.config.addresses import check_address
+from flotta_runtime.network.dialing import connection_error
 
 from flotta_coordinator.core.commands.node_commands import DrainNode
 from flotta_coordinator.core.machines.inventory import ServerMachine
@@ -50,15 +50,8 @@ class MachinesService(MemberService, machines_pb2_grpc.MachinesServicer):
     @at_leader(reads=True, check=_check_probe)
     async def Probe(self, request: pb.ProbeAddressRequest, context: Context) -> pb.ProbeAddressResponse:
         await self._check_enabled()
-        try:
-            async with asyncio.timeout(PROBE_TIMEOUT_S):
-                _, writer = await asyncio.open_connection(*split_address(request.address))
-        except TimeoutError:
-            return pb.ProbeAddressResponse(error=f"no connection within {PROBE_TIMEOUT_S} s")
-        except (OSError, UnicodeError) as error:  # the latter for a name that is no valid DNS name
-            return pb.ProbeAddressResponse(error=str(error))
-        writer.close()
-        return pb.ProbeAddressResponse()
+        error = await connection_error(request.address, PROBE_TIMEOUT_S)
+        return pb.ProbeAddressResponse(error="" if error is None else str(error))
 
     async def _check_enabled(self) -> None:
         if not self._member.leadership.auto_grow:

@@ -18,7 +18,7 @@ from flotta._async import channels, lock_heartbeat
 from flotta._core import attempts, request_ids
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import Core
-from flotta.transport.dial import CONNECT_S
+from flotta.transport.dial import CONNECT_S, NameLookup
 from flotta.transport.methods import HEALTH
 from flotta.transport.status import Code, RpcError, not_sent
 from flotta.transport.wire import Wire
@@ -134,9 +134,10 @@ def simulated_sdk(cluster: ClusterWorld, processes: Sequence[ClientProcess]) -> 
     world, scheduler = cluster.world, cluster.world.scheduler
     rng = stream(world.seed, "sdk/random")
 
-    def dial(address: str, tls: None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
+    def dial(address: str, tls: None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> NameLookup:
         (process,) = (process for process in processes if process.loop is asyncio.get_running_loop())
         process.loop.create_task(process.dial(address, kind)).add_done_callback(lambda task: deliver(task.result()))
+        return NameLookup()
 
     with ExitStack() as stack:
         for replacement in (

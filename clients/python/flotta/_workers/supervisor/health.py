@@ -79,7 +79,8 @@ class _ProbeServer(ThreadingTCPServer):
 
     def __init__(self, address: str, checks: dict[str, Callable[[], bool]]) -> None:
         host, port = split_address(address)
-        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        families = {result[0] for result in socket.getaddrinfo(host or None, port, flags=socket.AI_PASSIVE)}
+        self.address_family = socket.AF_INET if socket.AF_INET in families else socket.AF_INET6
         self.checks = checks
         super().__init__((host, port), _ProbeHandler)
 

@@ -1,19 +1,38 @@
-"""Binds the sockets on which HTTP servers listen.
+"""Chooses the address on which a service listens, and binds the sockets of Python's servers.
 
-gRPC ports bind their own sockets: the native one in `native/src/rpc/listener.rs`, the other one in grpcio.
-`rpc/grpcio_port.py` calls `bind_all` only to find out whether a port is taken.
+`native/src/rpc/listener.rs` binds the native gRPC ports by the same rules: a name stands for all its addresses, and
+`[::]` accepts IPv4 too.
 """
 
 from __future__ import annotations
 
 import errno
+import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from functools import cache
 from typing import Any, Final
 
+from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.errors import StartupError
 
 PORTS_TRIED: Final = 16
+_IPV4_HOST: Final = re.compile(r"[\d.]*|localhost")
+_has_ipv6: Final = cache(socket.has_dualstack_ipv6)
+
+
+def wildcard_for(*hosts: str) -> str:
+    """The host to bind so that others reach this machine at `hosts`. A name may have addresses of either family, now or
+    later, so it gets both, unless the system has no IPv6."""
+    if all(map(_IPV4_HOST.fullmatch, hosts)):
+        return "0.0.0.0"
+    return "::" if _has_ipv6() or any(":" in host for host in hosts) else "0.0.0.0"
+
+
+def all_interfaces(address: str) -> str:
+    """The address to bind so that others reach this machine at host:port."""
+    host, port = split_address(address)
+    return join_address(wildcard_for(host), port)
 
 
 def bind_all(host: str, port: int, listen: str, protocol: str) -> list[socket.socket]:
@@ -37,7 +56,7 @@ def bind_all(host: str, port: int, listen: str, protocol: str) -> list[socket.so
             raise StartupError(f"cannot listen on {listen} for {protocol}: {error.strerror}{hint}") from error
 
 
-def _bind_each(addresses: Iterable[tuple[int, tuple[Any, ...]]], port: int) -> list[socket.socket]:
+def _bind_each(addresses: Sequence[tuple[int, tuple[Any, ...]]], port: int) -> list[socket.socket]:
     """Addresses that this machine lacks are left out, unless it lacks them all."""
     bound: list[socket.socket] = []
     missing: OSError | None = None
@@ -46,6 +65,8 @@ def _bind_each(addresses: Iterable[tuple[int, tuple[Any, ...]]], port: int) -> l
         try:
             made = socket.socket(family, socket.SOCK_STREAM)
             made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:  # of several addresses, each accepts only its own family
+                made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, len(addresses) > 1)
             made.bind((address[0], bound[0].getsockname()[1] if bound else port, *address[2:]))
             made.setblocking(False)
         except OSError as error:

@@ -1,0 +1,52 @@
+"""Parses the names of machines, and knows which of them TLS clients refuse."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from typing import Final
+
+from flotta.command_line.support import print_warning
+from flotta_runtime.config.addresses import shown
+from flotta_runtime.errors import StartupError
+
+_HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([a-z0-9][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9][a-z0-9_-]{0,62}")
+_REFUSED: Final = {
+    r"%": "a certificate cannot have the scope of an IPv6 address",
+    r"_": "Java's TLS clients refuse a name with an underscore",
+    r"-(\.|$)": "TLS clients refuse a name with a label that ends in a hyphen",
+    r"\.\d[^.]*[a-z-][^.]*$": "Java's clients refuse a name whose last label begins with a digit",
+}
+
+
+def parse_host(text: str, flag: str = "--host") -> str:
+    """One spelling for each host, because the cluster compares them as text. It accepts all hosts that a machine of any
+    release can have."""
+    try:
+        address = ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        if not _HOST_NAME.fullmatch(text.lower()):
+            raise StartupError(f"{flag} {shown(text)} must be a host name or an IP address, without a port") from None
+        return text.lower()
+    if address.is_unspecified:
+        raise StartupError(f"{flag} {text} is a wildcard: give the address at which others reach this machine")
+    return str(address)
+
+
+def parse_new_host(text: str, flag: str = "--host") -> str:
+    host = parse_host(text, flag)
+    if problem := host_problem(host):
+        raise StartupError(f"{flag} {host}: {problem}; choose another")
+    return host
+
+
+def host_problem(host: str) -> str:
+    """Why some clients cannot connect to a parsed host; empty if all can."""
+    return next((problem for pattern, problem in _REFUSED.items() if re.search(pattern, host)), "")
+
+
+def warn_about(*hosts: str) -> None:
+    """For machines that exist already."""
+    for host in hosts:
+        if problem := host_problem(host):
+            print_warning(f"{host}: {problem}. For such clients, give that machine an --extra-name")
