@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import ssl
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -51,7 +52,7 @@ def create_ca(name: str, now: datetime) -> CertificateAuthority:
     return CertificateAuthority(certificate=pem.decode(), key=_key_pem(key).decode())
 
 
-def issue(ca: CertificateAuthority, host: str, now: datetime) -> bytes:
+def issue(ca: CertificateAuthority, names: Sequence[str], now: datetime) -> bytes:
     """A certificate and its new key in one PEM text, so that one rename replaces both."""
     _require_set_clock(now)
     ca_key = serialization.load_pem_private_key(ca.key.encode(), password=None)
@@ -59,9 +60,9 @@ def issue(ca: CertificateAuthority, host: str, now: datetime) -> bytes:
     key = ec.generate_private_key(ec.SECP256R1())
     usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     certificate = (
-        _builder(_name(host), _subject_of(ca), key, now - BACKDATING, now + LIFETIME)
+        _builder(_name(names[0]), _subject_of(ca), key, now - BACKDATING, now + LIFETIME)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.SubjectAlternativeName([_alternative_name(host)]), critical=False)
+        .add_extension(_alternative_names(names), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
         .add_extension(usage, critical=False)
         .sign(ca_key, hashes.SHA256())
@@ -69,12 +70,14 @@ def issue(ca: CertificateAuthority, host: str, now: datetime) -> bytes:
     return certificate.public_bytes(serialization.Encoding.PEM) + _key_pem(key)
 
 
-def needs_renewal(pem: bytes, ca: CertificateAuthority, now: datetime) -> bool:
+def needs_renewal(pem: bytes, ca: CertificateAuthority, names: Sequence[str], now: datetime) -> bool:
     try:
         certificate = x509.load_pem_x509_certificate(pem)
     except ValueError:
         return True
     if CA_VALID_FROM <= now < certificate.not_valid_before_utc:  # it was issued while the clock was far ahead
+        return True
+    if _alternative_names(names) not in [extension.value for extension in certificate.extensions]:
         return True
     return certificate.issuer != _subject_of(ca) or certificate.not_valid_after_utc - now < LIFETIME / 2
 
@@ -123,6 +126,10 @@ def _subject_of(ca: CertificateAuthority) -> x509.Name:
 
 def _name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])  # the limit of X.509
+
+
+def _alternative_names(names: Sequence[str]) -> x509.SubjectAlternativeName:
+    return x509.SubjectAlternativeName([_alternative_name(name) for name in names])
 
 
 def _alternative_name(host: str) -> x509.GeneralName:

@@ -65,6 +65,10 @@ def server(
     host: Annotated[
         str | None, Option("--host", metavar="HOST", help="Name or IP address at which others reach this machine.")
     ] = None,
+    extra_name: Annotated[
+        list[str] | None,
+        Option(metavar="NAME", help="Preview. A further name for the certificate, or `off`. Can be repeated."),
+    ] = None,
     port: Annotated[
         int | None,
         Option("--port", min=1, max=PORT_MAX, metavar="PORT", help="Use four ports from PORT on, not the usual ones."),
@@ -129,6 +133,7 @@ def server(
         init=init,
         join=None if join is None else _path(join, "--join"),
         host=host,
+        extra_names=tuple(extra_name or ()),
         port=port,
         shards=shards,
         archive=archive,

@@ -119,12 +119,13 @@ class DataDirectory:
         return TlsFiles(cert_file=self.certificate, key_file=self.certificate, ca_file=self.ca)
 
     def write_certificates(self, machine: Machine, keyring: Keyring, now: datetime) -> None:
-        """Renews the machine's certificate when it is due. The services reload it by themselves."""
+        """Renews the machine's certificate when it is due, or has other names. The services reload it by themselves."""
         if (ca := keyring.current.ca) is None:
             return
         write(self.ca, "".join(secrets.ca.certificate for secrets in keyring.accepted if secrets.ca).encode())
-        if not self.certificate.exists() or certificates.needs_renewal(self.certificate.read_bytes(), ca, now):
-            write(self.certificate, certificates.issue(ca, machine.host, now))
+        pem = self.certificate.read_bytes() if self.certificate.exists() else b""
+        if certificates.needs_renewal(pem, ca, machine.names, now):
+            write(self.certificate, certificates.issue(ca, machine.names, now))
 
     def write_admin_keys(self, keyring: Keyring) -> None:
         """The previous key is left out: no other machine needs it, and 0.9.0 takes that as the sign of a switch."""

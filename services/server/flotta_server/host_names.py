@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from flotta.command_line.support import print_warning
 from flotta_runtime.config.addresses import shown
 from flotta_runtime.errors import StartupError
 
+NO_EXTRA_NAMES: Final = "off"
+EXTRA_NAMES_MAX: Final = 32
 _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([a-z0-9][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9][a-z0-9_-]{0,62}")
 _REFUSED: Final = {
     r"%": "a certificate cannot have the scope of an IPv6 address",
@@ -38,6 +41,16 @@ def parse_new_host(text: str, flag: str = "--host") -> str:
     if problem := host_problem(host):
         raise StartupError(f"{flag} {host}: {problem}; choose another")
     return host
+
+
+def parse_extra_names(texts: Sequence[str]) -> tuple[str, ...]:
+    if NO_EXTRA_NAMES in texts:
+        if len(texts) > 1:
+            raise StartupError(f"--extra-name {NO_EXTRA_NAMES} removes all extra names, so give no other with it")
+        return ()
+    if len(texts) > EXTRA_NAMES_MAX:
+        raise StartupError(f"--extra-name is given {len(texts)} times; the limit is {EXTRA_NAMES_MAX}")
+    return tuple(parse_new_host(text, "--extra-name") for text in texts)
 
 
 def host_problem(host: str) -> str:

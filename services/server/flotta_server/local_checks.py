@@ -45,7 +45,8 @@ def prepare_services(
 
 def check_certificate(machine: Machine) -> None:
     if machine.own_certificate is not None:
-        check_supplied(machine.own_certificate, machine.host)
+        for name in machine.names:
+            check_supplied(machine.own_certificate, name)
 
 
 def check_ports(machine: Machine, loaded: Mapping[str, TokenSettings], held: Collection[int] = ()) -> None:
@@ -120,7 +121,10 @@ async def require_reachable(machine: Machine, port: int, probe: Callable[[str], 
         for bound in await to_thread(bind_all, *split_address(listen), listen, "gRPC"):
             await servers.enter_async_context(await asyncio.start_server(accept, sock=bound))
         if reason := await probe(address):
-            raise StartupError(f"the cluster cannot reach {address} ({reason}): check --host, DNS and the firewall")
+            raise StartupError(
+                f"the cluster cannot reach {address} ({reason}): check --host, DNS and the firewall. If only clients "
+                "can reach that name, as behind NAT, pass it as --extra-name, and a private one as --host"
+            )
         try:
             await asyncio.wait_for(called.wait(), CONNECT_S)
         except TimeoutError:

@@ -14,7 +14,7 @@ from flotta_runtime.config.addresses import join_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import LogFormat, LogLevel
 
-from flotta_server.host_names import parse_host, parse_new_host
+from flotta_server.host_names import parse_extra_names, parse_host, parse_new_host
 from flotta_server.records import Archive, CertificateFiles, JoinFile, Machine, Ports
 from flotta_server.service_settings import kept_s3_settings, s3_settings_in
 
@@ -30,6 +30,7 @@ class Options:
     init: bool = False
     join: Path | None = None
     host: str | None = None
+    extra_names: tuple[str, ...] = ()  # empty: the flag was not given
     port: int | None = None
     shards: int = 8
     archive: str | None = None
@@ -62,6 +63,7 @@ def new_machine(options: Options, join_file: JoinFile | None, environ: Mapping[s
         archive=archive,
         own_certificate=options.own_certificate,
         zone=_parse_zone(options.zone or ""),
+        extra_names=parse_extra_names(options.extra_names),
     )
 
 
@@ -79,6 +81,8 @@ def updated_machine(machine: Machine, options: Options, environ: Mapping[str, st
         if join_file.cluster_id != machine.cluster_id:
             raise StartupError(f"{options.join} is from another cluster than the data in {options.data}")
         changes["coordinators"] = tuple(dict.fromkeys((*machine.coordinators, *join_file.coordinators)))
+    if options.extra_names:
+        changes["extra_names"] = parse_extra_names(options.extra_names)
     if options.own_certificate is not None:
         _check_certificate_source(options, has_ca=machine.own_certificate is None)
         changes["own_certificate"] = options.own_certificate

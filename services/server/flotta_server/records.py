@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import base64
 import hashlib
+from operator import not_
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, Self
 
 from flotta_runtime.config.addresses import join_address
 from flotta_runtime.config.texts import decode_text
 from flotta_runtime.errors import StartupError
-from flotta_runtime.network.listening import all_interfaces
+from flotta_runtime.network.listening import wildcard_for
 from flotta_runtime.security.loopback import is_loopback
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -149,11 +150,19 @@ class Machine(Record):
     archive: Archive | None = None
     own_certificate: CertificateFiles | None = None
     is_retired: bool = False
-    zone: str = ""  # empty: the settings decide
-    moved_ms: int = 0  # of the last `--moved`; of several copies, the one that moved last writes the archive
+    # These are omitted while they are unset, so that an upgrade on a full disk need not rewrite the file.
+    zone: str = Field(default="", exclude_if=not_)  # empty: the settings decide
+    # Of the last `--moved`. Of several copies, the one that moved last writes the archive.
+    moved_ms: int = Field(default=0, exclude_if=not_)
+    extra_names: tuple[str, ...] = Field(default=(), exclude_if=not_)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Those of its certificate. Other machines use only the host."""
+        return tuple(dict.fromkeys((self.host, *self.extra_names)))
 
     def address(self, port: int) -> str:
         return join_address(self.host, port)
 
     def listen_address(self, port: int) -> str:
-        return self.address(port) if is_loopback(self.host) else all_interfaces(self.address(port))
+        return join_address(self.host if is_loopback(self.host) else wildcard_for(*self.names), port)

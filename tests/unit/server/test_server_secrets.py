@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
@@ -17,8 +18,8 @@ from flotta_runtime.errors import StartupError
 from flotta_server import keyrings
 from flotta_server.certificates import check_supplied, issue, needs_renewal
 from flotta_server.data_directory import DataDirectory
-from flotta_server.options import Options, new_machine
-from flotta_server.records import CertificateFiles, Keyring, NewSecrets
+from flotta_server.options import Options, new_machine, updated_machine
+from flotta_server.records import CertificateFiles, Keyring, Machine, NewSecrets
 
 from tests.unit.server.keyring_steps import FINISHED, NEW, OLD, SWITCHED, TRUSTING
 
@@ -43,9 +44,36 @@ def test_certificate_is_renewed_at_half_its_lifetime_and_for_a_new_ca(tmp_path, 
         check_supplied(files, "db2")
 
 
+def test_extra_names_are_remembered_replaced_and_removed(tmp_path):
+    directory = DataDirectory(tmp_path)
+    files = CertificateFiles(cert=directory.certificate, key=directory.certificate, ca=directory.ca)
+    plain = new_machine(Options(data=tmp_path, host="db1"), None, {})
+    directory.machine.write_bytes(plain.encode())
+
+    def names_after_start(*extra_names: str) -> list[str]:
+        options = Options(data=tmp_path, extra_names=extra_names)
+        machine = updated_machine(Machine.read(directory.machine), options, {})
+        directory.machine.write_bytes(machine.encode())
+        directory.write_certificates(machine, OLD, datetime.now(UTC))
+        valid = []
+        for name in ("db1", "public.example", "192.0.2.1", "balancer"):
+            with suppress(StartupError):
+                check_supplied(files, name)
+                valid.append(name)
+        return valid
+
+    assert names_after_start("Public.example", "192.0.2.1") == ["db1", "public.example", "192.0.2.1"]
+    certificate = directory.certificate.read_bytes()
+    assert names_after_start() == ["db1", "public.example", "192.0.2.1"]
+    assert directory.certificate.read_bytes() == certificate
+    assert names_after_start("balancer") == ["db1", "balancer"]
+    assert names_after_start("off") == ["db1"]
+    assert "extra_names" not in Machine.read(directory.machine).model_dump()
+
+
 def test_certificate_meets_the_rules_of_browsers():
     ca = OLD.current.ca
-    certificate = x509.load_pem_x509_certificate(issue(ca, "db1", datetime.now(UTC)))
+    certificate = x509.load_pem_x509_certificate(issue(ca, ["db1"], datetime.now(UTC)))
     policy = PolicyBuilder().store(Store([x509.load_pem_x509_certificate(ca.certificate.encode())]))
     policy.build_server_verifier(x509.DNSName("db1")).verify(certificate, [])
     assert certificate.not_valid_after_utc - certificate.not_valid_before_utc <= timedelta(days=825)  # Safari's limit
@@ -55,7 +83,7 @@ def test_certificate_meets_the_rules_of_browsers():
 def test_certificate_is_renewed_after_the_clock_is_corrected(days):
     ca = OLD.current.ca
     now = datetime.now(UTC)
-    assert needs_renewal(issue(ca, "db1", now + timedelta(days=days)), ca, now)
+    assert needs_renewal(issue(ca, ["db1"], now + timedelta(days=days)), ca, ["db1"], now)
 
 
 def test_neighbouring_steps_accept_each_other_and_the_last_revokes():

@@ -9,6 +9,7 @@ import shutil
 import socket
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -26,7 +27,7 @@ from flotta_server.join_checks import check_clock, choose_name
 from flotta_server.keyrings import generate_secrets
 from flotta_server.local_checks import connect, prepare_services, require_reachable
 from flotta_server.options import Options, new_machine, updated_machine
-from flotta_server.records import JoinFile, Keyring, Machine
+from flotta_server.records import CertificateFiles, JoinFile, Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
 from typer.testing import CliRunner
 
@@ -78,6 +79,10 @@ def settings_of(options: Options, machine: Machine, environ: dict[str, str]):
         ({"host": "db-"}, "ends in a hyphen"),
         ({"host": "db.1st"}, "begins with a digit"),
         ({"host": "fe80::1%eth0"}, "scope"),
+        ({"extra_names": ("",)}, "--extra-name '' must be a host name"),
+        ({"extra_names": ("load_balancer",)}, "--extra-name load_balancer: .* underscore"),
+        ({"extra_names": ("public", "off")}, "give no other"),
+        ({"extra_names": ("public",) * 33}, "the limit is 32"),
         ({"archive": ""}, "must be an absolute path"),
         ({"archive": "/no/such/mount"}, "missing or not writable"),
         ({"archive": "s3://bucket"}, "must name a folder"),
@@ -110,6 +115,13 @@ async def test_bad_file_is_refused(options, name, content, reason):
 async def test_busy_port_is_refused(options, port, offset):
     with socket.create_server(("127.0.0.1", port + offset)):
         await assert_refused(options, f"{port + offset}: the port is in use")
+
+
+async def test_own_certificate_must_have_the_extra_names(options, tmp_path):
+    issuer = DataDirectory(tmp_path / "issuer")
+    issuer.write_certificates(new_machine(options, None, {}), KEYRING, datetime.now(UTC))
+    own = CertificateFiles(cert=issuer.certificate, key=issuer.certificate, ca=issuer.ca)
+    await assert_refused(replace(options, own_certificate=own, extra_names=("public",)), "not valid for public")
 
 
 async def test_second_supervisor_is_refused(options):
