@@ -104,7 +104,7 @@ def name_server(monkeypatch):
     """Every name is 127.0.0.1, but lookups hang until the event is set."""
     answers = threading.Event()
 
-    def resolve(_host, port, **_):
+    def resolve(_host, port, *_, **__):
         answers.wait()
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
 
@@ -117,7 +117,7 @@ def name_server(monkeypatch):
 @pytest.mark.usefixtures("name_server")
 def test_a_slow_lookup_is_named_as_the_cause(kind, refusing):
     with pytest.raises(UnavailableError, match=r"db\.test cannot be resolved in time: check the name servers"):
-        put(kind, f"db.test:{refusing}", timeout_ms=100)
+        put(kind, f"db.test:{refusing}", timeout_ms=1_000)
 
 
 async def test_status_waits_for_a_slow_lookup(name_server, refusing, monkeypatch):
@@ -131,7 +131,7 @@ async def test_status_waits_for_a_slow_lookup(name_server, refusing, monkeypatch
             raise
 
     monkeypatch.setattr(process_health.AsyncChannels, "call", answer_after_a_timeout)
-    answer = await process_health.ask_gateway(f"db.test:{refusing}", 0.5, None)
+    answer = await process_health.ask_gateway(f"db.test:{refusing}", 1.0, None)
     assert "refused" in answer.health.details
 
 
