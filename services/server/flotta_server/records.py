@@ -21,6 +21,7 @@ from flotta_runtime.security.loopback import is_loopback
 from pydantic import BaseModel, ConfigDict, Field
 
 FORMAT: Final = b"1"
+FORMAT_WITH_LEVEL: Final = b"2"  # releases that would ignore a machine's `used_level` refuse its file
 FILE_BYTES_MAX: Final = 1 << 20
 
 
@@ -37,9 +38,12 @@ class Record(Model):
     def _label(cls) -> bytes:
         return f"flotta-{cls.kind.replace(' ', '-')}".encode()
 
+    def _format(self) -> bytes:
+        return FORMAT
+
     def encode(self) -> bytes:
         payload = base64.b64encode(self.model_dump_json().encode())
-        return b":".join((self._label(), FORMAT, payload, _checksum(payload))) + b"\n"
+        return b":".join((self._label(), self._format(), payload, _checksum(payload))) + b"\n"
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -54,7 +58,7 @@ class Record(Model):
             label, version, payload, checksum = line.split(b":")
             if label != cls._label() or checksum != _checksum(payload):
                 raise corrupt
-            if version != FORMAT:
+            if version not in (FORMAT, FORMAT_WITH_LEVEL):
                 raise StartupError(f"{path} has an unknown format: install the release that wrote it")
             return cls.model_validate_json(base64.b64decode(payload))
         except ValueError:
@@ -145,6 +149,7 @@ class Machine(Record):
     host: str
     ports: Ports
     shards: int  # of the table `default`, if this machine founds the cluster
+    used_level: int = 0  # the release level that its services may have stored; 0: none is recorded
     cluster_id: str | None = None  # None: `--init` has not finished
     coordinators: tuple[str, ...]
     archive: Archive | None = None
@@ -163,6 +168,9 @@ class Machine(Record):
 
     def address(self, port: int) -> str:
         return join_address(self.host, port)
+
+    def _format(self) -> bytes:
+        return FORMAT_WITH_LEVEL if self.used_level else FORMAT
 
     def listen_address(self, port: int) -> str:
         return join_address(self.host if is_loopback(self.host) else wildcard_for(*self.names), port)
