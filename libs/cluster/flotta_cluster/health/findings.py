@@ -18,7 +18,6 @@ from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.health.causes import apply_causes
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.health_call import DISK_CODE
-from flotta_cluster.health.kinds import CERTIFICATE_IS_SHORT as CERTIFICATE_IS_SHORT
 from flotta_cluster.health.kinds import (
     DISK_HANGS,
     LOOP_BLOCKED,

@@ -10,12 +10,12 @@ import re
 import time
 from collections.abc import Callable, Iterator
 
-from flotta_cluster.health.findings import CERTIFICATE_IS_SHORT
+from flotta_cluster.health.kinds import CERTIFICATE_ENDS, CERTIFICATE_IS_SHORT, CERTIFICATE_REJECTED
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import CERTIFICATE_ENDS, CERTIFICATE_REJECTED, rejection_notices
+from flotta_runtime.rejection_notices import rejection_notices
 from flotta_runtime.tls.certificate_warnings import (
     CertificateWarnings,
     UsedCertificate,
