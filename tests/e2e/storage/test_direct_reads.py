@@ -216,8 +216,8 @@ async def test_a_planted_stale_read_is_found(cluster, client, faults, read):
     finally:
         (faults / "stale").unlink()
         table = client.table("default")
-        await table.put("after", b"")
-        await until(lambda: table.get("after"), "a write has closed the planted lane")
+        await table.put(f"after-{read}", b"")
+        await until(lambda: table.get(f"after-{read}"), "a write has closed the planted lane")
 
 
 async def test_reads_are_linearizable_under_pauses_and_kills(cluster, client, planted):
