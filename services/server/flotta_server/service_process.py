@@ -13,6 +13,7 @@ from typing import Final
 from flotta_cluster.backoff import backoff
 from flotta_consensus.tasks import wait_for_event
 from flotta_runtime.beats import until_beat_s
+from flotta_runtime.errors import EXIT_GIVEN_UP
 from flotta_runtime.logging import get_logger
 
 BACKOFF_S: Final = 0.25
@@ -54,7 +55,7 @@ class ServiceProcess:
         if self._process is not None and (code := self._process.poll()) is not None:
             self._forget(self._process)
             self._exit_code = code
-            self._back_off(now_s, f"it exited with code {code}")
+            self._back_off(now_s, f"it exited with code {code}", is_planned=code == EXIT_GIVEN_UP)
         if self._process is None and now_s >= self._start_s:
             self._start_s = now_s
             try:
@@ -91,13 +92,16 @@ class ServiceProcess:
             process.stdin.close()
         self._process = None
 
-    def _back_off(self, now_s: float, reason: str) -> None:
+    def _back_off(self, now_s: float, reason: str, *, is_planned: bool = False) -> None:
         if now_s - self._start_s >= STABLE_S:
             self.failures = 0
         delay_s = backoff(self.failures, BACKOFF_S, BACKOFF_S_MAX)
         self.failures += 1
         self._start_s = now_s + delay_s
-        self._log.warning("restarting a service", reason=reason, delay_s=delay_s)
+        if is_planned:
+            self._log.info("the coordinator no longer votes, and restarts as a spare", delay_s=delay_s)
+        else:
+            self._log.warning("restarting a service", reason=reason, delay_s=delay_s)
 
 
 async def watch_children(services: Collection[ServiceProcess], check: Callable[[], None], poll_s: float) -> None:

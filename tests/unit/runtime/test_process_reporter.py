@@ -5,7 +5,9 @@ from unittest import mock
 
 import grpc
 import pytest
-from flotta_runtime.config.settings import ProcessIdentity
+from flotta_proto.flotta.gateways_pb2 import ProcessReport
+from flotta_runtime.config.settings import ProcessIdentity, TokenSettings
+from flotta_runtime.errors import DirectoryGivenUp, StartupError
 from flotta_runtime.process import reporter
 
 
@@ -55,3 +57,16 @@ def test_exit_is_reported_to_added_coordinators(monkeypatch):
     process.starting()
     process.stopped()
     assert [call.args[1] for call in opened.call_args_list] == ["c:1", "added:1", "c:1"]
+
+
+@pytest.mark.parametrize(
+    ("error", "stage"),
+    [(DirectoryGivenUp("removed"), ProcessReport.STOPPED), (StartupError("no"), ProcessReport.FAILED)],
+)
+def test_exit_of_a_removed_coordinator_is_no_failure(monkeypatch, error, stage):
+    monkeypatch.setattr(reporter, "open_blocking_channel", mock.MagicMock())
+    stub = mock.Mock()
+    monkeypatch.setattr(reporter, "GatewaysStub", lambda _: stub)
+    settings = TokenSettings(internal_token="a-token-of-enough-length")
+    reporter.ProcessReporter(settings, ProcessIdentity("coordinator", "c:1", "c:1", ("d:1",))).failed(error)
+    assert stub.ReportProcess.future.call_args.args[0].stage == stage

@@ -22,7 +22,7 @@ from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from pydantic import SecretStr
 
 from flotta_runtime.config.settings import ProcessIdentity, TokenSettings
-from flotta_runtime.errors import StartupError
+from flotta_runtime.errors import DirectoryGivenUp, StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_limits import fit_notices
 from flotta_runtime.process.exit_reasons import exit_reason
@@ -76,6 +76,9 @@ class ProcessReporter:
         self._end(ProcessReport(stage=ProcessReport.STOPPED))
 
     def failed(self, error: BaseException) -> None:
+        if isinstance(error, DirectoryGivenUp):  # the cluster has planned this exit
+            self.stopped()
+            return
         values = (getattr(self._settings, name) for name in type(self._settings).model_fields)
         secrets = [self._token, *(value.get_secret_value() for value in values if isinstance(value, SecretStr))]
         self._end(ProcessReport(stage=ProcessReport.FAILED, error=exit_reason(error, secrets)))
