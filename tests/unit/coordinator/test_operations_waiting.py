@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.node_commands import DrainNode
-from flotta_coordinator.core.commands.shard_commands import MoveReplica, Rebalance
+from flotta_coordinator.core.commands.shard_commands import CancelMove, MoveReplica, Rebalance
 from flotta_coordinator.core.commands.table_commands import SetReplicationFactor
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.operations.waiting import standing, waits
@@ -81,6 +81,27 @@ def test_stalled_move_names_the_unresponsive_node(world: World) -> None:
     assert why(world, number) == f"shard-1 is moving to n4: it has made no progress for a while{more}"
     world.observe("n4", NodeStatus.SUSPECT)
     assert why(world, number) == f"shard-1 is moving to n4: n4 does not respond{more}"
+
+
+def test_drain_names_the_flapping_node_that_it_waits_for(world: World) -> None:
+    world.join("n4")
+    number = begin(world, DrainNode("n3", draining=True))
+    world.round()
+    assert why(world, number) == "", "a new node settles soon"
+    for status in (NodeStatus.SUSPECT, NodeStatus.ALIVE) * 3:
+        world.observe("n4", status)
+    world.round()
+    assert why(world, number).startswith("shard-0 can only move to n4: n4 came back 3 times recently")
+    world.converge(50)
+    assert not world.held()["n3"]
+
+
+def test_drain_names_a_cancelled_move(world: World) -> None:
+    world.join("n4")
+    world.do(MoveReplica("shard-1", "n3", "n4"))
+    world.do(CancelMove("shard-1"))
+    number = begin(world, DrainNode("n3", draining=True))
+    assert "recently cancelled a move of shard-1" in why(world, number)
 
 
 def test_rebalance_waits_for_nodes_that_may_return(world: World) -> None:

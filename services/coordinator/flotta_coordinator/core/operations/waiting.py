@@ -70,6 +70,7 @@ def _reason(
         *_noted(state, operation),
         *(_without_space(view, shards) if operation.kind is OperationKind.SHARD_COUNT else ()),
         *_stalled(view, shards, progress),
+        *(_held_back(state, view, shards) if operation.kind in _OF_NODES else ()),
         *(_away(view, shards) if operation.kind is OperationKind.REBALANCE else ()),
     )
     return next(iter(reasons), "")
@@ -131,6 +132,21 @@ def _stalled(
         if silent:
             why = f"{name_some(silent)} {'does' if len(silent) == 1 else 'do'} not respond"
         yield f"{shard.shard_id} is moving to {name_some(coming)}: {why}; see `flotta why {shard.shard_id}`"
+
+
+def _held_back(state: ClusterState, view: ClusterView, shards: list[ShardView]) -> Iterator[str]:
+    """Moves of a drain that the planner postpones for minutes."""
+    flapping = {note.subject: note.text for note in state.notes.values() if note.kind == NODE_FLAPPING}
+    takers = sorted(node.node_id for node in view.nodes.values() if node.takes)
+    for shard in shards:
+        options = [node_id for node_id in takers if node_id not in shard.members]
+        if shard.targets or not options:
+            continue
+        if shard.held:
+            yield f"an operator recently cancelled a move of {shard.shard_id}, so the planner leaves it alone for now"
+        elif all(node_id in flapping or node_id in shard.avoid for node_id in options):
+            why = flapping.get(options[0], f"a move to {options[0]} failed recently, so it is avoided for now")
+            yield f"{shard.shard_id} can only move to {name_some(options)}: {why}"
 
 
 def _away(view: ClusterView, shards: list[ShardView]) -> Iterator[str]:
