@@ -55,7 +55,6 @@ def test_interrupted_init_gives_a_secure_cluster_that_can_be_joined(machines, tm
     check_ordered_stop(first)
 
 
-@pytest.mark.nightly
 def test_one_machine_becomes_three_and_survives_the_first(machines, tmp_path):
     first, second, third = machines
     (tmp_path / "mount").mkdir()
