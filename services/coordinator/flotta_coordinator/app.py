@@ -268,7 +268,7 @@ class CoordinatorApp:
             raft_service.KvdbRaftService(member),
             recovery_service.RecoveryService(member, self._recovery),
             roster_service.RosterService(member, self._roster_changes),
-            machines_service.MachinesService(member),
+            machines_service.MachinesService(member, self._roster_changes),
             self._recorder,
         )
         return [service_of(one) for one in servicers]

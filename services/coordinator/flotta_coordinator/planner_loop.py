@@ -30,6 +30,7 @@ from flotta_coordinator.core.operations.operation_ends import ended
 from flotta_coordinator.core.operations.waiting import is_running, waits
 from flotta_coordinator.core.planner.explain import ShardExplanation, explain
 from flotta_coordinator.core.planner.node_restrictions import STANDBY
+from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.results import CommandRejection
@@ -108,6 +109,10 @@ class PlannerLoop:
         now_ms = self._clock.monotonic_ms()
         merges = merge_advice(state, sizes, self._policy.shard_bytes, now_ms)
         return [*limit_warnings(state), *merges, *kept_table_advice(state)]
+
+    def draft(self, state: ClusterState) -> PlanDraft:
+        """What the planner would begin with now. Raises as `Leadership.require` does."""
+        return PlanDraft(self._view(self._leadership.require(), state), self._policy)
 
     def waits_for(self, state: ClusterState) -> dict[int, str]:
         """Why running operations are blocked, by their numbers, as of the last run. Only the leader knows."""

@@ -44,7 +44,7 @@ class LocalMachine:
         self._running.push_async_callback(self.coordinator.stop)
         shared = {"coordinators": join or (address,), **SHARED}
         node = {"node_id": node_id_of(self.name), "machine": self.host, "data_dir": self._folder / "node"}
-        storage = StorageSettings(**node, **self._listening("node"), heartbeat_ms=200, **shared)
+        storage = StorageSettings(**node, **self._listening("node"), heartbeat_ms=200, report_ms=1_000, **shared)
         self._running.push_async_callback((await start_storage(storage)).stop)
         gateway = await start_gateway(GatewaySettings(**self._listening("gateway"), **shared))
         self._running.push_async_callback(gateway.stop)

@@ -1,9 +1,10 @@
-"""Real services grow from one machine to three under load, and replace machines. The world `machines` adds faults."""
+"""Real services grow, replace machines and shrink under load. The worlds `machines` and `shrink` add faults."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import pytest
 import typer
@@ -40,7 +41,7 @@ SHORT_PERIODS = {
 async def machines(tmp_path, monkeypatch):
     for name, period in SHORT_PERIODS.items():
         monkeypatch.setattr(name, period)
-    made = [LocalMachine(tmp_path, f"db{number}", f"127.0.0.{number + 1}") for number in range(1, 5)]
+    made = [LocalMachine(tmp_path, f"db{number}", f"127.0.0.{number + 1}") for number in range(1, 6)]
     reinstalled = LocalMachine(tmp_path, "db3-2", made[2].host)
     reinstalled.addresses = made[2].addresses
     yield [*made, reinstalled]
@@ -73,6 +74,10 @@ def replicas(machine):
     return {state.tables[shard.table].name: len(shard.members) for shard in state.shards.values()}
 
 
+def coordinators(machine):
+    return sorted(member.node_id for member in machine.coordinator.store.state().recoveries.roster.members)
+
+
 @asynccontextmanager
 async def writing(client):
     """Writes keys for as long as the block runs. No call may fail, and no key be lost."""
@@ -93,7 +98,7 @@ async def writing(client):
 
 
 async def test_grow_under_load_then_retire_a_running_and_a_lost_machine(machines):
-    db1, db2, db3, db4, reinstalled = machines
+    db1, db2, db3, db4, _, reinstalled = machines
     await db1.start(join=())
     founder = (db1.addresses["coordinator"],)
     await db2.start(founder)
@@ -134,6 +139,42 @@ async def test_grow_under_load_then_retire_a_running_and_a_lost_machine(machines
         status = await gather([db2.addresses["gateway"]], founder, 20_000, guesses=Guesses(coordinators=True))
         assert {finding.kind for finding in status.findings if finding.is_problem} == set()
         assert status.fault_tolerance.machines == 1
+
+
+async def test_one_machine_grows_to_five_and_shrinks_to_three_under_load(machines):
+    db1, *others = five = machines[:5]
+    await db1.start(join=())
+    sizes = {"num_shards": 2, "replication_factor": 5}
+    await until(lambda: db1.web.post("/admin/config/shard-init", json=sizes), accept=lambda reply: reply.is_success)
+    gateways = ",".join(machine.addresses["gateway"] for machine in five)
+
+    async with AsyncClient(gateways, timeout_ms=20_000) as client, writing(client):
+        for machine in others:
+            await machine.start((db1.addresses["coordinator"],))
+        await until(lambda: replicas(db1), accept={"default": 5}.__eq__)
+        spares = [machine for machine in others if f"coordinator-{machine.name}" not in coordinators(db1)]
+        add = {f"coordinator-{machine.name}": machine.addresses["coordinator"] for machine in spares}
+        change = partial(db1.web.post, "/admin/coordinators/change", json={"add": add})
+        await until(change, accept=lambda reply: reply.is_success)
+        await until(lambda: len(coordinators(db1)) == 5)
+
+        refused = await run(db1, machine_commands.retire, "db5", "--shrink")
+        assert "too few for the replicas of default" in refused.stderr
+        await until_states(db1, db5="ACTIVE")
+        await run(db1, tables.set_replicas, "--all", "3", "--wait")
+        assert "`flotta server retire db5 --shrink`" in (await run(db1, machine_commands.retire, "db5")).stderr
+        assert len(coordinators(db1)) == 5
+
+        for machine in (five[4], five[3]):
+            shrink = partial(db1.web.post, f"/admin/machines/{machine.name}/shrink")
+            await until(shrink, accept=lambda reply: reply.is_success)
+            repeated = await run(db1, machine_commands.retire, machine.name, "--shrink", "--wait")
+            assert repeated.stdout == f"{machine.name} is retired\n"
+            await lose(machine)
+        await until(lambda: coordinators(db1) == ["coordinator-db1", "coordinator-db2", "coordinator-db3"])
+        assert replicas(db1) == {"default": 3}
+        refused = await run(db1, machine_commands.retire, "db3", "--shrink")
+        assert "a cluster needs 3" in refused.stderr
 
 
 @pytest.mark.parametrize("auto_grow", [True, False])

@@ -487,6 +487,7 @@ async def _coordinator(cluster: MatrixCluster, method: str) -> Fields:
         "Operator/SetReplicationFactor": {"replication_factor": 1},
         "Operator/SetAllReplicationFactors": {"replication_factor": 1},
         "Machines/Retire": {"machine": "db1"},
+        "Machines/Shrink": {"machine": "db1"},
         "Machines/Probe": {"address": node.address},
         "Operator/SetTableReplicationFactor": {"table": TABLE, "replication_factor": 1},
         "Operator/CancelMove": {"shard_id": shard.shard_id},

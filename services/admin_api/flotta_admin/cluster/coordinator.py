@@ -221,6 +221,10 @@ class CoordinatorClient:
         request = machines_pb2.RetireMachineRequest(machine=machine)
         return await self._send(machines_pb2_grpc.MachinesStub, lambda stub: stub.Retire, request)
 
+    async def shrink_by_machine(self, machine: str) -> machines_pb2.Machine:
+        request = machines_pb2.RetireMachineRequest(machine=machine)
+        return await self._send(machines_pb2_grpc.MachinesStub, lambda stub: stub.Shrink, request, takes_long=True)
+
     async def add_console_code(self, code_id: str) -> None:
         """Have the leading coordinator keep the id of a new code. If this raises, do not use the id: it is not retried,
         since two leaders could then both have it."""

@@ -5,18 +5,28 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed, Unavailable
 from flotta_proto.flotta import machines_pb2 as pb
 from flotta_proto.flotta import machines_pb2_grpc
 from flotta_runtime.config.addresses import check_address
 from flotta_runtime.network.dialing import connection_error
 
+from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.node_commands import DrainNode
 from flotta_coordinator.core.machines.inventory import ServerMachine
-from flotta_coordinator.core.machines.retirement import check_retirement, find_machine, join_advice, missing_machines
+from flotta_coordinator.core.machines.retirement import (
+    check_retirement,
+    find_machine,
+    join_advice,
+    missing_machines,
+    shrink_advice,
+)
+from flotta_coordinator.core.machines.shrink import plan_shrink
+from flotta_coordinator.core.machines.shrink_capacity import check_capacity
 from flotta_coordinator.core.machines.standby import standby_nodes
 from flotta_coordinator.core.state import ClusterState
-from flotta_coordinator.member import Context, MemberService, at_leader, reply_of, require_text
+from flotta_coordinator.member import Context, CoordinatorMember, MemberService, at_leader, reply_of, require_text
+from flotta_coordinator.roster.roster_changes import RosterChanges
 
 PROBE_TIMEOUT_S = 2
 
@@ -29,6 +39,10 @@ def _check_probe(request: pb.ProbeAddressRequest) -> None:
 
 
 class MachinesService(MemberService, machines_pb2_grpc.MachinesServicer):
+    def __init__(self, member: CoordinatorMember, changes: RosterChanges) -> None:
+        super().__init__(member)
+        self._changes = changes
+
     @at_leader(reads=True)
     async def List(self, request: pb.ListMachinesRequest, context: Context) -> pb.MachineList:
         await self._check_enabled()
@@ -45,7 +59,26 @@ class MachinesService(MemberService, machines_pb2_grpc.MachinesServicer):
             check_retirement(state, member.roster(state), machines, machine)
             if not machine.is_leaving:
                 reply_of(await submit(DrainNode(machine.node.node_id, draining=True, remove=True)))
-        return next(listed for listed in self._list(member.store.state()).machines if listed.name == machine.name)
+        return self._describe(machine.name)
+
+    @at_leader(check=lambda request: require_text("machine", request.machine))
+    async def Shrink(self, request: pb.RetireMachineRequest, context: Context) -> pb.Machine:
+        """The retirement is logged first. If the roster change then is not, the machine waits, and asks for a retry."""
+        await self._check_enabled()
+        _, surveyed = self._plan_shrink(request.machine)
+        change = await self._changes.survey({}, surveyed) if surveyed else None
+        async with self._member.pipeline.exclusive() as submit:
+            machine, surplus = self._plan_shrink(request.machine)
+            commands: list[ClusterCommand] = []
+            if not machine.is_leaving:
+                commands.append(DrainNode(machine.node.node_id, draining=True, remove=True))
+            if surplus:
+                if change is None or surplus != surveyed:
+                    raise Unavailable("the machines have just changed: try again")
+                commands.append(self._changes.command_for(change))
+            for command in commands:
+                reply_of(await submit(command))
+        return self._describe(machine.name)
 
     @at_leader(reads=True, check=_check_probe)
     async def Probe(self, request: pb.ProbeAddressRequest, context: Context) -> pb.ProbeAddressResponse:
@@ -60,6 +93,20 @@ class MachinesService(MemberService, machines_pb2_grpc.MachinesServicer):
                 "`flotta coordinator`"
             )
         await self._member.ready_session()
+
+    def _plan_shrink(self, host_or_name: str) -> tuple[ServerMachine, tuple[str, ...]]:
+        """The machine, and the coordinators to remove."""
+        member = self._member
+        state = member.store.state()
+        machines = member.machines(state)
+        machine = find_machine(machines, host_or_name)
+        surplus = plan_shrink(state, member.roster(state), machines, machine)
+        if not machine.is_leaving:
+            check_capacity(member.planner_loop.draft(state), machine.node.node_id)
+        return machine, surplus
+
+    def _describe(self, name: str) -> pb.Machine:
+        return next(listed for listed in self._list(self._member.store.state()).machines if listed.name == name)
 
     def _list(self, state: ClusterState) -> pb.MachineList:
         addresses = dict.fromkeys(peer.address for peer in self._member.roster(state).everyone)
@@ -83,7 +130,9 @@ class MachinesService(MemberService, machines_pb2_grpc.MachinesServicer):
     def _why_retiring(self, state: ClusterState, machines: Sequence[ServerMachine], machine: ServerMachine) -> str:
         member = self._member
         if missing := missing_machines(state, member.roster(state), machines, machine):
-            return f"no machine can take over its roles: {join_advice(missing)}"
+            return (
+                f"no machine can take over its roles: {join_advice(missing)}{shrink_advice(state, machines, machine)}"
+            )
         if machine.decommission is not None:
             return member.planner_loop.waits_for(state).get(machine.decommission, "its storage node is being drained")
         session = member.leadership.require()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.features import Feature
@@ -17,17 +18,26 @@ from flotta_replica.node.member_changes import CHANGE_TIMEOUT_MS, LOOK_MS
 from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 
-from flotta_coordinator.core.commands.coordinator_commands import EndRosterChange
+from flotta_coordinator.core.commands.coordinator_commands import BeginRosterChange, EndRosterChange
 from flotta_coordinator.core.recovery.coordinator_transitions import CHANGE_IN_PROGRESS
 from flotta_coordinator.core.recovery.recovery_rules import Answer
 from flotta_coordinator.core.roster import change_steps as steps
 from flotta_coordinator.core.roster.change_requests import begin_command, target_of
-from flotta_coordinator.core.state import Roster, RosterMember
+from flotta_coordinator.core.state import ClusterState, Roster, RosterMember
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.member import CoordinatorMember, reply_of
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.roster.service_reports import why_services_are_not_ready, why_services_are_too_old
+
+
+@dataclass(frozen=True, slots=True)
+class SurveyedChange:
+    state: ClusterState  # before the survey
+    roster: Roster
+    target: tuple[RosterMember, ...]
+    added: frozenset[str]
+    answers: Mapping[str, Answer]
 
 
 class RosterChanges:
@@ -47,34 +57,46 @@ class RosterChanges:
 
     async def begin(self, add: Mapping[str, str], remove: Collection[str]) -> None:
         """A request for the present roster, or for the change in progress, changes nothing."""
+        change = await self.survey(add, remove)
+        if change is None:
+            return
+        async with self._member.pipeline.exclusive() as submit:
+            reply_of(await submit(self.command_for(change)))
+        await self._keep_roster()
+
+    async def survey(self, add: Mapping[str, str], remove: Collection[str]) -> SurveyedChange | None:
+        """Ask the coordinators of the target, and change nothing. None if no new change is needed."""
         member = self._member
         state = member.store.state()
         roster = member.roster(state)
         target = target_of(roster.members, add, remove)
         if target == (roster.target or roster.members):
-            return
+            return None
         if roster.target:
             raise PreconditionFailed(CHANGE_IN_PROGRESS)
         if member.leadership.auto_grow and len(target) == 1 < len(roster.members):
             raise PreconditionFailed("remove: a cluster that `flotta server` runs keeps at least 3 coordinators")
-        answers = await self._survey_target(roster, target)
-        async with member.pipeline.exclusive() as submit:
-            if member.store.state().recoveries != state.recoveries:
-                raise PreconditionFailed("the coordinators have just changed: retry the request")
-            for machine in member.machines(member.store.state()):
-                if machine.is_leaving and machine.coordinator_id in add:
-                    raise PreconditionFailed(f"add: machine {machine.name} is leaving the cluster")
-            level = member.level()
-            if level < Feature.ROSTER_CHANGES.level:
-                raise PreconditionFailed(
-                    f"a coordinator runs a release without {Feature.ROSTER_CHANGES.label}, or has never been in "
-                    "contact: upgrade and start it first"
-                )
-            if reason := why_services_are_too_old(state, member.leadership.require(), member.clock.monotonic_ms()):
-                raise PreconditionFailed(reason)
-            voters = set(map(node_of, self.members().voters))
-            reply_of(await submit(begin_command(state, roster.members, target, answers, voters, level)))
-        await self._keep_roster()
+        return SurveyedChange(state, roster, target, frozenset(add), await self._survey_target(roster, target))
+
+    def command_for(self, change: SurveyedChange) -> BeginRosterChange:
+        """Call it, and propose the command, within one `Pipeline.exclusive`."""
+        member = self._member
+        state = change.state
+        if member.store.state().recoveries != state.recoveries:
+            raise PreconditionFailed("the coordinators have just changed: retry the request")
+        for machine in member.machines(member.store.state()):
+            if machine.is_leaving and machine.coordinator_id in change.added:
+                raise PreconditionFailed(f"add: machine {machine.name} is leaving the cluster")
+        level = member.level()
+        if level < Feature.ROSTER_CHANGES.level:
+            raise PreconditionFailed(
+                f"a coordinator runs a release without {Feature.ROSTER_CHANGES.label}, or has never been in "
+                "contact: upgrade and start it first"
+            )
+        if reason := why_services_are_too_old(state, member.leadership.require(), member.clock.monotonic_ms()):
+            raise PreconditionFailed(reason)
+        voters = set(map(node_of, self.members().voters))
+        return begin_command(state, change.roster.members, change.target, change.answers, voters, level)
 
     async def _survey_target(self, roster: Roster, target: tuple[RosterMember, ...]) -> dict[str, Answer]:
         """A survey carries the internal token, so it omits addresses that no coordinator has reported as its own."""

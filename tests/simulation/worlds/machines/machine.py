@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -24,18 +24,21 @@ HEARTBEAT_S = 2
 class SimMachine:
     """Its storage node is down whenever its coordinator is."""
 
-    def __init__(self, world: MachinesWorld, name: str, *, founds: bool) -> None:
+    def __init__(self, world: MachinesWorld, name: str, *, founds: bool, settings: Mapping[str, int]) -> None:
+        """`settings`: of its coordinator, beside the usual ones."""
         self.name = name
         self.node_id = node_id_of(name)
         self.is_off = False  # permanently
         self._world = world
+        self._settings = settings
         self.start_empty_coordinator(founds=founds)
 
     def start_empty_coordinator(self, *, founds: bool = False) -> None:
         name = coordinator_id_of(self.name)
         settings = coordinator_settings(name, peers_named([name]), slowdown=4)
         join = () if founds else tuple(self._world.addresses)
-        self.coordinator = self._world.start_empty(settings.model_copy(update={"auto_grow": True, "join": join}))
+        changes = {**self._settings, "auto_grow": True, "join": join}
+        self.coordinator = self._world.start_empty(settings.model_copy(update=changes))
 
     def turn_off(self) -> None:
         self.is_off = True

@@ -104,8 +104,11 @@ class MachinesWorld(CoordinatorWorld):
 
     def _join(self) -> None:
         name = str(len(self.machines) + 1)
-        self.machines[name] = SimMachine(self, name, founds=not self.machines)
+        self.machines[name] = self._create_machine(name)
         self._spawn(self.machines[name].run())
+
+    def _create_machine(self, name: str) -> SimMachine:
+        return SimMachine(self, name, founds=not self.machines, settings={})
 
     async def _retire(self, machine: SimMachine) -> bool:
         self._requested.add(machine.name)

@@ -81,7 +81,7 @@ class RosterNode(CoordinatorNode):
         self._changes = RosterChanges(member, self._recovery)
         roster_pb2_grpc.add_RosterServicer_to_server(RecoveryService(member, self._recovery), self.server)
         roster_pb2_grpc.add_RosterChangesServicer_to_server(RosterService(member, self._changes), self.server)
-        machines_pb2_grpc.add_MachinesServicer_to_server(MachinesService(member), self.server)
+        machines_pb2_grpc.add_MachinesServicer_to_server(MachinesService(member, self._changes), self.server)
         if self.settings.join and not directory.identity.cluster_id:
             await wait_as_spare(directory, self.known, self.settings.join, self.dial())
         kind = coordinator_kind(self.known)

@@ -6,7 +6,7 @@ import json
 import sys
 from typing import Annotated, Any
 
-from typer import Argument
+from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, Wait, admin_command, answers
@@ -47,6 +47,9 @@ def retire(
     service: Service,
     name: Annotated[str, Argument(metavar="MACHINE", help="The machine's name or host.")],
     wait: Wait = False,
+    shrink: Annotated[
+        bool, Option("--shrink", help="Preview: it gets no replacement. Reduces five coordinators to three if needed.")
+    ] = False,
 ) -> None:
     """Permanently remove a machine, running or lost.
 
@@ -55,9 +58,13 @@ def retire(
 
     Examples:
         flotta server retire db1 --wait
+        flotta server retire db5 --shrink --wait
     """
     service.unknown = "it may have started, and can safely be retried"
-    machine = service.ask("post", "machines", name, "retire")
+    if shrink:
+        service.about = f"{ABOUT}; an admin service of an older release lacks --shrink"
+        service.not_now = "nothing was changed"
+    machine = service.ask("post", "machines", name, "shrink" if shrink else "retire")
     if wait:
         machine = _wait_until_retired(service, machine)
     service.report(machine, _describe_retirement(machine))

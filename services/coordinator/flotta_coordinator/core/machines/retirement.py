@@ -36,12 +36,7 @@ def check_retirement(
     state: ClusterState, roster: Roster, machines: Sequence[ServerMachine], machine: ServerMachine
 ) -> None:
     """A running machine keeps its roles until others can take them. A lost one may wait for its replacement."""
-    successors = [other.name for other in machines if other.host == machine.host and not other.is_leaving]
-    if machine.is_retired and machine.name == machine.host and successors:
-        raise PreconditionFailed(
-            f"machine: {machine.name} is already retired; to retire the machine that has its host now, name "
-            f"{successors[0]}"
-        )
+    check_host_is_not_reused(machines, machine)
     is_running = machine.is_alive or has_only_coordinator(machines, machine)
     if not is_running or machine.is_leaving:
         return
@@ -51,8 +46,21 @@ def check_retirement(
         if missing := missing_machines(state, roster, remaining, leaving):
             raise PreconditionFailed(
                 f"machine: too few running machines would remain to take over from {leaving.name}: "
-                f"{join_advice(missing)} first"
+                f"{join_advice(missing)} first{shrink_advice(state, remaining, leaving)}"
             )
+
+
+def check_host_is_not_reused(machines: Sequence[ServerMachine], machine: ServerMachine) -> None:
+    successors = [other.name for other in machines if other.host == machine.host and not other.is_leaving]
+    if machine.is_retired and machine.name == machine.host and successors:
+        raise PreconditionFailed(
+            f"machine: {machine.name} is already retired; to retire the machine that has its host now, name "
+            f"{successors[0]}"
+        )
+
+
+def has_roles(state: ClusterState, machine: ServerMachine) -> bool:
+    return machine.is_in_roster or any(shard.member_on(machine.node.node_id) for shard in state.shards.values())
 
 
 def has_only_coordinator(machines: Sequence[ServerMachine], machine: ServerMachine) -> bool:
@@ -66,11 +74,32 @@ def missing_machines(
     """How many more must run, so that every group of this machine keeps its size without it."""
     sizes = [len(shard.members) for shard in state.shards.values() if shard.member_on(machine.node.node_id)]
     if machine.is_in_roster:
-        sizes.append(len(roster.members))
+        sizes.append(len(roster.target or roster.members))
     if not sizes:
         return 0
-    others = sum(other.is_alive and not other.node.draining for other in machines if other is not machine)
-    return max(0, max(FAULT_TOLERANT_MACHINES, *sizes) - others)
+    return max(0, max(FAULT_TOLERANT_MACHINES, *sizes) - _count_others(machines, machine))
+
+
+def _count_others(machines: Sequence[ServerMachine], machine: ServerMachine) -> int:
+    return sum(other.is_alive and not other.node.draining for other in machines if other is not machine)
+
+
+def wider_tables(state: ClusterState, machines: Sequence[ServerMachine], replicas: int) -> list[str]:
+    """The tables of which one of these machines holds a shard with more than so many replicas."""
+    wide = (shard for shard in state.shards.values() if len(shard.members) > replicas)
+    held = (shard for shard in wide if any(shard.member_on(machine.node.node_id) for machine in machines))
+    return sorted({state.tables[shard.table].name for shard in held})
+
+
+def shrink_advice(state: ClusterState, machines: Sequence[ServerMachine], machine: ServerMachine) -> str:
+    """Continues `join_advice`, if the other machines are enough for a smaller cluster."""
+    others = _count_others(machines, machine)
+    if others < FAULT_TOLERANT_MACHINES:
+        return ""
+    command = f"`flotta server retire {machine.name} --shrink`"
+    if tables := wider_tables(state, [machine], others):
+        return f", or lower the replication factor of {name_some(tables)} and run {command}"
+    return f", or reduce the coordinators to {FAULT_TOLERANT_MACHINES} with {command}"
 
 
 def join_advice(missing: int) -> str:

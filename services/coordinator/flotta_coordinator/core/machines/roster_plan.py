@@ -1,6 +1,6 @@
 """Chooses the roster changes that the leader makes by itself.
 
-Invariants: the roster never shrinks, and only the coordinator of a machine that an operator retires is replaced.
+Invariants: these never shrink the roster, and only the coordinator of a machine that an operator retires is replaced.
 """
 
 from __future__ import annotations

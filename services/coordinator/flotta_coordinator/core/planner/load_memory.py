@@ -55,6 +55,7 @@ class LoadMemory:
         self._samples: dict[tuple[int, int], _Sample] = {}
         self._loads: dict[str, ShardLoad] = {}
         self._weighted = False
+        self._reported: frozenset[str] = frozenset()
         self._sampled_nodes: set[str] = set()  # whose reports are in the weights; `_disks` may know newer ones
         self._strained: list[str] = []
         self._ended: set[int] = set()  # reshards that had ended at the last view
@@ -82,6 +83,7 @@ class LoadMemory:
             self._weighted,
             measuring=is_new and (self._weighted or not self._sampled_nodes.issuperset(alive)),
             operation=next((op.number for op in running if op.kind in (OperationKind.SHARD_COUNT, *COPIES)), 0),
+            reported=self._reported,
         )
 
     def _sample(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
@@ -92,6 +94,8 @@ class LoadMemory:
             self._loads[shard.shard_id] = self._weigh(shard, sample, sizes, policy, now_ms)
             if sample.is_counted:
                 counted[shard.table, shard.shard_count][shard.shard_index] = sample.bytes
+        reported = (shard.shard_id for shard in state.shards.values() if self._samples[_key(shard)].requests)
+        self._reported = frozenset(reported)
         self._weighted = any(load.replica_weight + load.leader_weight > 2 for load in self._loads.values())
         self._counted = {table_id: last for table_id, last in self._counted.items() if table_id in state.tables}
         for (table_id, shard_count), by_index in counted.items():

@@ -88,6 +88,7 @@ class Loads:
     weighted: bool = False  # some shard weighs more than 1
     measuring: bool = False  # the coordinator leader is new, and does not know the weights yet
     operation: int = 0  # a running reshard, backup or restore
+    reported: frozenset[str] = frozenset()  # the shards whose load comes from a recent report of a replica
 
     def of(self, shard_id: str) -> ShardLoad:
         return self.shards.get(shard_id, LIGHT)

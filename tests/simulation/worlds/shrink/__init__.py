@@ -1,0 +1,1 @@
+"""Five machines of `flotta server` that shrink under faults."""
