@@ -30,6 +30,10 @@ def ip_of(host: int) -> str:
     return f"10.77.0.{host}"
 
 
+def ipv6_of(host: int) -> str:
+    return f"fd77::{host}"
+
+
 def on_host(host: int) -> list[str]:
     """The prefix of a command that runs there."""
     return [] if host == CLIENT else ["nsenter", f"--net={NAMESPACES}/host{host}"]
@@ -64,14 +68,23 @@ def _run(command: str, host: int = CLIENT, text: str = "") -> str:
     return subprocess.check_output([*on_host(host), *command.split()], input=text, text=True, timeout=30)
 
 
-def create_hosts(hosts: Iterable[int] = HOSTS) -> None:
+def nft(arguments: str, host: int, text: str = "") -> str:
+    return _run(f"nft {arguments}", host, text)
+
+
+def create_hosts(hosts: Iterable[int] = HOSTS, *, ipv6: bool = False) -> None:
+    """With `ipv6`, they get IPv6 addresses instead."""
+
+    def address(host: int) -> str:
+        return f"{ipv6_of(host)}/64 nodad" if ipv6 else f"{ip_of(host)}/24"
+
     # Without an address of its own, a bridge takes that of a port, and changes it with its ports.
     _run("ip link add lan address 02:00:00:00:00:01 up type bridge")
-    _run(f"ip address add {ip_of(CLIENT)}/24 dev lan")
+    _run(f"ip address add {address(CLIENT)} dev lan")
     for host in hosts:
         _run(f"ip netns add host{host}")
         _run(f"ip link add port{host} master lan up type veth peer name eth0 netns host{host}")
-        _run("ip -batch -", host, f"link set lo up\nlink set eth0 up\naddress add {ip_of(host)}/24 dev eth0\n")
+        _run("ip -batch -", host, f"link set lo up\nlink set eth0 up\naddress add {address(host)} dev eth0\n")
 
 
 def set_link(host: int, state: Literal["up", "down"]) -> None:

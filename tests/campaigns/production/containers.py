@@ -14,28 +14,31 @@ import signal
 import subprocess
 import sys
 import sysconfig
+import tempfile
 import time
 import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 
 from bench.harness import hosts
+from tests.campaigns.production.network import NUMBERS, Network
 from tests.harness.docs.documented import check_output
 from tests.harness.docs.guides import Step
 from tests.harness.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[3]
 SOURCES = ("clients", "libs", "services")
-NUMBERS = (1, 2, 3, 4)
+THIS_RELEASE = "this"
+OTHER_RELEASE = "other"
 TIMEOUT_S = 300
 USER_ID = 1000
 HOME = "/home/ann"
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
 PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
-PACKAGES = [f"/opt/sources/{folder.relative_to(ROOT)}" for name in SOURCES for folder in (ROOT / name).iterdir()]
+SITE_PACKAGES = f"lib/{PYTHON}/site-packages"
 FILES = {
-    "etc/hosts": "127.0.0.1 localhost\n" + "".join(f"{hosts.ip_of(number)} db{number}\n" for number in NUMBERS),
     "etc/os-release": "ID=linux\n",
     "etc/passwd": f"root:x:0:0::/root:/bin/sh\nann:x:{USER_ID}:{USER_ID}::{HOME}:/bin/bash\n",
     "etc/group": f"root:x:0:\nann:x:{USER_ID}:\n",
@@ -44,7 +47,6 @@ FILES = {
     "etc/pam.d/other": "".join(f"{kind} required pam_permit.so\n" for kind in ("auth", "account", "session")),
     "etc/ld.so.conf": "/opt/python/lib\n",
     "opt/flotta/pyvenv.cfg": "home = /opt/python/bin\ninclude-system-site-packages = false\n",
-    f"opt/flotta/lib/{PYTHON}/site-packages/flotta.pth": "\n".join([*PACKAGES, "/opt/packages"]),
     "opt/flotta/bin/flotta": '#!/bin/sh\nexec /opt/flotta/bin/python -P -m flotta "$@"\n',
 }
 LINKS = {
@@ -52,36 +54,47 @@ LINKS = {
     "opt/flotta/bin/python": f"/opt/python/bin/{PYTHON}",
     "etc/systemd/system/console-getty.service": "/dev/null",
 }
-READ_ONLY = {
-    "/usr": "/usr",
-    "/opt/python": sys.base_prefix,
-    "/opt/packages": sysconfig.get_path("purelib"),
-    f"{HOME}/deploy": str(ROOT / "deploy"),
-    **{f"/opt/sources/{name}": str(ROOT / name) for name in SOURCES},
-}
 SSH = re.compile(r"ssh (\w+) (.*?) \| (.*)\n")
 
 
 class Site(ExitStack):
     """The machines and their network. On exit, it powers them off, and saves their journals in `logs`."""
 
-    def __init__(self, folder: Path, logs: Path) -> None:
+    def __init__(self, folder: Path, logs: Path, *, ipv6: bool, other_release: Path | None) -> None:
+        """`other_release`: a built checkout that the machines can install too."""
         super().__init__()
         self._folder = folder
+        self._added = count(1)
         self.logs = logs
         self.running: dict[str, Container] = {}
         self.backups = folder / "backups"
-        self.backups.mkdir()
-        self.backups.chmod(0o777)
-        hosts.create_hosts(NUMBERS)
-        (folder / "hosts").write_text(FILES["etc/hosts"])
+        self.checkouts: dict[str, Path] = {}
+        self.read_only = {"/usr": Path("/usr"), "/opt/python": Path(sys.base_prefix)}
+        self._offer(THIS_RELEASE, ROOT, Path(sysconfig.get_path("purelib")))
+        if other_release is not None:
+            self._offer(OTHER_RELEASE, other_release, other_release / ".venv" / SITE_PACKAGES)
+        self.network = Network(ipv6=ipv6)
+        (folder / "hosts").write_text(self.network.etc_hosts)
         subprocess.run(["mount", "--bind", folder / "hosts", "/etc/hosts"], check=True)
         for name in SOURCES:  # the machines cannot write bytecode
             compileall.compile_dir(ROOT / name, quiet=1)
 
-    def add(self, name: str) -> Container:
+    def _offer(self, release: str, checkout: Path, packages: Path) -> None:
+        self.checkouts[release] = checkout
+        self.read_only[f"/opt/{release}/packages"] = packages
+        self.read_only |= {f"/opt/{release}/{name}": checkout / name for name in (*SOURCES, "deploy")}
+
+    def erase(self) -> None:
+        """Powers all machines off, and gives later ones an empty mount for backups."""
+        for machine in list(self.running.values()):
+            machine.power_off()
+        self.backups = Path(tempfile.mkdtemp(prefix="backups-", dir=self._folder))
+        self.backups.chmod(0o777)
+
+    def add(self, name: str, release: str = THIS_RELEASE) -> Container:
         """A new machine. It may have the name of one that is off."""
-        machine = Container(self, name, self._folder / f"{name}-{time.strftime('%H%M%S')}")
+        machine = Container(self, name, self._folder / f"{next(self._added):02}-{name}")
+        machine.install(release)
         self.callback(machine.save_journal)
         self.callback(machine.power_off)
         machine.power_on()
@@ -93,14 +106,15 @@ class Container:
     def __init__(self, site: Site, name: str, root: Path) -> None:
         self.name = name
         self.home = root / HOME.removeprefix("/")
-        self._number = int(name.removeprefix("db"))
+        self._number = NUMBERS[name]
         self._site = site
         self._root = root
         self._power = ExitStack()
         self._systemd_pid = 0
         for folder in (self.home, "usr", "local-bin", "etc/systemd/system", "var/log/journal"):
             (root / folder).mkdir(parents=True)
-        for file, text in {**FILES, "etc/machine-id": f"{uuid.uuid4().hex}\n"}.items():
+        own_files = {"etc/hosts": site.network.etc_hosts, "etc/machine-id": f"{uuid.uuid4().hex}\n"}
+        for file, text in (FILES | own_files).items():
             (root / file).parent.mkdir(parents=True, exist_ok=True)
             (root / file).write_text(text)
         for link, target in LINKS.items():
@@ -108,6 +122,16 @@ class Container:
         (root / "opt/flotta/bin/flotta").chmod(0o755)
         shutil.chown(self.home, USER_ID, USER_ID)
         self.home.chmod(0o700)
+
+    def install(self, release: str) -> None:
+        """Puts the release into /opt/flotta, and its `deploy` into the home directory."""
+        checkout = self._site.checkouts[release]
+        folders = [folder.relative_to(checkout) for name in SOURCES for folder in (checkout / name).iterdir()]
+        packages = self._root / "opt/flotta" / SITE_PACKAGES
+        packages.mkdir(parents=True, exist_ok=True)
+        (packages / "flotta.pth").write_text("".join(f"/opt/{release}/{folder}\n" for folder in (*folders, "packages")))
+        (self.home / "deploy").unlink(missing_ok=True)
+        (self.home / "deploy").symlink_to(f"/opt/{release}/deploy")
 
     def power_on(self) -> None:
         unique_name = f"flotta-{uuid.uuid4().hex}"
@@ -118,7 +142,7 @@ class Container:
             *("systemd-nspawn", f"--directory={self._root}", "--register=no", "--keep-unit", "--console=pipe"),
             *(f"--machine={unique_name}", f"--hostname={self.name}", "--resolv-conf=off", "--link-journal=no"),
             f"--network-namespace-path={hosts.NAMESPACES}/host{self._number}",
-            *(f"--bind-ro={source}:{target}" for target, source in READ_ONLY.items()),
+            *(f"--bind-ro={source}:{target}" for target, source in self._site.read_only.items()),
             *(f"--bind={self._root}/local-bin:/usr/local/bin", f"--bind={self._site.backups}:/mnt/backups"),
             *("--boot", "systemd.unit=multi-user.target"),
         ]
@@ -131,7 +155,7 @@ class Container:
         def has_booted() -> bool:
             assert nspawn.poll() is None, boot_log.read_text()
             for pid in _children(nspawn):
-                if os.path.exists(f"/proc/{pid}/root{HOME}/deploy"):
+                if os.path.exists(f"/proc/{pid}/root/opt/{THIS_RELEASE}/deploy"):
                     self._systemd_pid = pid
                     return self.attempt("sudo systemctl is-active basic.target").returncode == 0
             return False

@@ -1,36 +1,47 @@
-"""Follows the guides of docs/how-to/production on machines with systemd, under load. No call may fail."""
+"""Follows the guides of docs/how-to/production on machines with systemd, under load and behind the documented firewall.
+No call may fail."""
 
 from __future__ import annotations
 
 import argparse
 import os
 import random
-from functools import partial
+from collections.abc import Callable
 from pathlib import Path
 
 from bench.harness.hosts import enter_sandbox
 from tests.campaigns.production.containers import ROOT, Site
 from tests.campaigns.production.story import Story
 
-FIRST_THREE = ("db1", "db2", "db3")
-CHAPTERS = ("serve", "dev-data", "grow", "replace", "cut-power", "upgrade", "rotate", "restore", "regrow", "no-root")
+FIRST_FOUR = ("db1", "db2", "db3", "db4")
+CHAPTERS: dict[str, Callable[[Story, argparse.Namespace], None]] = {
+    "serve": lambda story, _: story.serve(),
+    "dev-data": lambda story, _: story.bring_dev_data(),
+    "grow": lambda story, _: story.grow(),
+    "replace": lambda story, options: story.replace(options.victim),
+    "cut-power": lambda story, options: story.cut_power(options.order),
+    "upgrade": lambda story, _: story.upgrade(),
+    "rotate": lambda story, _: story.rotate(),
+    "restore": lambda story, _: story.restore(),
+    "shrink": lambda story, _: story.grow_and_shrink(),
+    "no-root": lambda story, _: story.start_without_root(),
+}
 
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--victim", choices=FIRST_THREE, default="db1", help="the machine that db4 replaces")
-    parser.add_argument("--order", nargs=3, metavar="HOST", help="of booting after the power failure; default: random")
+    parser.add_argument("--chapters", nargs="+", choices=CHAPTERS, help="only these; each also runs alone")
+    parser.add_argument("--ipv6", action="store_true", help="give the machines only IPv6 addresses")
+    parser.add_argument("--victim", choices=FIRST_FOUR[:3], default="db1", help="the machine that db4 replaces")
     parser.add_argument(
-        "--chapters", nargs="+", choices=CHAPTERS, default=CHAPTERS, help="some need `grow` and `replace`"
+        "--order", nargs="+", choices=FIRST_FOUR, default=[], help="of booting after the power failure; default: random"
     )
     parser.add_argument(
         "--logs", type=Path, default=ROOT / "build/production", help="for journals and commands' output"
     )
     options = parser.parse_args()
-    remaining = sorted({*FIRST_THREE, "db4"} - {options.victim})
-    options.order = options.order or random.sample(remaining, len(remaining))
-    if sorted(options.order) != remaining:
-        parser.error(f"--order must list {', '.join(remaining)}")
+    options.order = list(dict.fromkeys([*options.order, *random.sample(FIRST_FOUR, len(FIRST_FOUR))]))
+    options.chapters = [name for name in CHAPTERS if name in (options.chapters or CHAPTERS)]
     return options
 
 
@@ -40,24 +51,15 @@ def main() -> None:
     os.umask(0o022)  # the machines' users must read their system files
     options.logs.mkdir(parents=True, exist_ok=True)
     print(f"--victim {options.victim} --order {' '.join(options.order)} --logs {options.logs}")
-    with Site(folder, options.logs) as site:
+    with Site(folder, options.logs, ipv6=options.ipv6, other_release=None) as site:
         story = Story(site)
-        actions = {
-            "serve": story.serve,
-            "dev-data": story.bring_dev_data,
-            "grow": story.grow,
-            "replace": partial(story.replace, options.victim),
-            "cut-power": partial(story.cut_power, options.order),
-            "upgrade": story.upgrade,
-            "rotate": partial(story.rotate, options.victim),
-            "restore": story.restore,
-            "regrow": story.grow,
-            "no-root": story.start_over_without_root,
-        }
         for chapter in options.chapters:
             print(f"== {chapter}")
-            actions[chapter]()
-    print(f"{len(story.ledger.payments)} payments and their jobs took effect once, and no call failed")
+            CHAPTERS[chapter](story, options)
+            site.network.check_nothing_was_blocked()
+        site.network.check_firewall_blocks()
+    payments = sum(len(ledger.payments) for ledger in story.ledgers)
+    print(f"{payments} payments and their jobs took effect once, and no call failed")
 
 
 if __name__ == "__main__":

@@ -1,135 +1,165 @@
-"""An operator follows docs/how-to/production while an application runs. Only the machines' names are replaced."""
+"""An operator follows docs/how-to/production while an application runs. Only the machines' names are replaced.
+
+Each chapter begins with the machines that it needs, so it can also run alone.
+"""
 
 from __future__ import annotations
 
 import json
 import time
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
 
-from tests.campaigns.production.containers import Container, Site
+from tests.campaigns.production.containers import Site
+from tests.campaigns.production.deployment import (
+    CONNECT,
+    CONNECT_TO_THREE,
+    CREATE_TOKEN,
+    FAULT_TOLERANT,
+    FETCH_JOIN_FILE,
+    FOREGROUND,
+    HEALTHY,
+    INSTALL,
+    JOIN,
+    Deployment,
+)
 from tests.campaigns.production.ledger import Ledger
+from tests.campaigns.production.network import DB_HOSTS
 from tests.harness.docs.guides import Step, steps
 from tests.harness.waiting import wait_until
 
-INSTALL, INIT, HEALTHY, CREATE_TOKEN, CONNECT, FOREGROUND = steps("production/one-machine")
-FETCH_JOIN_FILE, JOIN, FAULT_TOLERANT, CONNECT_TO_THREE = steps("production/three-machines")
+BACK_UP_DEV, *RESTORE_DEV = steps("production/dev-data")
+RETIRE, REPLACED = steps("production/replace-machine")
+FIVE_COORDINATORS, FIVE_REPLICAS, TWO_MAY_FAIL, THREE_REPLICAS, SHRINK, ONE_MAY_FAIL = steps("production/five-machines")
+BACK_UP, STOP, START, UPGRADED = steps("production/upgrade-machines")
+CREATE_SECRETS, FETCH_SECRETS, TRUST, COPY_CA, SWITCH, FINISH_ROTATION = steps("production/rotate-secrets")
+SHOW_ARCHIVE, *REBUILD = steps("production/restore-archive")
 BOOT_INTERVAL_S = 15  # so that the first machine runs for a while without a quorum
 
 
 class Story:
     def __init__(self, site: Site) -> None:
-        """Sets up the first machine."""
         self._site = site
-        db1 = site.add("db1")
-        db1.do(INSTALL, INIT, HEALTHY)
-        db1.wait_for(Step("sudo flotta ops"))  # the status does not depend on the admin service
-        db1.do(CREATE_TOKEN, CONNECT)
-        self._token = (db1.home / "app-token").read_text().strip()
-        self._ca = db1.home / "ca.pem"
-        self._check_anonymous_is_refused(db1, "default")
-        self.ledger = Ledger(self._urls()[0])
+        self._cluster: Deployment | None = None  # the one that the next chapter may continue with
+        self.ledgers: list[Ledger] = []
 
     def serve(self) -> None:
-        with self._load("one machine"):
-            self._machines[0].do(HEALTHY)
+        cluster = self._one_machine()
+        with cluster.load("one machine"):
+            cluster.machines[0].do(HEALTHY)
 
     def bring_dev_data(self) -> None:
-        (db1,) = self._machines
+        cluster = self._one_machine()
+        (db1,) = cluster.machines
         db1.start("echo $BASHPID > dev.pid; exec flotta dev --data flotta-data --gateway-port 0 --admin-port 0")
         db1.wait_for(Step("test -e flotta-data/endpoints.json"))
         db1.run("export FLOTTA_DATA=flotta-data; flotta table create notes; flotta put origin dev --table notes")
-        back_up, *restore = steps("production/dev-data")
-        db1.do(back_up)
+        db1.do(BACK_UP_DEV)
         db1.run("kill $(cat dev.pid); tail --pid=$(cat dev.pid) -f /dev/null")
-        db1.do(*restore)
+        db1.do(*RESTORE_DEV)
         db1.do(Step("sudo flotta get origin --table notes", "dev"))
-        self._check_anonymous_is_refused(db1, "notes")
+        cluster.check_anonymous_is_refused(db1, "notes")
 
     def grow(self) -> None:
-        (db1,) = self._machines
-        with self._load("growing"):
-            self._join("db2")
-            self._join("db3").do(FAULT_TOLERANT)
-        db1.run(f"echo {self._token} > app-token")
+        cluster = self._one_machine()
+        (db1,) = cluster.machines
+        with cluster.load("growing"):
+            cluster.grow_to_three()
         db1.do(CONNECT_TO_THREE)
 
     def replace(self, victim: str) -> None:
-        retire, check = steps("production/replace-machine")
-        with self._load(f"losing and replacing {victim}"):
+        cluster = self._three_machines()
+        with cluster.load(f"losing and replacing {victim}"):
             self._site.running[victim].power_off()
-            self._machines[0].wait_for(Step("sudo flotta nodes | grep DEAD"))
-            self._join("db4")
-            self._machines[0].do(retire.replace("db1", victim), check)
+            cluster.machines[0].wait_for(Step("sudo flotta nodes | grep DEAD"))
+            cluster.join("db4")
+            cluster.machines[0].do(RETIRE.replace("db1", victim), REPLACED)
 
     def cut_power(self, order: Sequence[str]) -> None:
-        machines = [self._site.running[name] for name in order]
+        cluster = self._three_machines()
+        machines = sorted(cluster.machines, key=lambda machine: order.index(machine.name))
         for machine in machines:
             machine.power_off()
         for machine in machines:
             machine.power_on()
             time.sleep(BOOT_INTERVAL_S)
         machines[-1].do(FAULT_TOLERANT)
-        self.ledger.check(self._urls()[0])
+        cluster.check_ledger()
 
     def upgrade(self) -> None:
         """To the same build."""
-        back_up, stop, start, check = steps("production/upgrade-machines")
-        with self._load("upgrading"):
-            self._machines[0].do(back_up)
-            for machine in self._machines:
-                machine.do(stop.replace("db1", machine.name), start, check)
+        cluster = self._three_machines()
+        with cluster.load("upgrading"):
+            cluster.machines[0].do(BACK_UP)
+            for machine in cluster.machines:
+                machine.do(STOP.replace("db1", machine.name), START, UPGRADED)
 
-    def rotate(self, unused_host: str) -> None:
-        create, fetch, trust, copy_ca, switch, finish = steps("production/rotate-secrets")
-        first, *others = self._machines
-        latecomer = self._site.add(unused_host)
+    def rotate(self) -> None:
+        cluster = self._three_machines()
+        first, *others = cluster.machines
+        latecomer = self._site.add("db5")
         latecomer.do(INSTALL, FETCH_JOIN_FILE.replace("db1", first.name))
         latecomer.power_off()
-        with self._load("trusting new secrets"):
-            first.do(create)
+        with cluster.load("trusting new secrets"):
+            first.do(CREATE_SECRETS)
             for machine in others:
-                machine.do(fetch.replace("db1", first.name))
-            for machine in self._machines:
-                machine.do(trust)
-        first.do(copy_ca)
-        self._ca = first.home / "ca.pem"
-        with self._load("switching secrets"):
-            for step in (switch, finish):
-                for machine in self._machines:
+                machine.do(FETCH_SECRETS.replace("db1", first.name))
+            for machine in cluster.machines:
+                machine.do(TRUST)
+        first.do(COPY_CA)
+        cluster.ca = first.home / "ca.pem"
+        with cluster.load("switching secrets"):
+            for step in (SWITCH, FINISH_ROTATION):
+                for machine in cluster.machines:
                     machine.do(step)
-        first.do(copy_ca, FAULT_TOLERANT)
-        self.ledger.check(self._urls()[0])
+        first.do(COPY_CA, FAULT_TOLERANT)
+        cluster.check_ledger()
         latecomer.power_on()
-        refusal = latecomer.attempt(JOIN.replace("db2", unused_host).script)
+        refusal = latecomer.attempt(JOIN.replace("db2", latecomer.name).script)
         assert refusal.returncode == 1 and "secrets were rotated" in refusal.stderr, refusal
         latecomer.power_off()
 
     def restore(self) -> None:
-        show_archive, *rebuild = steps("production/restore-archive")
-        first = self._machines[0]
+        cluster = self._three_machines()
+        first = cluster.machines[0]
         first.run("sudo flotta queue put pending unfinished")
         last_write_ms = time.time() * 1000
-        first.do(show_archive)
+        first.do(SHOW_ARCHIVE)
 
         def is_archived() -> bool:
             archive = json.loads(first.run("sudo flotta archive --json"))
             return (archive["until_ms"] or 0) > last_write_ms and not archive["waiting"]
 
         wait_until(is_archived, "the archive has the last write", max_pause_s=3)
-        for machine in self._machines:
+        for machine in cluster.machines:
             machine.power_off()
         db1 = self._site.add("db1")
-        db1.do(INSTALL, *rebuild)
-        self._ca = db1.home / "ca.pem"
-        self.ledger.check(self._urls()[0])
+        db1.do(INSTALL, *REBUILD)
+        cluster.ca = db1.home / "ca.pem"
+        cluster.check_ledger()
         assert "unfinished" in db1.run("sudo flotta queue peek pending")
-        self._check_anonymous_is_refused(db1, "ledger")
+        cluster.check_anonymous_is_refused(db1, "ledger")
 
-    def start_over_without_root(self) -> None:
-        for machine in self._machines:
-            machine.power_off()
-        (self._site.backups / "archive").rename(self._site.backups / "second-archive")
+    def grow_and_shrink(self) -> None:
+        """The application lists all five hosts throughout."""
+        cluster = self._one_machine()
+        (db1,) = cluster.machines
+        with cluster.load("from one machine to five, and back to three", DB_HOSTS):
+            cluster.grow_to_three()
+            leaving = [cluster.join("db4"), cluster.join("db5")]
+            db1.wait_for(Step("sudo flotta server list | grep -c 'ACTIVE  *yes'", "5"))
+            db1.do(FIVE_COORDINATORS, FIVE_REPLICAS, TWO_MAY_FAIL)
+            refusal = db1.attempt(SHRINK.script)
+            assert refusal.returncode and "too few for the replicas" in refusal.stderr, refusal
+            db1.do(THREE_REPLICAS, SHRINK, ONE_MAY_FAIL)
+            for machine in leaving:
+                machine.wait_for(Step("systemctl show --value -p ActiveState flotta-server", "inactive"))
+                machine.power_off()
+            status = db1.run(ONE_MAY_FAIL.script)
+            assert "failed" not in status, f"a planned exit shows as a failure:\n{status}"
+
+    def start_without_root(self) -> None:
+        self._cluster = None
+        self._site.erase()
         db1 = self._site.add("db1")
         activate = "PATH=/opt/flotta/bin:$PATH\n"
         db1.start(activate + FOREGROUND.script)
@@ -139,25 +169,18 @@ class Story:
         db1.run(activate + export + create_token.script)
         db1.run(activate + CONNECT.script)
 
-    @property
-    def _machines(self) -> list[Container]:
-        return list(self._site.running.values())
+    def _found(self) -> Deployment:
+        self._cluster = Deployment(self._site)
+        self.ledgers.append(self._cluster.ledger)
+        return self._cluster
 
-    def _urls(self) -> list[str]:
-        """Each lists all machines, and begins with a different one."""
-        gateways = [f"{name}:7000" for name in self._site.running]
-        orders = [gateways[first:] + gateways[:first] for first in range(len(gateways))]
-        return [f"flottas://{self._token}@{','.join(order)}?ca={self._ca}" for order in orders]
+    def _one_machine(self) -> Deployment:
+        if self._cluster is not None and len(self._cluster.machines) == 1:
+            return self._cluster
+        return self._found()
 
-    def _load(self, phase: str) -> AbstractContextManager[None]:
-        return self.ledger.load(phase, self._urls())
-
-    def _join(self, name: str) -> Container:
-        source = self._machines[0]
-        machine = self._site.add(name)
-        machine.do(INSTALL, FETCH_JOIN_FILE.replace("db1", source.name), JOIN.replace("db2", name))
-        return machine
-
-    def _check_anonymous_is_refused(self, machine: Container, table: str) -> None:
-        refusal = machine.attempt(f"FLOTTA_URL='flottas://db1:7000?ca=ca.pem' flotta get origin --table {table}")
-        assert refusal.returncode and "needs a token" in refusal.stderr, refusal
+    def _three_machines(self) -> Deployment:
+        cluster = self._cluster or self._found()
+        if len(cluster.machines) == 1:
+            cluster.grow_to_three()
+        return cluster

@@ -1,4 +1,4 @@
-"""The first chapter of `make production-test`, and planted anomalies for its check."""
+"""The first chapter of `make production-test`, behind the documented firewall, and planted anomalies for its check."""
 
 import subprocess
 import sys

@@ -9,6 +9,7 @@ from tests.harness.docs.guides import GUIDES
 
 SUBJECTS = ("production", "deploy", "secure", "operate", "back-up", "recover", "troubleshoot")
 TESTS = (
+    "tests/campaigns/production/deployment.py",
     "tests/campaigns/production/story.py",
     "tests/system/docs/installation.py",
     "tests/system/docs/test_operator_guides.py",

@@ -1,0 +1,47 @@
+"""The hosts of two sites on one bridge, each behind the firewall of the manual. Call `enter_sandbox` first."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+
+from bench.harness import hosts
+from tests.campaigns.production import firewall
+
+DB_HOSTS = ("db1", "db2", "db3", "db4", "db5")
+MIRROR_HOSTS = ("paris1",)
+NUMBERS = {name: number for number, name in enumerate((*DB_HOSTS, *MIRROR_HOSTS), 1)}
+ADMIN_PORT = 8089
+
+
+class Network:
+    def __init__(self, *, ipv6: bool) -> None:
+        """With `ipv6`, the hosts have no IPv4 address but loopback."""
+        ip_of = hosts.ipv6_of if ipv6 else hosts.ip_of
+        addresses = {name: ip_of(number) for name, number in NUMBERS.items()}
+        self.etc_hosts = "127.0.0.1 localhost\n" + "".join(f"{ip} {name}\n" for name, ip in addresses.items())
+        hosts.create_hosts(NUMBERS.values(), ipv6=ipv6)
+        for members, mirrors in ((DB_HOSTS, MIRROR_HOSTS), (MIRROR_HOSTS, ())):
+            groups = {
+                "clients": [ip_of(hosts.CLIENT)],
+                "cluster machines": [addresses[name] for name in members],
+                "mirrors": [addresses[name] for name in mirrors],
+            }
+            for name in members:
+                hosts.nft("-f -", NUMBERS[name], firewall.ruleset(groups))
+
+    def check_nothing_was_blocked(self) -> None:
+        """Also an attempt that the product can do without."""
+        blocked = {name: ports for name in NUMBERS if (ports := self._blocked_ports(name))}
+        assert not blocked, f"connections that the manual does not allow were attempted to {blocked}"
+
+    def check_firewall_blocks(self) -> None:
+        """A client is no operator. Call it last, because the attempt is counted."""
+        host = DB_HOSTS[0]
+        hosts.set_link(NUMBERS[host], "up")
+        with suppress(TimeoutError):
+            socket.create_connection((host, ADMIN_PORT), timeout=3).close()
+        assert self._blocked_ports(host) == [f"port {ADMIN_PORT}"]
+
+    def _blocked_ports(self, name: str) -> list[str]:
+        return firewall.blocked_ports(hosts.nft(f"list table {firewall.TABLE}", NUMBERS[name]))
