@@ -24,6 +24,8 @@ CHAPTERS: dict[str, Callable[[Story, argparse.Namespace], None]] = {
     "rotate": lambda story, _: story.rotate(),
     "restore": lambda story, _: story.restore(),
     "shrink": lambda story, _: story.grow_and_shrink(),
+    "move": lambda story, _: story.move(),
+    "late-mount": lambda story, _: story.mount_late(),
     "no-root": lambda story, _: story.start_without_root(),
 }
 

@@ -6,6 +6,7 @@ Each chapter begins with the machines that it needs, so it can also run alone.
 from __future__ import annotations
 
 import json
+import subprocess
 import time
 from collections.abc import Sequence
 
@@ -33,6 +34,16 @@ FIVE_COORDINATORS, FIVE_REPLICAS, TWO_MAY_FAIL, THREE_REPLICAS, SHRINK, ONE_MAY_
 BACK_UP, STOP, START, UPGRADED = steps("production/upgrade-machines")
 CREATE_SECRETS, FETCH_SECRETS, TRUST, COPY_CA, SWITCH, FINISH_ROTATION = steps("production/rotate-secrets")
 SHOW_ARCHIVE, *REBUILD = steps("production/restore-archive")
+PACK, UNPACK, MOVED = steps("production/move-machine")
+LATE_DISK = """
+sudo systemctl stop flotta-server
+sudo mv /var/lib/flotta /disk
+sudo mkdir /var/lib/flotta
+cd /etc/systemd/system
+printf '[Service]\\nType=oneshot\\nExecStart=test -e /disk-is-ready\\n' | sudo tee disk.service
+printf '[Unit]\\nDefaultDependencies=no\\nRequires=disk.service\\nAfter=disk.service\\n' | sudo tee var-lib-flotta.mount
+printf '[Mount]\\nWhat=/disk\\nWhere=/var/lib/flotta\\nOptions=bind\\n' | sudo tee -a var-lib-flotta.mount
+"""
 BOOT_INTERVAL_S = 15  # so that the first machine runs for a while without a quorum
 
 
@@ -58,6 +69,33 @@ class Story:
         db1.do(*RESTORE_DEV)
         db1.do(Step("sudo flotta get origin --table notes", "dev"))
         cluster.check_anonymous_is_refused(db1, "notes")
+
+    def mount_late(self) -> None:
+        """The data directory is a mount, which fails at boot."""
+        cluster = self._one_machine()
+        (db1,) = cluster.machines
+        db1.run(LATE_DISK)
+        db1.power_off()
+        db1.power_on()
+        db1.wait_for(Step("sudo journalctl -b -u flotta-server | grep 'check that its disk is mounted'"))
+        db1.run("sudo touch /disk-is-ready; sudo systemctl start var-lib-flotta.mount")
+        db1.do(HEALTHY)
+        cluster.check_ledger()
+        self._cluster = None  # its disk needs an operator at each boot
+
+    def move(self) -> None:
+        cluster = self._one_machine()
+        (db1,) = cluster.machines
+        with cluster.load("before the move"):
+            db2 = self._site.add("db2")
+            db2.do(INSTALL)
+        db1.do(PACK)
+        subprocess.run(["cp", "--archive", db1.home / "flotta-data.tar", db2.home], check=True)
+        db1.power_off()
+        db2.do(UNPACK, MOVED)
+        with cluster.load("after the move"):
+            db2.do(SHOW_ARCHIVE)
+        self._cluster = None  # other chapters begin with db1
 
     def grow(self) -> None:
         cluster = self._one_machine()
@@ -150,12 +188,15 @@ class Story:
             db1.do(FIVE_COORDINATORS, FIVE_REPLICAS, TWO_MAY_FAIL)
             refusal = db1.attempt(SHRINK.script)
             assert refusal.returncode and "too few for the replicas" in refusal.stderr, refusal
-            db1.do(THREE_REPLICAS, SHRINK, ONE_MAY_FAIL)
+            db1.do(THREE_REPLICAS, Step(SHRINK.script.splitlines()[0]))
+            leaving[0].wait_for(Step("sudo test -d /var/lib/flotta/coordinator.old"))
+            status = db1.attempt(HEALTHY.script).stdout
+            assert "db1:9001" in status and "failed" not in status, f"a planned exit shows as a failure:\n{status}"
+            db1.do(SHRINK, ONE_MAY_FAIL)
             for machine in leaving:
                 machine.wait_for(Step("systemctl show --value -p ActiveState flotta-server", "inactive"))
                 machine.power_off()
-            status = db1.run(ONE_MAY_FAIL.script)
-            assert "failed" not in status, f"a planned exit shows as a failure:\n{status}"
+            db1.do(ONE_MAY_FAIL)
 
     def start_without_root(self) -> None:
         self._cluster = None
