@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flotta_cluster.health.cluster_finding import ClusterFinding
 
-from flotta_coordinator.core.machines.machine_findings import machine_findings, without_retired
+from flotta_coordinator.core.machines.machine_findings import machine_findings, stalled_retirements, without_retired
 from flotta_coordinator.core.operations.failed_backups import failed_backups
 from flotta_coordinator.core.roster.change_steps import stuck_change
 from flotta_coordinator.core.state import ClusterState, NodeStatus
@@ -35,4 +35,8 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
     machines = member.machines(state)
     wait = session.roster_wait or session.growth_wait
     admins = session.admins.running(now_ms)
-    return [*without_retired(findings, machines), *machine_findings(state, machines, admins, wait)]
+    return [
+        *without_retired(findings, machines),
+        *machine_findings(state, machines, admins, wait),
+        *stalled_retirements(state, member.roster(state), machines, member.planner_loop.waits_for(state)),
+    ]

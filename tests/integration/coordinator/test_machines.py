@@ -131,6 +131,8 @@ async def test_grow_under_load_then_retire_a_running_and_a_lost_machine(machines
         await lose(db1, db3)
         await until(lambda: db2.web.post("/admin/machines/db3/retire"), accept=lambda reply: reply.is_success)
         assert "db3 is being retired: no machine can take" in (await run(db2, machine_commands.list_)).stdout
+        findings = (await db2.web.get("/admin/cluster/findings")).json()["findings"]
+        assert ("retirement-stalled", "db3") in [(finding["kind"], finding["subject"]) for finding in findings]
         await client.create_table("meanwhile")
         await reinstalled.start((db2.addresses["coordinator"], db3.addresses["coordinator"]))
         await until_states(db2, db3="RETIRED")

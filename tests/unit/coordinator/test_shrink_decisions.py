@@ -6,6 +6,7 @@ import pytest
 from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_coordinator.core.commands.node_commands import DrainNode
 from flotta_coordinator.core.machines.inventory import machines_of
+from flotta_coordinator.core.machines.machine_findings import stalled_retirements
 from flotta_coordinator.core.machines.retirement import check_retirement, find_machine
 from flotta_coordinator.core.machines.shrink import plan_shrink
 from flotta_coordinator.core.machines.shrink_capacity import check_capacity
@@ -117,6 +118,22 @@ def test_replication_factor_is_never_lowered():
 def test_plain_retirement_of_one_of_five_names_the_shrink(factor, advice):
     with pytest.raises(PreconditionFailed, match=f"{advice} `flotta server retire e --shrink`"):
         decide(check_retirement, cluster(factor=factor), "e")
+
+
+def test_blocked_retirement_is_a_problem_with_its_cause():
+    world = cluster()
+    retire(world, "e")
+    (number,) = world.state.operations
+
+    def findings(names, waits):
+        roster = Roster(members=members(names))
+        return list(stalled_retirements(world.state, roster, machines_of(world.state, roster), waits))
+
+    assert findings("abc", {}) == []
+    (flapping,) = findings("abc", {number: "node-a came back"})
+    assert flapping[:4] == ("retirement-stalled", "e", "the retirement of machine e is blocked: node-a came back", True)
+    (interrupted,) = findings("abcde", {})
+    assert interrupted.text.endswith("`flotta server retire e --shrink`")
 
 
 def test_shard_without_a_quorum_cannot_move():

@@ -112,7 +112,7 @@ MACHINE_RETIRING: Final = _machines.note("machine-retiring", Subject.MACHINE, "A
 RETIREMENT_STALLED: Final = _machines.problem(
     "retirement-stalled",
     Subject.MACHINE,
-    "A retirement or drain makes no progress, for the reason that is given.",
+    "A retirement makes no progress, for the reason that is given.",
     explains=(MACHINE_RETIRING,),
 )
 NOT_FAULT_TOLERANT: Final = _machines.note(

@@ -17,9 +17,7 @@ from flotta_coordinator.core.machines.inventory import ServerMachine
 from flotta_coordinator.core.machines.retirement import (
     check_retirement,
     find_machine,
-    join_advice,
-    missing_machines,
-    shrink_advice,
+    why_blocked,
 )
 from flotta_coordinator.core.machines.shrink import plan_shrink
 from flotta_coordinator.core.machines.shrink_capacity import check_capacity
@@ -129,12 +127,10 @@ class MachinesService(MemberService, machines_pb2_grpc.MachinesServicer):
 
     def _why_retiring(self, state: ClusterState, machines: Sequence[ServerMachine], machine: ServerMachine) -> str:
         member = self._member
-        if missing := missing_machines(state, member.roster(state), machines, machine):
-            return (
-                f"no machine can take over its roles: {join_advice(missing)}{shrink_advice(state, machines, machine)}"
-            )
+        if reason := why_blocked(state, member.roster(state), machines, machine, member.planner_loop.waits_for(state)):
+            return reason
         if machine.decommission is not None:
-            return member.planner_loop.waits_for(state).get(machine.decommission, "its storage node is being drained")
+            return "its storage node is being drained"
         session = member.leadership.require()
         return session.roster_wait or session.growth_wait or "its coordinator is being replaced"
 

@@ -76,7 +76,8 @@ def notes(member: CoordinatorMember, state: ClusterState) -> list[Note]:
     }
     session = member.leadership.session
     about_indexes = () if session is None else session.indexes.notes(state)
-    reasons = waits_for(member, state, blocked)
+    retirements = {machine.decommission for machine in member.machines(state)}  # they have findings of their own
+    reasons = {number: why for number, why in waits_for(member, state, blocked).items() if number not in retirements}
     return [*standing(state, reasons), *incomplete_splits(state), *about_indexes]
 
 

@@ -1,20 +1,26 @@
-"""Status notes about what a cluster of `flotta server` machines still lacks."""
+"""Findings about what a cluster of `flotta server` machines still lacks."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
-from flotta_cluster.health.kinds import MACHINE_DOWN, MACHINE_RETIRING, NO_ARCHIVE, NOT_FAULT_TOLERANT
+from flotta_cluster.health.kinds import (
+    MACHINE_DOWN,
+    MACHINE_RETIRING,
+    NO_ARCHIVE,
+    NOT_FAULT_TOLERANT,
+    RETIREMENT_STALLED,
+)
 from flotta_proto.flotta.gateways_pb2 import AdminService
 from flotta_runtime.security.loopback import host_of
 
 from flotta_coordinator.core.machines.inventory import ServerMachine, retired_hosts
-from flotta_coordinator.core.machines.retirement import has_only_coordinator, join_advice
+from flotta_coordinator.core.machines.retirement import has_only_coordinator, join_advice, why_blocked
 from flotta_coordinator.core.machines.standby import has_grown
 from flotta_coordinator.core.messages import name_some
-from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.state import ClusterState, Roster
 
 
 def machine_findings(
@@ -35,6 +41,16 @@ def machine_findings(
         elif not (machine.is_alive or machine.is_leaving or has_only_coordinator(machines, machine)):
             text = f"if machine {name} is permanently lost, run `flotta server retire {name}`"
             yield finding_of(MACHINE_DOWN, name, text)
+
+
+def stalled_retirements(
+    state: ClusterState, roster: Roster, machines: Sequence[ServerMachine], waits: Mapping[int, str]
+) -> Iterator[ClusterFinding]:
+    """`waits`: why operations are blocked, by their numbers."""
+    for machine in machines:
+        if machine.is_leaving and (reason := why_blocked(state, roster, machines, machine, waits)):
+            text = f"the retirement of machine {machine.name} is blocked: {reason}"
+            yield finding_of(RETIREMENT_STALLED, machine.name, text)
 
 
 def without_retired(findings: Sequence[ClusterFinding], machines: Sequence[ServerMachine]) -> list[ClusterFinding]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from flotta_cluster.cluster_limits import FAULT_TOLERANT_MACHINES
 from flotta_cluster.errors import NotFound, PreconditionFailed
@@ -100,6 +100,19 @@ def shrink_advice(state: ClusterState, machines: Sequence[ServerMachine], machin
     if tables := wider_tables(state, [machine], others):
         return f", or lower the replication factor of {name_some(tables)} and run {command}"
     return f", or reduce the coordinators to {FAULT_TOLERANT_MACHINES} with {command}"
+
+
+def why_blocked(
+    state: ClusterState,
+    roster: Roster,
+    machines: Sequence[ServerMachine],
+    machine: ServerMachine,
+    waits: Mapping[int, str],
+) -> str:
+    """Why a retirement cannot continue; empty if nothing is known to block it. `waits`: of operations, by number."""
+    if missing := missing_machines(state, roster, machines, machine):
+        return f"no machine can take over its roles: {join_advice(missing)}{shrink_advice(state, machines, machine)}"
+    return "" if machine.decommission is None else waits.get(machine.decommission, "")
 
 
 def join_advice(missing: int) -> str:
