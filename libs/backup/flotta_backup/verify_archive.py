@@ -19,7 +19,7 @@ from flotta_runtime.config.settings_load import SettingsError, load_settings
 from google.protobuf.message import DecodeError
 
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
-from flotta_backup.format.names import ChangesName, parse
+from flotta_backup.format.names import ChangesName, marks_in, parse
 from flotta_backup.pitr import reading
 from flotta_backup.pitr.choice import check_has_backups, is_archive
 from flotta_backup.pitr.coverage import MISSING
@@ -79,6 +79,7 @@ class StoredArchive:
         archiver may be writing them."""
         full_backups = self._histories.full_backups
         known = {f"{folder}/{shard.file}" for folder, full in full_backups.items() for shard in full.shards}
+        known.update(map(str, marks_in(self._histories.sizes)))
         return [
             name
             for name in sorted(self._histories.sizes)

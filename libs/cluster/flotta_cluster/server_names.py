@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+OPERATOR: Final = "flotta-server"
+"""The credential of the command line on the cluster's machines."""
 _NODE_PREFIX: Final = "node-"
 
 

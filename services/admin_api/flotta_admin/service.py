@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 from functools import partial
+from uuid import uuid4
 
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.store import FolderStore, Store
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_cluster.health.kinds import ARCHIVE_FAILING, BACKUP_FAILED, BACKUP_INCOMPLETE
+from flotta_cluster.health.kinds import (
+    ARCHIVE_FAILING,
+    BACKUP_FAILED,
+    BACKUP_INCOMPLETE,
+    BACKUPS_READABLE,
+    CLUSTER_COPIED,
+)
 from flotta_runtime.beats import next_beat
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.errors import StartupError
@@ -33,6 +40,7 @@ from flotta_admin import console_paths
 from flotta_admin.api.app import make_app
 from flotta_admin.api.guard import Guard
 from flotta_admin.backups.archiver.archiver import Archiver
+from flotta_admin.backups.archiver.other_copies import Writer
 from flotta_admin.backups.copier import Copier
 from flotta_admin.backups.inventory.backup_folder import BackupFolder
 from flotta_admin.backups.inventory.metrics import BackupTimes
@@ -51,7 +59,7 @@ from flotta_admin.operations.key_files import AdminKeys
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.root_path import below
-from flotta_admin.settings import OWN_MACHINE, AdminSettings
+from flotta_admin.settings import OWN_MACHINE, AdminSettings, named
 
 PROBE_EVERY_S = 1.0
 
@@ -77,6 +85,7 @@ class AdminService:
             request_timeout_ms=settings.request_timeout_ms,
         )
         self._keep_warning = settings.archive_keep_warning()
+        self._admin_id = uuid4().hex
         self._archiver: Archiver | None = None
         if (store := _archive(settings)) is not None:
             self._archiver = Archiver(
@@ -87,10 +96,15 @@ class AdminService:
                 SYSTEM_CLOCK,
                 every_ms=settings.archive_full_every,
                 keep_ms=settings.archive_keep_ms(),
+                writer=Writer(
+                    self._admin_id, named(settings.advertise or settings.listen), settings.machine, settings.moved_ms
+                ),
             )
         on_corruption = None if self._archiver is None else self._archiver.note_corruption
         self._copier = Copier(self._coordinators, dial, SYSTEM_CLOCK, settings.backup_dir, settings, on_corruption)
-        backups = None if settings.backup_dir is None else BackupFolder(settings.backup_dir, SYSTEM_CLOCK)
+        backups = (
+            None if settings.backup_dir is None else BackupFolder(settings.backup_dir, SYSTEM_CLOCK, settings.archive)
+        )
         self._backup_times = BackupTimes(backups, self._archiver, SYSTEM_CLOCK, self.metrics)
         dial_without_token = dialer(None, self._tls, own)
         probe = NodeProbe(dial_without_token, settings.ping_timeout_ms)
@@ -166,7 +180,9 @@ class AdminService:
         self._supervisor.spawn("readiness", self._watch_readiness())
         archive = "" if self._archiver is None else self._archiver.report.place
         address = self._advertise or self._http.listen
-        self._presence = AdminPresence(self._coordinators, address, archive, self._notices, self._keyring_version)
+        self._presence = AdminPresence(
+            self._coordinators, self._admin_id, address, archive, self._notices, self._keyring_version
+        )
         self._supervisor.spawn("presence", self._presence.run(self._list.roster_version))
         self._supervisor.spawn("backup times", self._backup_times.run(self.context.known_map), critical=False)
         if self._archiver is not None:
@@ -208,6 +224,10 @@ class AdminService:
             found[ARCHIVE_FAILING] = problem
         elif self._keep_warning:
             found[ARCHIVE_FAILING] = self._keep_warning
+        if self._archiver is not None and self._archiver.copies.warning:
+            found[CLUSTER_COPIED] = self._archiver.copies.warning
+        if self._backup_times.openness:
+            found[BACKUPS_READABLE] = self._backup_times.openness
         if notice := self._backup_times.notice():
             found[BACKUP_INCOMPLETE] = notice
         if self._copier.refusal:
@@ -232,7 +252,9 @@ def _archive(settings: AdminSettings) -> Store | None:
             return open_s3(parse_s3(settings.archive), settings)
         except PreconditionFailed as error:
             raise StartupError(f"archive: {error.message}") from error
-    return FolderStore(settings.backup_dir / settings.archive) if settings.backup_dir is not None else None
+    if settings.backup_dir is None:
+        return None
+    return FolderStore(settings.backup_dir / settings.archive, must_exist=settings.archive_must_exist)
 
 
 async def start(settings: AdminSettings) -> AdminService:

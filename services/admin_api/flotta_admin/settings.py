@@ -32,6 +32,7 @@ from pydantic import AfterValidator, Field, SecretStr, model_validator
 from flotta_admin.retention_limit import RETENTION_MS_MAX
 from flotta_admin.root_path import check_root_path
 
+MOVED_MS_MAX: Final = 253_402_300_799_999  # file names have years of four digits
 SHORT_KEEP_MS: Final = 3 * 3_600_000
 """A shorter retention deletes nothing until it is confirmed: `12m` or `120m` may be meant as months."""
 OWN_MACHINE: Final = "self"
@@ -145,6 +146,19 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         default=None,
         description="A folder below `backup_dir`, or s3://bucket/folder. If set, this service continuously archives "
         "changes and full backups there for point-in-time restore.",
+    )
+    archive_must_exist: bool = Field(
+        default=False,
+        description="Whether a missing archive folder is reported instead of created, so that a missing mount does not "
+        "lead to a second archive on the local disk.",
+    )
+    machine: str = Field(default="", description="Set by `flotta server`: the name of its machine.")
+    moved_ms: int = Field(
+        default=0,
+        ge=0,
+        le=MOVED_MS_MAX,
+        description="Set by `flotta server`: when the machine last moved, in Unix milliseconds. Copies of it from "
+        "before a move stay out of the archive.",
     )
     archive_full_every: LongDuration = Field(
         default=86_400_000, description="Interval between full backups of each table into the archive."

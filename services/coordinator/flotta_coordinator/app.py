@@ -188,7 +188,8 @@ class CoordinatorApp:
             http = status_server(self.metrics, self.readiness, self.settings.http_address(server.port), http_tls)
             self._http = http
             await http.start()
-            exposure.log_exposure("coordinator", server.listen, self._tls, http="" if http_tls else http.listen)
+            plain_http = "" if self.settings.has_chosen_http_tls else http.listen
+            exposure.log_exposure("coordinator", server.listen, self._tls, http=plain_http)
             self._add_metrics()
             await self.node.start_tasks()
             self.node.tasks.spawn("figures", self._recorder.run(), critical=False)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from flotta_cluster.health.cluster_finding import ClusterFinding
 
+from flotta_coordinator.core.known_gateways import HEARD_MS
 from flotta_coordinator.core.machines.machine_findings import machine_findings, stalled_retirements, without_retired
 from flotta_coordinator.core.operations.failed_backups import failed_backups
+from flotta_coordinator.core.presence_findings import missing_services
 from flotta_coordinator.core.roster.change_steps import stuck_change
 from flotta_coordinator.core.state import ClusterState, NodeStatus
 from flotta_coordinator.leadership import LeaderSession
@@ -33,6 +35,9 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
     if not member.leadership.auto_grow:
         return findings
     machines = member.machines(state)
+    if now_ms - session.began_ms >= HEARD_MS:  # by then, all have announced themselves to a new leader
+        hosts = {machine.host for machine in machines if machine.is_alive and machine.node.node_id not in down}
+        findings += missing_services(member.runs.unheard(running, now_ms, HEARD_MS), hosts)
     wait = session.roster_wait or session.growth_wait
     admins = session.admins.running(now_ms)
     return [

@@ -22,7 +22,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.security.unused_codes import UnusedCodes
 
-from flotta_coordinator.core.archives.archive_writers import ArchiveWriters, stopped_archives
+from flotta_coordinator.core.archives.archive_writers import ArchiveWriters, stopped_archives, with_other_writers
 from flotta_coordinator.core.broken_links import BrokenLinks
 from flotta_coordinator.core.commands import ClusterCommand, with_coded_decisions, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
@@ -40,7 +40,7 @@ from flotta_coordinator.core.operations.copy_reservations import CopyReservation
 from flotta_coordinator.core.operations.split_readiness import NodeReadiness
 from flotta_coordinator.core.planner.node_restrictions import NodeRestrictions, restrictions_of
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
-from flotta_coordinator.core.presence_findings import presence_findings
+from flotta_coordinator.core.presence_findings import admin_advice, presence_findings
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.size_reports import SizeReports
@@ -144,13 +144,22 @@ class LeaderSession:
 
     def notices_of_others(self, now_ms: int) -> list[tuple[str, NodeNotice]]:
         """Problems that gateways and admin services report, each with the address of the process."""
-        there: list[Gateway | AdminService] = [*self.gateways.there(now_ms), *self.admins.there(now_ms)]
-        return [(place.address, notice) for place in there for notice in place.notices]
+        gateways = [(gateway.address, notice) for gateway in self.gateways.there(now_ms) for notice in gateway.notices]
+        admins = self.admins.there(now_ms)
+        return [
+            *gateways,
+            *(
+                (admin.address, with_other_writers(notice, admin, admins))
+                for admin in admins
+                for notice in admin.notices
+            ),
+        ]
 
     def findings(self, state: ClusterState, now_ms: int) -> list[ClusterFinding]:
         """Blocked processes, and the archives, gateways and admin services that are missing."""
         return [
             *self.blocked,
+            *admin_advice(self.admins.running(now_ms)),
             *stopped_archives(state.archives, self.admins.running(now_ms)),
             *presence_findings(self.gateways, self.admins, now_ms, has_credentials=bool(state.credentials)),
         ]

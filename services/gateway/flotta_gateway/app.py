@@ -191,7 +191,7 @@ class Gateway:
             self.http_port = await http.start()
             self._http = http
             listen = self._server.listen
-            plain_http = "" if http_tls else http.listen
+            plain_http = "" if self._settings.has_chosen_http_tls else http.listen
             writes = "all keys, unless credentials forbid it"  # they are not known yet
             if self._tls is not None and self._tls.serves:  # then they alone decide whether to warn
                 writes = ""

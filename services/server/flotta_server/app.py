@@ -16,6 +16,7 @@ from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import buffer_stderr, configure
 
 from flotta_server import local_checks, messages
+from flotta_server.archive_folder import archive_in_use, prepare_archive
 from flotta_server.data_directory import DataDirectory, write
 from flotta_server.first_start import claim_directory
 from flotta_server.host_names import warn_about
@@ -71,6 +72,7 @@ async def run_machine(options: Options, environ: Mapping[str, str], cleanup: Asy
 async def _run_locked(
     directory: DataDirectory, options: Options, environ: Mapping[str, str], cleanup: AsyncExitStack
 ) -> None:
+    used_archive = archive_in_use(directory)
     machine = await _machine_of(directory, options, environ)
     if machine.is_retired:
         if options.setup_only or options.init or options.join:
@@ -84,6 +86,7 @@ async def _run_locked(
     loaded = local_checks.prepare_services(directory, settings, machine, keyring)
     if options.setup_only and (problem := await local_checks.s3_archive_problem(machine, loaded["admin"])):
         print_warning(f"{problem}. Correct that, and repeat this command")
+    prepare_archive(machine.archive, used_archive, is_chosen=options.archive is not None)
     write(directory.machine, machine.encode())
     make_directory(directory.backups)
     supervisor = Supervisor(directory, machine, keyring, settings, loaded, environ)

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 import grpc.aio
 from flotta_cluster.errors import Timeout, Unavailable
 from flotta_cluster.permissions import ANONYMOUS
+from flotta_cluster.server_names import OPERATOR
 from flotta_proto.flotta import access_pb2, gateways_pb2, machines_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
@@ -23,8 +24,6 @@ from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.tls.tls_files import TlsFiles
 
-OPERATOR: Final = "flotta-server"
-"""The credential of the command line on the cluster's machines."""
 AUTHOR: Final = "flotta server"
 ATTEMPT_S: Final = 4.0
 REQUEST_S: Final = 8.0  # outlasts an election

@@ -166,6 +166,8 @@ class ServiceSettings:
             values |= {"node_id": node_id_of(machine.name), "machine": machine.host, "data_dir": directory.storage}
         if service == "admin":
             values |= {
+                "machine": machine.name,
+                "moved_ms": machine.moved_ms,
                 "api_key": None,
                 "api_key_file": directory.admin_key,
                 "api_key_also_file": directory.second_admin_key,
@@ -178,7 +180,10 @@ class ServiceSettings:
         values: Values = {"listen": machine.listen_address(getattr(machine.ports, service))}
         if service == "storage" and machine.archive:
             values["history_disk_bytes"] = HISTORY_DISK_BYTES
-        if service == "admin":
+        if service != "admin":
+            values["http_tls"] = False  # so that the service does not warn about the default
+        else:
+            values["archive_must_exist"] = True
             values["backup_dir"] = self._directory.backups
             private = AdminSettings.model_fields["allowed_ips"].default
             # The command line connects to the machine's host, whose address may change, or belong to a NAT.

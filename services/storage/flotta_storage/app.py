@@ -188,7 +188,8 @@ class StorageNode:
         http = status_server(self.metrics, self._readiness, self._settings.http_address(self.port), http_tls)
         self.http_port = await http.start()
         self._http = http
-        exposure.log_exposure("storage", self._server.listen, self._network.tls, http="" if http_tls else http.listen)
+        plain_http = "" if self._settings.has_chosen_http_tls else http.listen
+        exposure.log_exposure("storage", self._server.listen, self._network.tls, http=plain_http)
         self._supervisor.spawn("grpc health", follow_readiness(self._server, DATA_SERVICES, self._readiness))
 
     async def _join_and_serve(self) -> None:

@@ -61,7 +61,7 @@ async def port(files, mode="require", transport="native", services=(), token=TOK
         ("ours", "no certificate", "answers, but requires a client certificate"),
         ("ours", "foreign certificate", "answers, but does not accept our client certificate"),
         ("other CA", "ours", "answers with a certificate that is not trusted here"),
-        ("other name", "ours", "not valid for '127.0.0.1'"),
+        ("other name", "ours", "not valid for '127.0.0.1': the name leads to another machine"),
     ],
 )
 async def test_mismatch_is_reported(files, server, caller, why, transport):
@@ -156,7 +156,7 @@ async def test_recovery_is_refused_while_a_mismatched_member_runs(cluster, files
         ("allow", None, "require", ""),
         ("allow", "ours", "prefer", ""),
         ("prefer", "ours", "require", ""),
-        ("allow", "other name", "allow", "not valid for '127.0.0.1'"),
+        ("allow", "other name", "allow", "not valid for '127.0.0.1': the name leads to another machine"),
         ("allow", "ours", "require", "answers only with TLS, but other nodes have tls_mode allow"),
         ("prefer", None, "require", "answers without TLS, but other nodes have tls_mode prefer"),
     ],

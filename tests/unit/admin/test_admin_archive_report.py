@@ -15,7 +15,7 @@ SECRET = "account-4711"
 @pytest.mark.parametrize(
     ("error", "cause"),
     [
-        (StoreFailed(errno.EIO, f"S3 refuses: {SECRET} may not write"), "its S3 service is unreachable or refuses"),
+        (StoreFailed(errno.EIO, f"S3 refuses: {SECRET} may not write"), "its store is unreachable or refuses"),
         (OSError(errno.EACCES, "Permission denied", SECRET), "its files cannot be accessed (Permission denied)"),
         (Unavailable(SECRET), "the archiver failed"),
     ],
@@ -38,3 +38,10 @@ def test_errors_of_single_files_are_redacted(field: str) -> None:
     assert SECRET not in public
     assert "(Input/output error)" in public
     assert public.endswith("`flotta archive` has the details")
+
+
+def test_hanging_store_is_named_as_the_cause_of_the_lag() -> None:
+    report = ArchiveReport("archive", until_ms=1_000)
+    with report.waiting_for_store(2_000):
+        assert report.public_problem(72_000).endswith("is 71 s behind: its store has not answered for 70 s")
+    assert report.public_problem(72_000).endswith("is 71 s behind")

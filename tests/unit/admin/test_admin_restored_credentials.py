@@ -203,3 +203,11 @@ def test_manifest_looks_unchanged_to_earlier_releases(lost: Cluster) -> None:
 def test_a_corrupt_digest_is_noticed(lost: Cluster) -> None:
     with pytest.raises(ValueError, match="does not match its checksum"):
         decode(encode(lost.backup()).replace(NEWEST.encode(), OTHER.encode()))
+
+
+def test_credential_of_flotta_server_is_not_reported_as_skipped(lost: Cluster) -> None:
+    new = new_cluster()
+    expected = new.plan(lost.backup())
+    lost.do(CreateCredential("flotta-server", "a" * 64, ""))
+    new.do(CreateCredential("flotta-server", "b" * 64, ""))
+    assert new.plan(lost.backup()) == expected

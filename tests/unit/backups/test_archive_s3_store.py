@@ -80,8 +80,9 @@ def test_retries_outlast_ten_seconds_and_then_end(bucket: FakeS3, monkeypatch: p
     put(store, "changes-1", b"rows")
     assert b"".join(store.read("changes-1")) == b"rows"
     bucket.before = lambda _: SLOW_DOWN
-    with pytest.raises(StoreFailed, match=r"refuses: Reduce your request rate \(SlowDown\)"):
+    with pytest.raises(StoreFailed, match=r"refuses: Reduce your request rate \(SlowDown\)") as refusal:
         store.files()
+    assert refusal.value.summary == "its S3 service refuses access (SlowDown)"
 
 
 def test_an_upload_that_times_out_is_retried(bucket: FakeS3, monkeypatch: pytest.MonkeyPatch) -> None:

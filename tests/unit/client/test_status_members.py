@@ -114,3 +114,10 @@ async def test_quorum_is_counted_over_the_members(network: Network) -> None:
 async def test_cluster_without_any_gateway_has_a_problem(network: Network) -> None:
     network.gateways = ()
     assert kinds(await status("db1:9001")) == [("gateway-down", "localhost:7000", True)]
+
+
+@pytest.mark.parametrize(("is_on_machine", "kind"), [(False, "gateway-not-reached"), (True, "gateway-down")])
+async def test_machine_of_the_cluster_must_reach_all_gateways(network: Network, is_on_machine: bool, kind: str) -> None:
+    network.gateways = ("db2:7000", "blocked:7000")
+    found = await overview.gather(["db2:7000"], MEMBERS, 1_000, is_on_machine=is_on_machine)
+    assert kinds(found) == [(kind, "blocked:7000", is_on_machine)]

@@ -41,7 +41,7 @@ async def test_announcements_are_within_the_limit():
     coordinators.announce.side_effect = asyncio.CancelledError
     coordinators.call.side_effect = asyncio.CancelledError
     with pytest.raises(asyncio.CancelledError):
-        await AdminPresence(coordinators, "admin:1", "", lambda: dict.fromkeys(kinds, "text")).run()
+        await AdminPresence(coordinators, "id", "admin:1", "", lambda: dict.fromkeys(kinds, "text")).run()
     assert len(coordinators.announce.call_args.args[0].notices) == NOTICES_MAX
     with pytest.raises(asyncio.CancelledError):
         await OtherGateways(coordinators, SYSTEM_CLOCK).follow(Gateway(address="g:1"), lambda: notices_of(*kinds))

@@ -8,7 +8,7 @@ from flotta_runtime.config.settings_load import parse_args
 from flotta_runtime.errors import InvariantError, StartupError
 from flotta_runtime.process.exit_reasons import REASON_CHARS_MAX, exit_reason
 from flotta_runtime.process.limit_findings import CpuQuota, PortUsage, ResourceSample, Usage, limit_findings
-from flotta_runtime.process.resources import cpu_quotas
+from flotta_runtime.process.resources import cpu_quotas, memory_stalled_s, thread_limits
 from flotta_runtime.process.tasks import TaskFailed
 from flotta_storage.calls import functions
 from flotta_storage.settings import StorageSettings
@@ -24,6 +24,9 @@ from flotta_storage.settings import StorageSettings
         ({"files": Usage(800, 1024), "memory": {"RLIMIT_AS": Usage(80, 100)}}, []),
         ({"files": Usage(1000, 1024)}, [("files-near-limit", True)]),
         ({"memory": {"RLIMIT_AS": Usage(95, 100)}}, [("memory-near-limit", False)]),
+        ({"threads": [Usage(80, 100)], "memory_stalled_s": 1}, []),
+        ({"threads": [Usage(95, 100), Usage(95, 9000)]}, [("threads-near-limit", True)]),
+        ({"memory_stalled_s": 4}, [("memory-starved", False)]),
         ({"quotas": {"unit": CpuQuota(0.1, 1)}}, []),
         ({"quotas": {"unit": CpuQuota(2, 10)}}, [("cpu-quota-reached", False)]),
         ({"quotas": {"unit": CpuQuota(0.1, 9)}, "loop_waiting_s": 9}, [("cpu-throttled", True)]),
@@ -54,6 +57,17 @@ def test_cpu_quotas_of_both_versions(tmp_path):
         str(tmp_path / "v2"): CpuQuota(0.5, 3),
         str(tmp_path / "v1"): CpuQuota(0.01, 0),
     }
+
+
+def test_threads_and_memory_pressure_of_control_groups(tmp_path):
+    for name, limit, stalled_us in (("slice", "max", 1), ("unit", "100", 2_500_000)):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "pids.current").write_text("95\n")
+        (tmp_path / name / "pids.max").write_text(f"{limit}\n")
+        (tmp_path / name / "pressure").write_text(f"some avg10=0.00 total=9\nfull avg10=0.00 total={stalled_us}\n")
+    folders = [tmp_path / "slice", tmp_path / "unit", tmp_path]
+    assert thread_limits(folders) == [Usage(95, 100)]
+    assert memory_stalled_s(folder / "pressure" for folder in folders) == 2.5
 
 
 def test_exit_reason_has_no_user_data_or_secret():

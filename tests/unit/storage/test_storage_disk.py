@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import flotta_native
 import pytest
 from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import (
@@ -103,6 +104,24 @@ def test_idle_disk_is_retried_after_a_while() -> None:
     assert syncs.slow
     syncs.look(3, 3, 0, FORGOTTEN_MS)
     assert not syncs.slow
+
+
+def test_delayed_syncs_are_advice_while_they_are_most(tmp_path: Path) -> None:
+    watch, notices = DiskWatch(tmp_path, 1, ManualClock()), Notices("n")
+    add_notices(notices, watch)
+    counts = [0] * (len(flotta_native.TIME_BOUNDS_US) + 1)
+    for bound_us, syncs, kinds in ((250_000, 9, []), (500_000, 3, ["log-syncs-delayed"]), (100_000, 12, [])):
+        counts[flotta_native.TIME_BOUNDS_US.index(bound_us)] = syncs
+        watch.look(lambda: (counts, 0, 0))
+        assert [notice.kind for notice in notices.advice()] == kinds
+
+
+def test_lack_of_inodes_is_named(tmp_path: Path) -> None:
+    watch = DiskWatch(tmp_path, 1, ManualClock())
+    watch.room = DiskSpace(50 * GIB, 100 * GIB, MIB, free_inodes=20_000, total_inodes=1_000_000)
+    assert not watch.filling()
+    watch.room = DiskSpace(50 * GIB, 100 * GIB, MIB, free_inodes=7, total_inodes=1_000_000)
+    assert "only 7 of 1000000 inodes" in watch.filling()
 
 
 def test_notice_names_the_problem_and_the_remedy(tmp_path: Path) -> None:

@@ -2,7 +2,8 @@
 
 In order of precedence: the flag; the environment (FLOTTA_GATEWAY, FLOTTA_COORDINATORS, FLOTTA_ADMIN); the
 configuration file; the file of a running `flotta dev` or `flotta server` in its data directory (FLOTTA_DATA, or
-./flotta-data, or /var/lib/flotta); the default ports of a local cluster, unless FLOTTA_DATA is set.
+./flotta-data, or /var/lib/flotta); the default ports of a local cluster, unless FLOTTA_DATA is set. The file of a
+stopped `flotta server` counts too, if it names other machines.
 
 The key of the admin service is found in the same order. The key in a local cluster's data directory is used only if the
 address of the service comes from there, or is the default. The token of a credential comes from FLOTTA_TOKEN,
@@ -93,6 +94,7 @@ class Endpoints:
     find_token: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
     blanks: tuple[str, ...] = ()  # a warning for each empty flag or variable that would have chosen a needed address
     find_key: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
+    is_on_machine: bool = False  # the addresses are those of this machine's `flotta server`
 
     @property
     def guesses(self) -> Guesses:
@@ -138,7 +140,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     except LocalClusterError as error:
         raise EndpointError(str(error)) from error
     path = directory / ENDPOINT_FILE
-    written = {} if local.missing else local.addresses  # a stopped cluster's ports may belong to another cluster now
+    written = local.addresses if _leads_to_cluster(local) else {}
 
     blanks: list[str] = []
 
@@ -196,6 +198,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         cache(find_token),
         tuple(blanks),
         cache(lambda: _admin_key(flags, environ, config, local_dir)),
+        is_on_machine=is_server and gateway_from == coordinators_from == str(path),
     )
 
 
@@ -217,12 +220,19 @@ def _local_cluster(environ: Mapping[str, str], server: Found | None) -> tuple[Pa
 
 
 def _local_server() -> Found | None:
-    """The `flotta server` that runs in its default directory, if this user may read that."""
+    """The `flotta server` in its default directory, if this user may read that."""
     try:
         server = look(SERVER_DATA_DIR)
     except LocalClusterError:
         return None
-    return server if SERVER_KEYRING in server.addresses and not server.missing else None
+    return server if SERVER_KEYRING in server.addresses and _leads_to_cluster(server) else None
+
+
+def _leads_to_cluster(local: Found) -> bool:
+    """A stopped cluster's ports may belong to another one now. But the other machines of a stopped `flotta server` may
+    run, and its CA identifies them."""
+    has_other_machines = SERVER_KEYRING in local.addresses and "," in local.addresses.get("coordinators", "")
+    return has_other_machines or not local.missing
 
 
 def local_server_hint(source: str) -> str:

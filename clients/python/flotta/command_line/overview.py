@@ -56,13 +56,18 @@ async def gather(
     *,
     has_token: bool = False,
     guesses: Guesses = NO_GUESSES,
+    is_on_machine: bool = False,
 ) -> Overview:
     """Ask all named processes at once, then the others that the cluster knows; without `gateways`, only the
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
-    process may get several, one after the other. `has_token`: commands here send a credential's token."""
+    process may get several, one after the other. `has_token`: commands here send a credential's token.
+    `is_on_machine`: this is a machine of the cluster, so it must reach all gateways, as it must the named ones."""
     cluster_guard.check([*gateways, *coordinators])
     loaded = tls_of(tls)
     replies, named, found, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded, guesses)
+    if is_on_machine:
+        named += found
+        found = []
     peers = gateway_peers(replies, named, found, unasked)
     silent = sorted(replies.silent - {peer.address for peer in peers})
     state = newest_map(replies.answers)

@@ -2,18 +2,23 @@
 
     full-20261224T093000Z-1a2b/manifest.json, …                  a full backup, and when it began
     changes-20261224T093000123Z-20261224T093002130Z-1a2b.log     changes from one moment to another
+    moved-20261224T093002130Z-1a2b.txt, refused-…                marks of copies of the cluster, with an address
     state-20261224T093002130Z-1a2b.json                          the state of an earlier release
 
-No change in a `.log` file has a group time outside of its name's period. An archiver picks a random suffix at startup.
-After a rollback of the cluster, the suffix ends with the number of the new history, as in `1a2b-h1`. Releases up to
-0.9.0 ignore such files.
+No change in a `.log` file has a group time outside of its name's period. An archiver picks a random suffix at startup,
+which begins with the id of its admin service.
+After a rollback of the cluster, the suffix ends with the number of the new history, as in
+`1a2b-h1`. Releases up to 0.9.0 ignore such files.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from flotta_cluster.hashing import shard_name
@@ -26,6 +31,9 @@ _RUN: Final = r"([0-9a-f]+(?:-h[1-9][0-9]{0,8})?)"
 _FULL: Final = re.compile(rf"full-{_MOMENT}-{_RUN}")
 _CHANGES: Final = re.compile(rf"changes-{_MOMENT}-{_MOMENT}-{_RUN}\.log")
 _STATE: Final = re.compile(rf"state-{_MOMENT}-([0-9a-f]+)\.json")
+_MARK: Final = re.compile(rf"(moved|refused)-{_MOMENT}-([0-9a-f]+)\.txt")
+WRITER_CHARS: Final = 8
+"""Of the id at the beginning of a suffix. The whole suffix of earlier releases has no more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +70,29 @@ class StateName:
         return f"state-{_text(self.time_ms)}-{self.run}.json"
 
 
+class Mark(StrEnum):
+    MOVED = "moved"  # its key stands for the machine
+    REFUSED = "refused"  # its key is the id of the admin service that was kept out
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class MarkName:
+    kind: Mark
+    time_ms: int
+    key: str
+
+    def __str__(self) -> str:
+        return f"{self.kind}-{_text(self.time_ms)}-{self.key}.txt"
+
+
+def marks_in(files: Iterable[str]) -> list[MarkName]:
+    marks = []
+    for match in filter(None, map(_MARK.fullmatch, files)):
+        with suppress(ValueError):  # no such day or hour
+            marks.append(MarkName(Mark(match[1]), _ms(match[2]), match[3]))
+    return marks
+
+
 def parse(name: str) -> ChangesName | FullBackupName | StateName | None:
     """What the name of a file or folder says; None for any other name."""
     try:
@@ -79,6 +110,12 @@ def parse(name: str) -> ChangesName | FullBackupName | StateName | None:
 def run_in(history: int, random_hex: str) -> str:
     """The suffix for files of this history."""
     return f"{random_hex}-h{history}" if history else random_hex
+
+
+def writer_of(run: str) -> str:
+    """The id of the admin service in a suffix; empty for one of an earlier release."""
+    digits = run.partition("-")[0]
+    return digits[:WRITER_CHARS] if len(digits) > WRITER_CHARS else ""
 
 
 def history_of(file: str) -> int:

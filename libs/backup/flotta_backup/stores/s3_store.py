@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 import obstore
+from flotta_runtime.system_errors import system_error_note
 from obstore import store as stores
 from obstore.exceptions import BaseError
 
@@ -41,6 +42,7 @@ ANY_REGION: Final = "us-east-1"
 DISCARD: Final = "discard an upload"
 """The name of threads that do."""
 _ERROR: Final = re.compile(r"<Code>([^<]*)</Code>(?:.*?<Message>([^<]*)</Message>)?", re.DOTALL)
+_PLAIN_CODE: Final = re.compile(r"[A-Za-z]{1,40}")
 _NOTHING_THERE: Final = "status code: 416"  # the file ends before the range
 _STATUS: Final = re.compile(r"status code: (\d+[^:\n]*)")
 _NO_KEY: Final = re.compile(r"ValueError: (s3_.*)")  # from `S3Settings.s3_key`
@@ -153,7 +155,7 @@ class S3Store:
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), f"{self._place}/{name}") from None
             if "Object Lock" in text and "checksum" in text:
                 self._s3 = self._client(checksums=True)  # for the caller's next attempt
-            raise StoreFailed(errno.EIO, self._reason(text)) from None
+            raise StoreFailed(errno.EIO, self._reason(text), f"its S3 service {_summary(text)}") from None
 
     def _reason(self, text: str) -> str:
         if found := _NO_KEY.search(text):
@@ -168,9 +170,28 @@ class S3Store:
             return f"{self._whom} refuses: {found[1].strip()}"
         if "redirect" in text:
             return f"{self._whom} has the bucket {self._place.bucket} in another region: set s3_region"
-        if "TimedOut" in text or "Timeout" in text or "timed out" in text:
+        if _is_timeout(text):
             return f"{self._whom} does not answer in time"
         return f"{self._whom} cannot be reached, or the link broke or is too slow for s3_timeout_ms"
+
+
+def _summary(text: str) -> str:
+    if _NO_KEY.search(text):
+        return "needs a key, which cannot be read"
+    if error := _ERROR.search(text):
+        code = f" ({error[1]})" if _PLAIN_CODE.fullmatch(error[1]) else ""
+        return f"refuses access{code}"
+    if status := _STATUS.search(text):
+        return f"refuses access (HTTP status {status[1][:3]})"
+    if "redirect" in text:
+        return "has the bucket in another region"
+    if _is_timeout(text):
+        return "is unreachable, or does not answer in time"
+    return "is unreachable" + system_error_note(text)
+
+
+def _is_timeout(text: str) -> bool:
+    return "TimedOut" in text or "Timeout" in text or "timed out" in text
 
 
 class _S3File:

@@ -30,7 +30,12 @@ class StoredFile:
 
 
 class StoreFailed(OSError):
-    """A store elsewhere cannot be used now, or refuses. `strerror` is a sentence that names it."""
+    """A store cannot be used now, or refuses. `strerror` is a sentence that names it. `summary` is for everybody, so it
+    quotes nothing that the store said, except a code."""
+
+    def __init__(self, number: int, text: str, summary: str = "its store is unreachable or refuses access") -> None:
+        super().__init__(number, text)
+        self.summary = summary
 
 
 class NewFile(Protocol):
@@ -72,10 +77,11 @@ class Store(Protocol):
 
 
 class FolderStore:
-    """A folder of this machine, which is made with its first file."""
+    """A folder of this machine. It is made with its first file, unless it `must_exist`."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, must_exist: bool = False) -> None:
         self._folder = folder
+        self._must_exist = must_exist
         self._folders = Lock()  # no folder is deleted while a file is being created in it
 
     @property
@@ -95,6 +101,7 @@ class FolderStore:
             gone = set[str]()
             listed = [StoredFile(name, found.st_size) for name, found in self._listed(gone)]
             if gone <= known:  # a link without a target is missing each time
+                self._check_folder()
                 return sorted(file for file in listed if not file.name.endswith(PARTIAL))
             known = gone  # a joined file may have appeared after the folder was read
 
@@ -104,6 +111,7 @@ class FolderStore:
                 yield piece
 
     def new(self, name: str) -> NewFile:
+        self._check_folder()
         with self._folders:
             return _FolderFile(self._folder / name)
 
@@ -123,6 +131,12 @@ class FolderStore:
                 if name.endswith(PARTIAL) and found.st_mtime * 1000 < before_ms
             ]
         )
+
+    def _check_folder(self) -> None:
+        if self._must_exist and self.identity() is None:
+            advice = "mount its file system or, if the archive is lost, create the folder again"
+            text = f"its folder is missing: {advice}"
+            raise StoreFailed(errno.EIO, text, summary=text)
 
     def _listed(self, gone: set[str]) -> Iterator[tuple[str, os.stat_result]]:
         """`gone` gets the names of complete files that disappear meanwhile."""

@@ -155,6 +155,12 @@ GATEWAY_SILENT: Final = _processes.note(
 ADMIN_SILENT: Final = _processes.note(
     "admin-silent", Subject.PROCESS, "An admin service has stopped reporting without a clean shutdown."
 )
+SERVICE_MISSING: Final = _processes.problem(
+    "service-missing",
+    Subject.PROCESS,
+    "The gateway or admin service of a running `flotta server` is silent.",
+    explains=(GATEWAY_SILENT, ADMIN_SILENT),
+)
 GATEWAY_REMARK: Final = _processes.note(
     "gateway-remark", Subject.PROCESS, "A gateway reports something that is worth knowing."
 )
@@ -183,6 +189,12 @@ FILES_NEAR_LIMIT: Final = _limits.problem(
 )
 MEMORY_NEAR_LIMIT: Final = _limits.note(
     "memory-near-limit", Subject.PROCESS, "A process is near a limit on its memory."
+)
+MEMORY_STARVED: Final = _limits.note(
+    "memory-starved", Subject.PROCESS, "The container, unit or machine of a process stalls for lack of memory."
+)
+THREADS_NEAR_LIMIT: Final = _limits.problem(
+    "threads-near-limit", Subject.PROCESS, "The container or unit of a process is near its limit on threads."
 )
 CPU_THROTTLED: Final = _limits.problem(
     "cpu-throttled", Subject.PROCESS, "A CPU quota of less than half a core throttles a process."
@@ -224,6 +236,12 @@ MAP_OUTDATED: Final = _coordinators.problem(
 
 _network = _Section(Topic.NETWORK)
 LINK_BROKEN: Final = _network.problem("link-broken", Subject.CLUSTER, "Running processes cannot connect to each other.")
+PACKETS_LOST: Final = _network.problem(
+    "packets-lost", Subject.PROCESS, "Many packets between a coordinator and other hosts are lost."
+)
+NETWORK_SLOW: Final = _network.note(
+    "network-slow", Subject.PROCESS, "Round trips between a coordinator and other hosts take long."
+)
 NODE_CUT_OFF: Final = _network.problem(
     "node-cut-off",
     Subject.NODE,
@@ -244,7 +262,7 @@ GATEWAY_NOT_REACHED: Final = _network.note(
 )
 
 _disks = _Section(Topic.DISKS)
-DISK_FILLING: Final = _disks.problem("disk-filling", Subject.PROCESS, "A disk is filling up.")
+DISK_FILLING: Final = _disks.problem("disk-filling", Subject.PROCESS, "A disk is running out of space or inodes.")
 DISK_NEARLY_FULL: Final = _disks.problem(
     "disk-nearly-full", Subject.NODE, "A node refuses puts, because its disk is nearly full."
 )
@@ -262,6 +280,9 @@ LOG_SYNC_HANGS: Final = _disks.problem(
     explains=(*_ABSENCE, *_OUTAGE),
 )
 LOG_SYNCS_SLOW: Final = _disks.problem("log-syncs-slow", Subject.PROCESS, "Writes to the Raft log are slow.")
+LOG_SYNCS_DELAYED: Final = _disks.note(
+    "log-syncs-delayed", Subject.NODE, "Most writes to the Raft log take over 100 ms."
+)
 DISK_FAILING: Final = _disks.problem("disk-failing", Subject.NODE, "A disk keeps corrupting files.")
 ROWS_UNREADABLE: Final = _disks.problem(
     "rows-unreadable", Subject.NODE, "Rows of a replica are corrupt, or were until recently."
@@ -364,6 +385,12 @@ ARCHIVE_STOPPED: Final = _backups.problem(
 )
 ARCHIVE_FAILING: Final = _backups.problem(
     "archive-failing", Subject.PROCESS, "An admin service cannot keep its archive complete."
+)
+CLUSTER_COPIED: Final = _backups.problem(
+    "cluster-copied", Subject.PROCESS, "A clone or an old copy of the cluster runs, and was kept out of the archive."
+)
+BACKUPS_READABLE: Final = _backups.note(
+    "backups-readable", Subject.PROCESS, "Every user of an admin service's machine can read its backups."
 )
 BACKUP_FAILED: Final = _backups.note(
     "backup-failed", Subject.OPERATION, "The newest backup failed. The alerts watch the age of backups."

@@ -226,6 +226,11 @@ class GrpcSettings(TokenSettings):
         )  # fmt: skip
         return self.token(), for_metadata(second, "internal_token_also")
 
+    @property
+    def has_chosen_http_tls(self) -> bool:
+        """If so, metrics without TLS are intended, and get no warning."""
+        return "http_tls" in self.model_fields_set
+
     def http_address(self, grpc_port: int) -> str:
         """The address of the HTTP port, given the actual gRPC port. Port 0 (a free one) if `listen` has port 0, or if
         the sum exceeds the largest port."""

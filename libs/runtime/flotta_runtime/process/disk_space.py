@@ -19,6 +19,7 @@ SEGMENT_BYTES_MIN: Final = 4 << 20
 SEGMENT_BYTES_MAX: Final = 64 << 20
 WARN_SHARE: Final = 20
 WARN_BYTES_MAX: Final = 10 << 30
+WARN_INODES_MAX: Final = 10_000
 NO_SPACE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)  # an exhausted quota counts as a full disk
 
 
@@ -30,6 +31,12 @@ class DiskSpace:
     was_reserve: bool = False  # at the previous check
     root_bytes: int = 0  # free, but reserved by the file system; `df` leaves it out of its percentage
     was_full: bool = False  # at the previous check
+    free_inodes: int = 0
+    total_inodes: int = 0  # 0: the file system has no fixed number
+
+    @property
+    def lacks_inodes(self) -> bool:
+        return self.free_inodes < min(self.total_inodes // WARN_SHARE, WARN_INODES_MAX)
 
     @property
     def reserve_bytes(self) -> int:
@@ -62,7 +69,8 @@ class DiskSpace:
 
 
 def free_space_text(room: DiskSpace) -> str:
-    return f"{_rounded(room.free_bytes)} of {_rounded(room.total_bytes)} free"
+    inodes = f", and only {room.free_inodes} of {room.total_inodes} inodes" if room.lacks_inodes else ""
+    return f"{_rounded(room.free_bytes)} of {_rounded(room.total_bytes)} free{inodes}"
 
 
 def no_space_errno_in(text: str) -> int | None:

@@ -22,13 +22,14 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.process.disk_space import DiskSpace, free_space_text
 from flotta_runtime.process.log_sync_metrics import SyncTimes
-from flotta_runtime.process.slow_syncs import SLOW_MS, SlowSyncs
+from flotta_runtime.process.slow_syncs import DELAYED_MS, SLOW_MS, DelayedSyncs, SlowSyncs
 from flotta_runtime.threads import to_thread
 
 LOOK_MS: Final = 500
 RESERVE_LOOK_MS: Final = 100  # the entries of other nodes can use up the reserve within a second
 HANG_S: Final = 10  # a longer sync means that the disk does not respond
 _QUICK_SLOTS: Final = sum(bound_us <= SLOW_MS * 1_000 for bound_us in flotta_native.TIME_BOUNDS_US)
+_UNDELAYED_SLOTS: Final = sum(bound_us <= DELAYED_MS * 1_000 for bound_us in flotta_native.TIME_BOUNDS_US)
 
 
 def disk_space_of(folder: Path, reserve_max_bytes: int) -> DiskSpace:
@@ -36,7 +37,14 @@ def disk_space_of(folder: Path, reserve_max_bytes: int) -> DiskSpace:
     found = os.statvfs(folder)
     free = found.f_bavail * found.f_frsize
     total = found.f_blocks * found.f_frsize
-    return DiskSpace(free, total, reserve_max_bytes, root_bytes=found.f_bfree * found.f_frsize - free)
+    return DiskSpace(
+        free,
+        total,
+        reserve_max_bytes,
+        root_bytes=found.f_bfree * found.f_frsize - free,
+        free_inodes=found.f_favail,
+        total_inodes=found.f_files,
+    )
 
 
 def disk_id_of(folder: Path) -> int:
@@ -61,6 +69,7 @@ class DiskWatch:
         self._reserve_max_bytes = reserve_max_bytes
         self._clock = clock
         self._syncs = SlowSyncs()
+        self._delays = DelayedSyncs()
         self._sync_times: SyncTimes | None = None
         self._checked = asyncio.Event()
         self.room = disk_space_of(folder, reserve_max_bytes)
@@ -97,12 +106,13 @@ class DiskWatch:
         counts, _, under_way_ns = sync_times()
         now_ms = self._clock.monotonic_ms()
         self._syncs.look(sum(counts), sum(counts[_QUICK_SLOTS:]), under_way_ns // 10**6, now_ms)
+        self._delays.look(sum(counts), sum(counts[_UNDELAYED_SLOTS:]), now_ms)
 
     def filling(self) -> str:
         """A notice for the operator; empty while there is enough space."""
         return (
             f"the disk is filling up ({free_space_text(self.room)}): enlarge it, or free space"
-            if self.room.is_low
+            if self.room.is_low or self.room.lacks_inodes
             else ""
         )
 
@@ -119,3 +129,9 @@ class DiskWatch:
         lately = self._syncs.lately  # 0 after a minute without a write
         number = f" ({lately} in the last minute took over {SLOW_MS // 1000} s)" if lately else ""
         return f"syncs of the Raft log take seconds{number}: check its disk (iostat -x)"
+
+    def delayed(self) -> str:
+        """Advice for the operator; empty unless most recent syncs were delayed, though not enough to count as slow."""
+        if self._syncs.slow or not self._delays.are_most:
+            return ""
+        return f"most syncs of the Raft log take over {DELAYED_MS} ms, which delays writes: check its disk (iostat -x)"

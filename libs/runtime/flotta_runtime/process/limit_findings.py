@@ -17,6 +17,8 @@ from flotta_cluster.health.kinds import (
     CPU_THROTTLED,
     FILES_NEAR_LIMIT,
     MEMORY_NEAR_LIMIT,
+    MEMORY_STARVED,
+    THREADS_NEAR_LIMIT,
     is_problem,
 )
 from flotta_cluster.text_format import byte_size
@@ -25,6 +27,7 @@ NEAR: Final = 0.9  # of a limit
 THROTTLED_SHARE: Final = 0.5  # of the periods of a CPU quota
 SMALL_QUOTA_CORES: Final = 0.5  # with less, a throttled process waits for longer than it runs
 STARVED_SHARE: Final = 0.6  # of the time, in which the event loop waits for a core
+STALLED_SHARE: Final = 0.2  # of the time, in which all tasks wait for memory
 STARVED_RATIO: Final = 10  # of that wait to the time in which it runs
 
 
@@ -58,6 +61,8 @@ class ResourceSample:
     quotas: Mapping[str, CpuQuota] = field(default_factory=dict)  # by control group
     loop_running_s: float = 0.0
     loop_waiting_s: float = 0.0
+    threads: Sequence[Usage] = ()  # of each control group that limits them
+    memory_stalled_s: float = 0.0
 
 
 class LimitFinding(NamedTuple):
@@ -71,9 +76,10 @@ class LimitFinding(NamedTuple):
 
 def limit_findings(samples: Sequence[ResourceSample]) -> list[LimitFinding]:
     """`samples`: oldest first. Rates are averages over all, and need more than two. At most one finding per kind."""
-    findings = [*_of_descriptors(samples[0], samples[-1]), *_of_memory(samples[-1])]
+    findings = [*_of_descriptors(samples[0], samples[-1]), *_of_memory(samples[-1]), *_of_threads(samples[-1])]
     if len(samples) > 2:
         findings += list(_of_cpu(samples[0], samples[-1]))[:1]
+        findings += _of_memory_stalls(samples[0], samples[-1])
     return list({finding.kind: finding for finding in findings}.values())
 
 
@@ -108,6 +114,28 @@ def _of_memory(sample: ResourceSample) -> Iterator[LimitFinding]:
                 "be slowed down or killed: raise the limit, or lower its memory settings"
             )
             yield LimitFinding(MEMORY_NEAR_LIMIT, text)
+
+
+def _of_memory_stalls(first: ResourceSample, last: ResourceSample) -> Iterator[LimitFinding]:
+    """The limit of a unit is shared by its processes, so each may be far below it."""
+    share = min(1.0, (last.memory_stalled_s - first.memory_stalled_s) / (last.time_s - first.time_s))
+    if share >= STALLED_SHARE:
+        limits = f" (it is limited to {describe_memory_limits(last)})" if last.memory else ""
+        text = (
+            f"waits for memory {share:.0%} of the time, because its container, unit or machine swaps or is at a "
+            f"limit{limits}: give it more memory, or lower its memory settings"
+        )
+        yield LimitFinding(MEMORY_STARVED, text)
+
+
+def _of_threads(sample: ResourceSample) -> Iterator[LimitFinding]:
+    for usage in sample.threads:
+        if usage.is_near_limit:
+            text = (
+                f"is in a container or unit with {usage.used} of at most {usage.limit} threads, and fails if they run "
+                "out: raise that limit (TasksMax, --pids-limit)"
+            )
+            yield LimitFinding(THREADS_NEAR_LIMIT, text)
 
 
 def _of_cpu(first: ResourceSample, last: ResourceSample) -> Iterator[LimitFinding]:

@@ -27,7 +27,9 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_limits import fit_notices
 from flotta_runtime.process.exit_reasons import exit_reason
 from flotta_runtime.process.limit_findings import LimitFinding, describe_memory_limits, limit_findings
+from flotta_runtime.process.path_findings import PathSample, path_findings
 from flotta_runtime.process.resources import oom_kills, sample_resources
+from flotta_runtime.process.tcp_statistics import sample_connections
 from flotta_runtime.rpc.grpcio_tls import open_blocking_channel
 from flotta_runtime.rpc.server import client_options
 from flotta_runtime.security.method_access import token_metadata
@@ -37,6 +39,7 @@ DELAY_S_MAX: Final = 0.5  # of a start or an exit
 TIMEOUT_S: Final = 5.0  # of the other reports
 SAMPLE_EVERY_S: Final = 5.0
 SAMPLES: Final = 3
+PATH_SAMPLES: Final = 7
 REFRESH_S: Final = 300.0  # a coordinator that restarts forgets all reports
 
 
@@ -102,12 +105,13 @@ class ProcessReporter:
         self._announced.set()
         self._is_running.wait()
         samples = deque([sample_resources()], maxlen=SAMPLES)
+        paths = deque([self._sample_paths()], maxlen=PATH_SAMPLES)
         reported: list[LimitFinding] = []
         refresh_s = 0.0
         stubs: list[Any] = []
         with ExitStack() as channels:
             while not self._has_ended.is_set():
-                findings = limit_findings(samples)
+                findings = [*limit_findings(samples), *path_findings(list(paths))]
                 if findings or reported or time.monotonic() >= refresh_s:
                     if not stubs:
                         self._read_tls()
@@ -124,6 +128,11 @@ class ProcessReporter:
                 reported = findings
                 self._has_ended.wait(SAMPLE_EVERY_S)
                 samples.append(sample_resources())
+                paths.append(self._sample_paths())
+
+    def _sample_paths(self) -> PathSample:
+        """Coordinators exchange heartbeats with all machines, and have few other connections or files."""
+        return sample_connections() if self._run.role == "coordinator" else {}
 
     def _send_once(self, report: ProcessReport, timeout_s: float) -> None:
         with ExitStack() as channels:

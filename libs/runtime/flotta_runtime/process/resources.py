@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import resource
 import time
 from collections.abc import Callable, Iterable
@@ -16,6 +17,7 @@ from flotta_runtime.process.memory import available_bytes, machine_bytes
 
 _OWN: Final = Path("/proc/self")
 _KIB: Final = 1024
+_FULL_STALLS: Final = re.compile(r"^full .* total=(\d+)", re.MULTILINE)
 
 open_ports: dict[int, Callable[[], PortUsage]] = {}
 """The native gRPC ports of this process, by number. They are measured in another thread."""
@@ -32,6 +34,10 @@ def sample_resources() -> ResourceSample:
         cpu_quotas(group_folders("cpu")),
         int(running_ns) / 1e9,
         int(waiting_ns) / 1e9,
+        thread_limits(group_folders("pids")),
+        memory_stalled_s(
+            [Path("/proc/pressure/memory"), *(folder / "memory.pressure" for folder in group_folders("memory"))]
+        ),
     )
 
 
@@ -51,6 +57,21 @@ def cpu_quotas(folders: Iterable[Path]) -> dict[str, CpuQuota]:
             periods = _counters(folder / "cpu.stat").get("nr_throttled", 0)
             quotas[str(folder)] = CpuQuota(quota_us / period_us, periods * period_us / 1e6)
     return quotas
+
+
+def thread_limits(folders: Iterable[Path]) -> list[Usage]:
+    limits = []
+    for folder in folders:
+        words = [read_or_empty(folder / name).strip() for name in ("pids.current", "pids.max")]
+        if all(word.isdigit() for word in words):  # without a limit, the second is `max`
+            limits.append(Usage(*map(int, words)))
+    return limits
+
+
+def memory_stalled_s(files: Iterable[Path]) -> float:
+    """For how long all tasks have waited for memory, by the last of these pressure files that exists."""
+    totals_us = [total for file in files for total in _FULL_STALLS.findall(read_or_empty(file))]
+    return int(totals_us[-1]) / 1e6 if totals_us else 0.0
 
 
 def _open_files() -> Usage | None:

@@ -15,6 +15,8 @@ WINDOW_MS: Final = 60_000
 SLOW_MIN: Final = 3  # slow syncs in a window that mean a slow disk, if they are at least half of all
 QUICK_MIN: Final = 20  # so many fast syncs in a row clear a disk, once fewer than half of those in a window are slow
 FORGOTTEN_MS: Final = 600_000
+DELAYED_MS: Final = 100
+DELAYED_MIN: Final = 10  # in a window
 
 
 class _Look(NamedTuple):
@@ -43,11 +45,30 @@ class SlowSyncs:
         found = _Look(now_ms, syncs + hangs, slow + hangs)
         if found.slow > looks[-1].slow:
             self._last_slow = found
-        looks.append(found)
-        while len(looks) > 1 and now_ms - looks[1].at_ms >= WINDOW_MS:
-            looks.popleft()
+        _slide(looks, found)
         if self.lately >= SLOW_MIN and 2 * self.lately >= found.syncs - looks[0].syncs:
             self.slow = True
         elif self.slow:
             quick = found.syncs - self._last_slow.syncs >= QUICK_MIN
             self.slow = not quick and now_ms - self._last_slow.at_ms < FORGOTTEN_MS
+
+
+class DelayedSyncs:
+    """Whether most syncs of the last minute took longer than `DELAYED_MS`. Nothing but advice depends on it."""
+
+    def __init__(self) -> None:
+        self._looks = deque([_Look(0, 0, 0)])
+
+    def look(self, syncs: int, delayed: int, now_ms: int) -> None:
+        _slide(self._looks, _Look(now_ms, syncs, delayed))
+
+    @property
+    def are_most(self) -> bool:
+        delayed = self._looks[-1].slow - self._looks[0].slow
+        return delayed >= DELAYED_MIN and 2 * delayed > self._looks[-1].syncs - self._looks[0].syncs
+
+
+def _slide(looks: deque[_Look], newest: _Look) -> None:
+    looks.append(newest)
+    while len(looks) > 1 and newest.at_ms - looks[1].at_ms >= WINDOW_MS:
+        looks.popleft()

@@ -18,6 +18,7 @@ ADDRESSES_MAX: Final = 3  # of one name
 SETTINGS: Final = b"\x04"  # the type of the first frame that an HTTP/2 server sends (RFC 9113, section 3.4)
 _PING: Final = b"\x06"
 _UNKNOWN_TYPE: Final = b"\xf7"  # a server must ignore such a frame (section 5.5)
+_NAME_MISMATCHES: Final = (62, 64)  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH
 _HEADER_BYTES: Final = 9
 _FRAMES_MAX: Final = 8  # that are read before the answer to a ping
 _LARGE_BYTES: Final = 10_000  # more than a jumbo frame holds
@@ -115,9 +116,16 @@ def _ended(resolved: str, error: Exception) -> ConnectionFailure:
     return ConnectionFailure(Stage.TLS_FAILED, resolved, _reason(error))
 
 
+def certificate_refusal(error: ssl.SSLCertVerificationError) -> str:
+    if error.verify_code not in _NAME_MISMATCHES:
+        return str(error.verify_message)
+    hint = "the name leads to another machine (check DNS and /etc/hosts), or the certificate lacks it"
+    return f"{str(error.verify_message).removesuffix('.')}: {hint}"
+
+
 def _reason(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return str(error.verify_message)
+        return certificate_refusal(error)
     if isinstance(error, ssl.SSLError):
         return str(error.reason)
     return str(getattr(error, "strerror", None) or error)

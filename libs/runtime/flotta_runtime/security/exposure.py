@@ -56,7 +56,7 @@ def log_open_port(service: str, listen: str, tls: Tls | None, *, writes: str) ->
 
 def log_exposure(service: str, listen: str, tls: Tls | None, *, writes: str = "", http: str = "") -> str:
     """Logs the risks, and returns the one from `exposure_of`. `http`: the address that serves probes and metrics
-    without TLS, if any."""
+    without TLS by default, if any."""
     log = get_logger("exposure", service=service)
     found = log_open_port(service, listen, tls, writes=writes)
     if tls is not None and tls.is_optional:

@@ -10,9 +10,10 @@ import socket
 import ssl
 from typing import Final, NamedTuple
 
+from flotta_cluster.health.connection_failures import describe_resolution
 from flotta_cluster.health.processes import NO_ANSWER, OTHER_TLS, UNREACHABLE, UNRESOLVED, Diagnosis
 
-from flotta_runtime.security.connection_probe import PREFACE, SETTINGS, probe_connection
+from flotta_runtime.security.connection_probe import PREFACE, SETTINGS, certificate_refusal, probe_connection
 from flotta_runtime.tls.certificate_problems import LOOK_S, certificate_problem, peer_certificate
 from flotta_runtime.tls.process_tls import Tls
 
@@ -36,7 +37,8 @@ def diagnose(tls: Tls | None, address: str, details: str, state: str = UNREACHAB
         return Diagnosis(UNREACHABLE, certificate)
     failure = probe_connection(tls, address, PROBE_S)
     if failure is not None and failure.has_connected and (mismatch := probe_port(tls, address).mismatch):
-        return Diagnosis(OTHER_TLS, mismatch)
+        resolution = describe_resolution(address, failure.resolved)
+        return Diagnosis(OTHER_TLS, f"{mismatch}; {resolution}" if resolution else mismatch)
     return Diagnosis(UNREACHABLE, failure=failure)
 
 
@@ -66,7 +68,7 @@ def _probe_with_tls(tls: Tls, place: tuple[str, int]) -> PortProbe:
             # With TLS 1.3 a server refuses our certificate only after the handshake, perhaps without an alert.
             return PortProbe(True) if _greets(secured) else PortProbe(True, _refusal(tls), refuses_us=True)
     except ssl.SSLCertVerificationError as error:
-        return PortProbe(True, f"answers with a certificate that is not trusted here ({error.verify_message})")
+        return PortProbe(True, f"answers with a certificate that is not trusted here ({certificate_refusal(error)})")
     except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError) as error:
         if "ALERT" in str(error):
             mismatch = f"answers, but refuses the TLS handshake ({getattr(error, 'reason', error)})"

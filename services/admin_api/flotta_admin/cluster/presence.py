@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
-from uuid import uuid4
 
 from flotta_cluster.errors import ServiceError
+from flotta_cluster.health.kinds import BACKUP_FAILED, travels_as_advice
 from flotta_proto.flotta.gateways_pb2 import AdminService
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.beats import next_beat
@@ -32,13 +32,14 @@ class AdminPresence:
     def __init__(
         self,
         coordinators: CoordinatorClient,
+        admin_id: str,
         listen: str,
         archive: str,
         notices: Callable[[], Mapping[str, str]],
         keyring_version: str = "",
     ) -> None:
         self._coordinators = coordinators
-        self._mine = AdminService(admin_id=uuid4().hex, address=named(listen), release=release(), whole_backups=True)
+        self._mine = AdminService(admin_id=admin_id, address=named(listen), release=release(), whole_backups=True)
         self._mine.archive = archive[:PLACE_CHARS_MAX]
         self._mine.keyring_version = keyring_version
         self._notices = notices
@@ -51,8 +52,12 @@ class AdminPresence:
         while True:
             self._mine.roster_version = roster_version()
             del self._mine.notices[:]
+            del self._mine.advice[:]
             notices = (NodeNotice(kind=kind, text=f"{who}: {text}") for kind, text in self._notices().items())
-            self._mine.notices.extend(fit_notices(notices, who))
+            for notice in fit_notices(notices, who):
+                # Coordinators of 0.9.0 lack `advice`, but know that a failed backup is only a note.
+                is_advice = travels_as_advice(notice.kind) and notice.kind != BACKUP_FAILED
+                (self._mine.advice if is_advice else self._mine.notices).append(notice)
             try:
                 await self._coordinators.announce(self._mine)
                 refused = ""

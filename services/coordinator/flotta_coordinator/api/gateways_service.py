@@ -46,6 +46,7 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
     @at_leader(check=lambda request: _check(request.admin, *_ADMIN_TEXTS))
     async def AnnounceAdmin(self, request: pb.AnnounceAdminRequest, context: Context) -> pb.AnnounceAdminResponse:
         admin = request.admin
+        _check_notices("advice", admin.advice)
         self._take(self._member.leadership.require().admins, admin.admin_id, admin, leaving=request.leaving)
         return pb.AnnounceAdminResponse()
 

@@ -1,19 +1,23 @@
 """Notes about gateways and admin services, from their announcements to the leader. Pure.
 
-A silent one is never a problem, because the cluster cannot know whether it is meant to return. One that shut down
+A silent one is a problem only with `flotta server`: otherwise it may not be meant to return. One that shut down
 cleanly, such as a pod that was scaled down, is not mentioned.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
 
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
-from flotta_cluster.health.kinds import ADMIN_SILENT, GATEWAY_ADDRESS_SHARED, GATEWAY_SILENT
+from flotta_cluster.health.kinds import ADMIN_SILENT, GATEWAY_ADDRESS_SHARED, GATEWAY_SILENT, SERVICE_MISSING
 from flotta_cluster.text_format import duration
-from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
+from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway, ProcessReport
+from flotta_runtime.security.loopback import host_of
 
 from flotta_coordinator.core.known_gateways import KnownGateways, T
+
+ANNOUNCED_ROLES: Final = ("gateway", "admin service")
 
 
 def presence_findings(
@@ -29,6 +33,22 @@ def presence_findings(
             "an address of its own (--advertise HOST:PORT)"
         )
         yield finding_of(GATEWAY_ADDRESS_SHARED, address, text)
+
+
+def missing_services(unheard: Iterable[ProcessReport], running_hosts: Collection[str]) -> Iterator[ClusterFinding]:
+    """`flotta server` keeps all services running, so on a machine whose node is ALIVE, a silent one is a problem."""
+    for report in unheard:
+        if report.role in ANNOUNCED_ROLES and host_of(report.name) in running_hosts:
+            text = (
+                f"{report.role} {report.name} does not report although its machine runs, and it has not exited, so it "
+                "is frozen or blocked: check its log, and kill it, so that `flotta server` starts it again"
+            )
+            yield finding_of(SERVICE_MISSING, report.name, text)
+
+
+def admin_advice(admins: Iterable[AdminService]) -> Iterator[ClusterFinding]:
+    for admin in admins:
+        yield from (finding_of(notice.kind, admin.address, notice.text).as_note() for notice in admin.advice)
 
 
 def _silent(kind: str, noun: str, known: KnownGateways[T], now_ms: int) -> Iterator[ClusterFinding]:

@@ -115,6 +115,15 @@ class ProcessRuns:
                 findings.append(_of_failures(process, process.failures, now_ms))
         return sorted(findings, key=lambda finding: not finding.is_problem)[:FINDINGS_MAX]
 
+    def unheard(self, heard: Collection[str], now_ms: int, min_ms: int) -> list[ProcessReport]:
+        """The processes that last reported to be running, at least `min_ms` ago, but are not among those `heard`."""
+        return [
+            process.report
+            for name, process in sorted(self._processes.items())
+            if name not in heard and process.report.stage == ProcessReport.RUNNING
+            if now_ms - process.reported_ms >= min_ms
+        ]
+
     def exits_of(self, names: Collection[str], now_ms: int) -> list[ClusterFinding]:
         """The last failures of those of these processes that have not run since."""
         processes = (self._processes[name] for name in names if name in self._processes)

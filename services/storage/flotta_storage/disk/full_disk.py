@@ -13,7 +13,13 @@ from pathlib import Path
 from typing import Final, Literal
 
 import flotta_native
-from flotta_cluster.health.kinds import DISK_FILLING, DISK_NEARLY_FULL, LOG_SYNC_HANGS, LOG_SYNCS_SLOW
+from flotta_cluster.health.kinds import (
+    DISK_FILLING,
+    DISK_NEARLY_FULL,
+    LOG_SYNC_HANGS,
+    LOG_SYNCS_DELAYED,
+    LOG_SYNCS_SLOW,
+)
 from flotta_replica.api import Engine
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.disk_space import NO_SPACE_ERRNOS, DiskSpace, free_space_text, no_space_errno_in
@@ -87,6 +93,7 @@ def add_notices(notices: Notices, disk: DiskWatch) -> None:
     notices.add(DISK_NEARLY_FULL, full)
     notices.add(LOG_SYNCS_SLOW, slow)
     notices.add(LOG_SYNC_HANGS, disk.hang)
+    notices.add(LOG_SYNCS_DELAYED, disk.delayed)
 
 
 def remedy(error: OSError, folder: Path) -> str:

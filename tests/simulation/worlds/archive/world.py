@@ -21,6 +21,7 @@ from unittest import mock
 
 import grpc.aio
 from flotta_admin.backups.archiver import archiver, follower, retention
+from flotta_admin.backups.archiver.other_copies import Writer
 from flotta_admin.backups.inventory.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
@@ -63,6 +64,7 @@ QUICK = ((archiver, "SURVEY_S", 4.0), (archiver, "MAINTENANCE_MS", 7_000), (rete
 SHARDS_MAX = 8
 NAMES = ("orders", "users")
 FIRST_ARCHIVER = 4_001
+WRITER = Writer("0a0a0a0a")  # the archivers do not announce themselves, so with ids of their own they would be rivals
 
 
 class ArchiverProcess(Outsider):
@@ -80,7 +82,7 @@ class ArchiverProcess(Outsider):
             addresses, dial, _admits, call_timeout_ms=2_000, request_timeout_ms=5_000, jitter=lambda: 0.5
         )
         store = SimStore(world.bucket, world.rng, self._step)
-        self.archiver = archiver.Archiver(store, client, addresses, dial, self, FULL_EVERY_MS, KEEP_MS)
+        self.archiver = archiver.Archiver(store, client, addresses, dial, self, FULL_EVERY_MS, KEEP_MS, WRITER)
         self.archiver._log = mock.Mock(error=self._logged)
         self.loop.create_task(self.archiver.run())
 

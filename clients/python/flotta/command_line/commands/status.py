@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.health.connection_failures import Stage
 from flotta_cluster.health.grouping import group_findings
 from flotta_cluster.health.kinds import CLUSTERS_MIXED
 from flotta_cluster.health.mirror_reports import summary
@@ -78,7 +79,13 @@ def status(
     where = find(gateway=gateway, coordinators=coordinators, sends_token=False)
     timeout_ms = duration_ms(timeout, "--timeout")
     work = gather(
-        where.gateway, where.coordinators, timeout_ms, where.tls, has_token=where.has_token, guesses=where.guesses
+        where.gateway,
+        where.coordinators,
+        timeout_ms,
+        where.tls,
+        has_token=where.has_token,
+        guesses=where.guesses,
+        is_on_machine=where.is_on_machine,
     )
     overview = with_mirror_reports(run(work, where), where, timeout_ms)
     if json_:
@@ -89,12 +96,19 @@ def status(
         _fail_for_tls("the cluster is unreachable", (*overview.gateways, *overview.coordinators), where)
         fail(
             f"no response from gateway {', '.join(where.gateway)} (from {where.gateway_from}) or coordinators "
-            f"{', '.join(where.coordinators)} (from {where.coordinators_from})",
+            f"{', '.join(where.coordinators)} (from {where.coordinators_from}){_unusual_failures(overview)}",
             Exit.UNAVAILABLE,
             local_server_hint(where.gateway_from)
             or "start a cluster with `flotta dev`, or specify one with --gateway and --coordinators",
         )
     raise typer.Exit(Exit.NOT_FOUND if overview.problems else Exit.OK)
+
+
+def _unusual_failures(overview: Overview) -> str:
+    """A refused connection only means that nothing runs there."""
+    peers = (*overview.gateways, *overview.coordinators)
+    failures = {peer.failure: peer.address for peer in peers if peer.failure_stage not in ("", Stage.REFUSED)}
+    return "".join(f"; at {address}, {failure}" for failure, address in failures.items())
 
 
 def cluster(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False) -> None:

@@ -6,7 +6,8 @@ Invariants:
 - The archiver compares the files with what it has stored. A table whose files are lost gets a new full backup, and
   files of another cluster stop the archiver.
 - It writes to one history of the cluster. After a rollback (`lineage.py`) it begins the next one, without any chain.
-- It changes the store only through an `OwnedStore`.
+- It changes the store only through an `OwnedStore`, and only while no other copy of the cluster does
+  (`other_copies.py`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Final, TypeVar
 from flotta_backup.format.names import run_in
 from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
+from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.stores.store import Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.text_format import name_some
@@ -34,6 +36,7 @@ from flotta_admin.backups.archiver.change_log import ChangeLog
 from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.following import Following
 from flotta_admin.backups.archiver.lineage import RolledBack
+from flotta_admin.backups.archiver.other_copies import CopyGuard, OtherCopy, Writer
 from flotta_admin.backups.archiver.owned_store import OwnedStore
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.archiver.retention import outdated_files
@@ -63,6 +66,7 @@ class Archiver:
         clock: Clock,
         every_ms: int,
         keep_ms: int,
+        writer: Writer,
     ) -> None:
         self._store = store
         self._reader = ArchiveReader(store)
@@ -79,8 +83,10 @@ class Archiver:
         self._surveying: asyncio.Task[Histories] | None = None
         self._last: Histories | None = None
         self._fresh_until_ms = 0
-        self._alarmed = asyncio.Event()  # a survey has found another cluster's files
+        self._alarmed = asyncio.Event()  # a survey has found the files of another cluster or copy
         self._log = get_logger("admin.archive")
+        self._writer = writer
+        self.copies = CopyGuard(writer, clock, self._look, coordinators.gateways)
         self.chains = Chains()
         self.report = ArchiveReport(store.place, begun_ms=clock.wall_ms())
 
@@ -93,8 +99,9 @@ class Archiver:
                 self._history += 1
                 self._log.warning("the cluster was rolled back; starting a new full backup", reason=reason(errors))
             except* (OSError, ServiceError) as errors:
+                if reason(errors) != self.report.store_problem:
+                    self._log.warning("restarting the archiver", reason=reason(errors))
                 self.report.note_error(errors)
-                self._log.warning("restarting the archiver", reason=reason(errors))
             except* Exception as errors:
                 self.report.note_error(Unavailable("the archiver failed: see this service's log"))
                 self._log.error("unexpected error in the archiver", exc_info=errors)
@@ -150,6 +157,9 @@ class Archiver:
             self.report.lost, self.report.lost_ms = name_some(names), self._clock.wall_ms()
         return histories
 
+    async def _look(self) -> Histories:
+        return await self._with_reader(lambda: self._reader.histories(self._cluster_id, near_ms=NEVER))
+
     async def _with_reader(self, work: Callable[[], T]) -> T:
         async with self._reading:
             return await asyncio.to_thread(work)
@@ -165,13 +175,15 @@ class Archiver:
         self._cluster_id = cluster_id
         clock.compare("coordinators", (await coordinators.dated_credentials()).date.time_ms)
         store = OwnedStore(self._store, cluster_id)
-        histories = await self._with_reader(lambda: store.check_owner(self._reader))
+        with report.waiting_for_store(clock.wall_ms()):
+            histories = await self._with_reader(lambda: store.check_owner(self._reader))
         self._alarmed.clear()
         self._history = max(self._history, histories.last_number)
-        run = run_in(self._history, secrets.token_hex(4))
+        await self._check_copies(store, histories, is_writing=False)
+        run = self._new_run()
         chains = Chains.resumed(histories.numbered(self._history))
         chains.lineage.check_date((await coordinators.dated_credentials()).date)
-        changes = ChangeLog(store, cluster_id, run, run_in(self._history, secrets.token_hex(4)))
+        changes = ChangeLog(store, cluster_id, run, self._new_run())
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)
         rounds = ArchiveRounds(coordinators, clock, chains, changes, following, report)
         full_backups = FullBackups(
@@ -192,6 +204,18 @@ class Archiver:
             if following.ready.is_set() and not self._alarmed.is_set():
                 await rounds.end()
 
+    def _new_run(self) -> str:
+        return run_in(self._history, self._writer.short_id + secrets.token_hex(4))
+
+    async def _check_copies(self, store: Store, histories: Histories, *, is_writing: bool) -> None:
+        try:
+            is_shared = await self.copies.check(store, histories, self._history, is_writing=is_writing)
+        except OtherCopy:
+            self._alarmed.set()
+            raise
+        if is_shared:
+            raise RolledBack("another copy of the cluster has written to this history")
+
     async def _maintain(self, store: Store, changes: ChangeLog, full_backups: FullBackups) -> None:
         """Surveys the store, deletes what is too old, and joins small files. Joining needs room, so it comes last."""
         due_ms = 0
@@ -200,6 +224,7 @@ class Archiver:
             try:
                 histories = await self._survey()
                 pause_s = max(SURVEY_S, RESTS * (self._clock.monotonic_ms() - began_ms) / 1000)
+                await self._check_copies(store, histories, is_writing=True)
                 if began_ms >= due_ms:
                     due_ms = began_ms + MAINTENANCE_MS
                     await self._apply_retention(store, histories, changes, full_backups)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -13,6 +15,7 @@ from flotta_runtime.system_errors import system_error_note
 
 LATE_MS: Final = 60_000
 """An archive that is further behind than this is named by `flotta status`."""
+HANG_MS: Final = 20_000
 LOST_SHOWN_MS: Final = 900_000
 
 
@@ -22,6 +25,7 @@ class ArchiveReport:
     begun_ms: int = 0  # when this archiver began
     until_ms: int = 0  # every change that was acknowledged before this time was stored, except in gaps and new tables
     behind: str = ""  # why it is not later
+    waiting_since_ms: int = 0  # for a call to the store that is under way; 0: none is
     store_problem: str = ""
     public_store_problem: str = ""
     full_problem: str = ""
@@ -40,12 +44,20 @@ class ArchiveReport:
         match first_error(error):
             case ForeignArchive():  # its message has only the archive's location, names and ids
                 self.public_store_problem = self.store_problem
-            case StoreFailed():
-                self.public_store_problem = "its S3 service is unreachable or refuses access"
+            case StoreFailed() as failure:
+                self.public_store_problem = failure.summary
             case OSError():
                 self.public_store_problem = _redact(self.store_problem, "its files cannot be accessed")
             case _:
                 self.public_store_problem = "the archiver failed"
+
+    @contextmanager
+    def waiting_for_store(self, now_ms: int) -> Iterator[None]:
+        self.waiting_since_ms = now_ms
+        try:
+            yield
+        finally:
+            self.waiting_since_ms = 0
 
     def clear_error(self) -> None:
         self.store_problem = ""
@@ -73,10 +85,12 @@ class ArchiveReport:
     def failure(self, now_ms: int) -> str:
         """Why recent changes may be lost. The command line matches " does not work: " and " lacks a full backup: "."""
         if self.store_problem:
-            follows = "no changes are archived until that is fixed"
+            follows = "this admin service archives nothing until that is fixed"
             return f"the archive in {self.place} does not work: {self.store_problem}; {follows}"
         if self.lag_ms(now_ms) > LATE_MS:
             why = f": {self.behind}" if self.behind else ""
+            if self.waiting_since_ms and now_ms - self.waiting_since_ms > HANG_MS:
+                why = f": its store has not answered for {(now_ms - self.waiting_since_ms) // 1000} s"
             return f"the archive in {self.place} is {self.lag_ms(now_ms) // 1000} s behind{why}"
         if self.full_problem:
             return f"the archive in {self.place} lacks a full backup: {self.full_problem}"
@@ -87,7 +101,10 @@ class ArchiveReport:
             advice = "restores skip them; check the disk and delete them (for a full backup, its whole folder)"
             return f"the archive in {self.place} has corrupt files: {self.corruption}; {advice}"
         if self.lost and now_ms - self.lost_ms < LOST_SHOWN_MS:
-            advice = "a new full backup replaces them, and `flotta archive` shows which times can still be restored"
+            advice = (
+                "check that its file system is mounted; a new full backup replaces them, and `flotta archive` shows "
+                "which times can still be restored"
+            )
             return f"the archive in {self.place} has lost files of {self.lost}; {advice}"
         return ""
 

@@ -71,7 +71,8 @@ class ArchiveRounds:
         if not self._catalog.tables:
             return
         try:
-            await self._changes.write()
+            with self._report.waiting_for_store(self._clock.wall_ms()):
+                await self._changes.write()
         except OSError as error:
             if not self._report.store_problem:
                 self._log.warning("the archive cannot be written", reason=reason(error))

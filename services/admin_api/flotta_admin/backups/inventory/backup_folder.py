@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from flotta_backup import trials
 from flotta_backup.format import armada_manifest, files
+from flotta_backup.format.folder_modes import openness_warning
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 from flotta_cluster.errors import Unavailable
@@ -39,6 +40,7 @@ class BackupList:
     backups: list[SavedBackup]  # the newest first
     time_ms: int
     problem: str = ""
+    openness: str = ""  # the warning if everybody can read them
 
 
 ArchiveFile = ChangesName | FullBackupName | StateName
@@ -53,8 +55,9 @@ class _ReadManifest(NamedTuple):
 
 
 class BackupFolder:
-    def __init__(self, root: Path, clock: Clock) -> None:
+    def __init__(self, root: Path, clock: Clock, archive: str | None = None) -> None:
         self.root = root
+        self._archive_folder = archive
         self._clock = clock
         self._known: dict[Path, _ReadManifest] = {}  # by manifest
         self._seen = set[Path]()  # manifests of this look
@@ -113,7 +116,8 @@ class BackupFolder:
         except OSError as error:
             problems.append(f"{self.root} cannot be read: {error.strerror}")
         self._known = {manifest: read for manifest, read in self._known.items() if manifest in self._seen}
-        return BackupList(backups, self._clock.wall_ms(), problems[0] if problems else "")
+        openness = openness_warning(self.root, self._archive_folder)
+        return BackupList(backups, self._clock.wall_ms(), problems[0] if problems else "", openness)
 
     def _silence(self) -> str:
         silent_ms = self._clock.monotonic_ms() - self._began_ms

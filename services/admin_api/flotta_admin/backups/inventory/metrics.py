@@ -34,6 +34,7 @@ class BackupTimes(Collector):
         self._folder = folder
         self._archiver = archiver
         self._clock = clock
+        self.openness = ""
         self.newest_ms = 0
         self.newest_tried_ms = 0
         self._backups: Sequence[SavedBackup] = ()
@@ -43,8 +44,11 @@ class BackupTimes(Collector):
 
     async def run(self, known_map: MapCache) -> None:
         for rounds in count():
-            with suppress(Unavailable):  # the disk does not answer
-                self.take((await self._folder.found()).backups if self._folder is not None else ())
+            if self._folder is not None:
+                with suppress(Unavailable):  # the disk does not answer
+                    listed = await self._folder.found()
+                    self.take(listed.backups)
+                    self.openness = listed.openness
             is_due = rounds or self._backups or self._archiver  # without backups, the start needs no shard map
             if is_due and (known := await known_map.latest()).confirmed_ms:
                 self.check_tables(known.state)

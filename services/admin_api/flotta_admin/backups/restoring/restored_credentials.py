@@ -18,6 +18,7 @@ from flotta_cluster.cluster_limits import ROTATION_KEEP_MS_MAX
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
+from flotta_cluster.server_names import OPERATOR
 from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import count, name_some
 from flotta_proto.flotta import access_pb2 as pb
@@ -56,9 +57,11 @@ def plan(
     now_ms: int,
 ) -> tuple[list[Change], str]:
     """The requests, and a sentence about their result. `dropped`: credentials that were dropped in this cluster."""
-    saved = manifest.credentials or {}
+    saved = dict(manifest.credentials or {})
     ids = saved_ids(manifest, wanted, state)
     existing = {credential.name: credential for credential in access.credentials}
+    if OPERATOR in existing:  # each cluster of `flotta server` has its own
+        saved.pop(OPERATOR, None)
     tables = [table for table in tables_of(state) if table.name in ids]
     changes: list[Change] = []
     skipped = []

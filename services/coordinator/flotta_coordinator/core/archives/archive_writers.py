@@ -10,9 +10,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
-from flotta_cluster.health.kinds import ARCHIVE_STOPPED
+from flotta_cluster.health.kinds import ARCHIVE_FAILING, ARCHIVE_STOPPED
+from flotta_cluster.text_format import name_some
 from flotta_cluster.times import format_time
 from flotta_proto.flotta.gateways_pb2 import AdminService
+from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.archive_commands import ExpectArchive, MarkArchiveStopped
@@ -84,6 +86,17 @@ def stopped_archives(expected: Archives, admins: Sequence[AdminService]) -> Iter
             )
         finding = finding_of(ARCHIVE_STOPPED, place, text)
         yield finding.as_note() if older else finding
+
+
+def with_other_writers(notice: NodeNotice, admin: AdminService, admins: Sequence[AdminService]) -> NodeNotice:
+    """Adds to the notice of a failing archiver which others still write that archive."""
+    if notice.kind != ARCHIVE_FAILING:
+        return notice
+    working = [other for other in admins if all(said.kind != ARCHIVE_FAILING for said in other.notices)]
+    others = _writers(working).get(admin.archive, set()) - {admin.address}
+    if not others:
+        return notice
+    return NodeNotice(kind=notice.kind, text=f"{notice.text}; it is still written by {name_some(sorted(others))}")
 
 
 def _writers(admins: Sequence[AdminService]) -> dict[str, set[str]]:

@@ -1,0 +1,38 @@
+"""Creates the folder of an archive when the operator chooses its place, and at no other time.
+
+So if the folder is missing later, the mount is, and the admin service reports that instead of filling the local disk.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from flotta.command_line.support import print_warning
+from flotta_backup.format.files import make_directory
+from flotta_backup.format.folder_modes import openness_warning
+from flotta_backup.stores.places import in_s3
+
+from flotta_server.data_directory import DataDirectory
+from flotta_server.records import Archive, Machine
+from flotta_server.service_settings import ARCHIVE_FOLDER
+
+
+def archive_in_use(directory: DataDirectory) -> Archive | None:
+    """That of earlier starts. Call it before the machine file is changed."""
+    if not directory.machine.exists():
+        return None
+    machine = Machine.read(directory.machine)
+    return None if machine.cluster_id is None else machine.archive
+
+
+def prepare_archive(archive: Archive | None, in_use: Archive | None, *, is_chosen: bool) -> None:
+    """`is_chosen`: by this command's `--archive`, and not inherited from the cluster."""
+    if archive is None or archive == in_use or in_s3(archive.location):
+        return
+    backup_dir = Path(archive.location)
+    if is_chosen:
+        with suppress(FileExistsError):
+            make_directory(backup_dir / ARCHIVE_FOLDER)
+    if warning := openness_warning(backup_dir, ARCHIVE_FOLDER):
+        print_warning(warning)
