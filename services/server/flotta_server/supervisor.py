@@ -43,6 +43,7 @@ from flotta_server.start_reports import watch_next_start
 
 CHECK_S: Final = 0.2
 POLL_S: Final = 1.0
+SETTLED_POLL_S: Final = 5.0  # for the cluster and the files, while no change is under way
 FIRST_ANSWER_S: Final = 2.0
 LISTEN_S: Final = 60.0
 RETIRED_GRACE_S: Final = 3.0  # `flotta server retire --wait` may be polling this machine
@@ -75,6 +76,7 @@ class Supervisor:
         self._endpoints: dict[str, str] = {}
         self._endpoints_file: IO[str] | None = None  # locked while the machine runs
         self._is_announced = False
+        self._is_cluster_changing = False
         self._problems: dict[str, str] = {}  # by warning: the reason that was logged last
         self._log = get_logger("server")
 
@@ -157,13 +159,22 @@ class Supervisor:
         for service in self._services.values():
             service.start()
         await self._attempt(self._update_files, "the data directory cannot be updated")
+        polled_s = time.monotonic()
         while not self._machine.is_retired:
             await next_beat(POLL_S if self._is_announced else CHECK_S)
+            keyring = self._keyring
             await self._attempt(self._follow_keyring, "the keyring cannot be applied")
+            if keyring is self._keyring and self._is_settled() and time.monotonic() - polled_s < SETTLED_POLL_S:
+                continue
+            polled_s = time.monotonic()
             await self._attempt(self._follow_cluster, "waiting for the coordinators")
             await self._attempt(self._update_files, "the data directory cannot be updated")
         print(messages.retired(self._directory, self._machine), flush=True)
         await asyncio.sleep(RETIRED_GRACE_S)
+
+    def _is_settled(self) -> bool:
+        is_rotating = len(self._keyring.accepted) > 1 or self._operator_token != self._keyring.current.operator_token
+        return self._is_announced and not (self._problems or self._is_cluster_changing or is_rotating)
 
     async def _attempt(self, step: Callable[[], Awaitable[None]], warning: str) -> None:
         """The next round retries a failed step. Only a new reason is logged."""
@@ -179,6 +190,7 @@ class Supervisor:
     async def _follow_cluster(self) -> None:
         listed = await self._cluster.machines()
         own = next((machine for machine in listed.machines if machine.name == self._machine.name), None)
+        self._is_cluster_changing = any(other.state in (other.STANDBY, other.RETIRING) for other in listed.machines)
         # A sole coordinator may be an older copy that is about to exit, so the others must stay reachable.
         kept = self._coordinators if len(listed.coordinators) == 1 else []
         self._coordinators[:] = dict.fromkeys((*listed.coordinators, *kept))
