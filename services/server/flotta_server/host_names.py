@@ -58,8 +58,12 @@ def host_problem(host: str) -> str:
     return next((problem for pattern, problem in _REFUSED.items() if re.search(pattern, host)), "")
 
 
+def host_warning(host: str) -> str:
+    """For a machine that exists already; empty if all clients accept its host."""
+    problem = host_problem(host)
+    return f"{host}: {problem}. For such clients, give that machine an --extra-name" if problem else ""
+
+
 def warn_about(*hosts: str) -> None:
-    """For machines that exist already."""
-    for host in hosts:
-        if problem := host_problem(host):
-            print_warning(f"{host}: {problem}. For such clients, give that machine an --extra-name")
+    for warning in filter(None, map(host_warning, hosts)):
+        print_warning(warning)

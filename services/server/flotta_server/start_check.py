@@ -19,6 +19,7 @@ from flotta_runtime.threads import to_thread
 
 from flotta_server import local_checks
 from flotta_server.data_directory import DataDirectory
+from flotta_server.host_names import host_warning
 from flotta_server.options import check_archive
 from flotta_server.records import Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
@@ -47,6 +48,8 @@ async def check_start(directory: DataDirectory, environ: Mapping[str, str], *, i
         keyring = await to_thread(Keyring.read, directory.keyring)
     if check.problems:
         return check
+    if warning := host_warning(machine.host):
+        check.warnings.append(Defect("host", StartupError(warning)))
     own_ips: list[str] = []
     with _noting(check.problems, "host"):
         own_ips = await local_checks.resolve(machine.host)

@@ -6,6 +6,7 @@ import socket
 import ssl
 import threading
 from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
 
 import pytest
 from flotta import UnavailableError
@@ -118,6 +119,16 @@ def name_server(monkeypatch):
 def test_a_slow_lookup_is_named_as_the_cause(kind, refusing):
     with pytest.raises(UnavailableError, match=r"db\.test cannot be resolved in time: check the name servers"):
         put(kind, f"db.test:{refusing}", timeout_ms=1_000)
+
+
+@pytest.mark.parametrize(("ended_s", "is_named"), [(99.9, True), (95.1, False)])
+def test_a_lookup_that_left_little_time_is_named(monkeypatch, ended_s, is_named):
+    """A dead name server costs five seconds, which is also the default timeout."""
+    lookup = dial.NameLookup()
+    lookup.name = "db.test"
+    lookup.ended_s = ended_s
+    monkeypatch.setattr(dial, "time", SimpleNamespace(monotonic=lambda: 100.0))
+    assert ("DNS" in dial.connect_timeout(5.0, lookup).details) == is_named
 
 
 async def test_status_waits_for_a_slow_lookup(name_server, refusing, monkeypatch):

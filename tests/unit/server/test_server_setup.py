@@ -29,6 +29,7 @@ from flotta_server.local_checks import connect, prepare_services, require_reacha
 from flotta_server.options import Options, new_machine, updated_machine
 from flotta_server.records import CertificateFiles, JoinFile, Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
+from flotta_server.start_check import check_start
 from typer.testing import CliRunner
 
 from scripts.free_ports import free_base_port
@@ -331,6 +332,8 @@ async def test_machine_with_a_name_that_is_now_refused_starts_with_a_warning(opt
         await run_machine(replace(options, host="db_1"), {}, cleanup)
     run.assert_awaited()
     assert "db_1: Java's TLS clients refuse" in capsys.readouterr().err
+    check = await check_start(directory, {}, is_running=False)
+    assert ([warning.subject for warning in check.warnings], check.problems) == (["host"], [])
 
 
 @pytest.mark.system  # `make test` does not require IPv6 on loopback

@@ -46,16 +46,16 @@ async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[proces
                 return await channels.call(address, Rpc(Kind.ALONE, path, request, time.monotonic() + timeout_s))
             except RpcError as error:
                 is_late = error.is_connect_timeout or error.code is Code.DEADLINE_EXCEEDED
-                if not (error.is_lookup_pending or (began_in_lookup and is_late)) or time.monotonic() > lookup_end_s:
+                if not (error.is_lookup_slow or (began_in_lookup and is_late)) or time.monotonic() > lookup_end_s:
                     raise
-                began_in_lookup = error.is_lookup_pending
+                began_in_lookup = error.is_lookup_slow
 
     async def call(path: str, request: bytes, timeout_s: float) -> RpcAnswer:
         try:
             done = await call_after_lookup(path, request, timeout_s)
         except RpcError as error:
             failures[error.details] = error
-            code = Code.DEADLINE_EXCEEDED if error.is_connect_timeout and not error.is_lookup_pending else error.code
+            code = Code.DEADLINE_EXCEEDED if error.is_connect_timeout and not error.is_lookup_slow else error.code
             return RpcAnswer(code.name, error.details, b"", error.trailers)
         return RpcAnswer(Code.OK.name, "", done.reply or b"", done.trailers)
 

@@ -9,6 +9,7 @@ is sent, so none is in doubt.
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import sys
@@ -59,7 +60,8 @@ class _BlockedServerError(ValueError):
 class NameLookup:
     """The progress of a dial's lookup, for callers that time out."""
 
-    pending_name = ""  # empty before and after the lookup, and for an IP address
+    name = ""  # empty before the lookup, and for an IP address
+    ended_s = math.inf
 
 
 def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> NameLookup:
@@ -71,14 +73,15 @@ def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | Rp
 
 
 def connect_timeout(timeout_s: float, lookup: NameLookup) -> RpcError:
-    """The error of a caller that stops waiting for a dial."""
+    """The error of a caller that has waited `timeout_s` for a dial. It names a lookup that took most of that time."""
     reason = f"no answer within {max(0.0, timeout_s):.1f} s"
-    name = lookup.pending_name
-    if name:
-        reason = f"the name {name} cannot be resolved in time: check the name servers (DNS), or raise the timeout"
+    is_lookup_slow = bool(lookup.name) and lookup.ended_s > time.monotonic() - timeout_s / 2
+    if is_lookup_slow:
+        advice = "check the name servers (DNS), or raise the timeout"
+        reason = f"the name {lookup.name} cannot be resolved in time: {advice}"
     failure = not_sent(reason)
     failure.is_connect_timeout = True
-    failure.is_lookup_pending = bool(name)
+    failure.is_lookup_slow = is_lookup_slow
     return failure
 
 
@@ -114,13 +117,13 @@ class _Dial:
             return [(socket.AF_UNIX, self._target.path)]
         host, port = self._target[:2] if self._proxy is None else (self._proxy.hostname or "", self._proxy.port)
         is_numeric = ":" in host or host.replace(".", "").isdecimal()
-        self.lookup.pending_name = "" if is_numeric else host
+        self.lookup.name = "" if is_numeric else host
         try:  # bytes need no codec, which takes long to import
             places = socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             raise ValueError(f"the name {host} cannot be resolved: {describe(error)}") from error
         finally:
-            self.lookup.pending_name = ""
+            self.lookup.ended_s = time.monotonic()
         if sys.platform == "win32" and host == "localhost":  # Windows tries a closed port on ::1 for two seconds
             places.sort(key=lambda place: place[0] != socket.AF_INET)
         return [(family, place) for family, _, _, _, place in places]

@@ -35,12 +35,12 @@ class RpcError(Exception):
     answered other requests meanwhile, so there is no reason to fail over. `certificate`: the certificate problem that
     prevents a connection, if one is known. `is_failover`: the gateway is silent or cut off, and the call should move to
     another one. `is_connect_timeout`: the server did not answer while the connection was being made.
-    `is_lookup_pending`: its name was still being looked up then. `is_proxied`: the connection was to go through a
+    `is_lookup_slow`: looking its name up took most of that time. `is_proxied`: the connection was to go through a
     proxy."""
 
     others_answered = is_failover = False
     is_connect_timeout = False
-    is_lookup_pending = False
+    is_lookup_slow = False
     is_proxied = False
     certificate = ""
 
