@@ -387,6 +387,10 @@ def identify_tables(cluster: Cluster) -> Fields:
     return {"seed": cluster.random.getrandbits(63), "group_min": 10 * len(cluster.entries)}
 
 
+def finish_upgrade(cluster: Cluster) -> Fields:
+    return {"level": cluster.random.randrange(34, 40)}
+
+
 def note_source(cluster: Cluster) -> Fields:
     found = mirror(cluster)
     learnt = {"saved": True, "source_uid": cluster.random.choice((0, 77)), "rolled_back": cluster.random.random() < 0.3}
@@ -811,6 +815,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
     mirror_indexes, expect_archive, mark_archive_stopped, end_archives, begin_roster_change, end_roster_change,
     set_all_replication_factors, identify_tables, note_source, set_aside_mirror, keep_rows, drop_kept, restore_kept,
+    finish_upgrade,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -1,4 +1,4 @@
-"""A cluster with one coordinator is upgraded, and grown to three under load.
+"""A cluster with one coordinator is upgraded with a hold, rolled back, upgraded again, and grown to three under load.
 
     .venv/bin/python tests/releases/mixed_roster.py /path/to/a/checkout/of/the/other/release
 
@@ -23,6 +23,7 @@ from tests.harness.cluster.process_cluster import ProcessCluster, until
 FIRST = "coordinator-1"
 NEW = ("coordinator-2", "coordinator-3")
 CHANGE = "/admin/coordinators/change"
+HOLD = {"FLOTTA_HOLD_UPGRADE": "true"}
 
 
 async def start_other(cluster: ProcessCluster, other: Path, *names: str) -> None:
@@ -36,10 +37,10 @@ async def stop(cluster: ProcessCluster, name: str) -> None:
     await until(lambda: not cluster.alive(name), f"{name} exits")
 
 
-async def restart(cluster: ProcessCluster, *names: str) -> None:
+async def restart(cluster: ProcessCluster, *names: str, variables: dict[str, str] | None = None) -> None:
     for name in names:
         await stop(cluster, name)
-        await cluster.command("start", name)
+        await cluster.command("start", name, variables=variables)
 
 
 async def is_node_alive(cluster: ProcessCluster, name: str = "node-1") -> bool:
@@ -70,7 +71,7 @@ async def upgrade(cluster: ProcessCluster, other: Path, add: dict[str, str]) -> 
     async with AsyncClient(cluster.gateway_address()) as client, client.lock("lock"):
         await client.queue("jobs", str).put("before the upgrade")
     has_roster = (await cluster.admin("GET", "/admin/coordinators"))[0] == 200
-    await restart(cluster, FIRST, "admin")
+    await restart(cluster, FIRST, "admin", variables=HOLD)
 
     async def is_refused() -> bool:
         status, answer = await cluster.admin("POST", CHANGE, {"add": add})
@@ -79,6 +80,14 @@ async def upgrade(cluster: ProcessCluster, other: Path, add: dict[str, str]) -> 
     if not has_roster:
         await until(is_refused, "older services prevent the change")
     await restart(cluster, "node-1", "gateway")
+    await until(lambda: is_node_alive(cluster), "the node is back")
+    async with AsyncClient(cluster.gateway_address()) as client:
+        await client.create_table("while-held", shards=1, replicas=1)
+    await stop(cluster, FIRST)
+    await start_other(cluster, other, FIRST)
+    assert await cluster.map_version()
+    print("the coordinator was rolled back")
+    await restart(cluster, FIRST)
     await until(lambda: is_node_alive(cluster), "the node is back")
 
 
@@ -113,6 +122,11 @@ async def replicate(cluster: ProcessCluster) -> None:
     assert {len(shard["replicas"]) for shard in (await cluster.shards()).values()} == {3}
 
 
+async def has_finished_upgrade(cluster: ProcessCluster) -> bool:
+    status, finished = await cluster.admin("POST", "/admin/upgrade/finish")
+    return status == 200 and finished["level"] > finished["previous_level"]
+
+
 async def main(other: Path, folder: Path) -> None:
     cluster = ProcessCluster(folder, coordinators=1, nodes=1, gateways=1, shards=2)
     add = {name: f"127.0.0.1:{cluster.port(name)}" for name in NEW}
@@ -126,6 +140,7 @@ async def main(other: Path, folder: Path) -> None:
                 await grow(cluster, add)
                 grown.set()
                 await replicate(cluster)
+                await until(partial(has_finished_upgrade, cluster), "the hold has lasted until it is ended")
                 cluster.kill(FIRST, "node-1")
                 async with client.lock("lock"):
                     assert [job.value for job in await client.queue("jobs", str).peek()] == ["before the upgrade"]

@@ -1,6 +1,7 @@
 """The features that an older release cannot read in a log, each with the release level that added it. Pure.
 
-A leader uses a feature only while every member of its group has reported that level (`flotta_consensus/levels.py`).
+A leader uses a feature only while the cluster uses that level, and every member of its group has reported it
+(`flotta_consensus/levels.py`).
 The comments name the coordinators' commands and fields. `flotta_storage/command_registry.py` names the feature of each
 command in a shard's log.
 
@@ -10,6 +11,7 @@ Invariant: the level of a released feature never changes. A new feature gets a l
 from __future__ import annotations
 
 import enum
+from typing import Final
 
 
 @enum.unique
@@ -77,8 +79,19 @@ class Feature(enum.Enum):
     KEPT_TABLES = 31, "kept tables"  # set_aside_mirror, keep_rows, restore_kept, drop_kept; fields of copy_mirror
     # identify_tables, note_source; `seed` of all commands, and `source_uid` of those about mirrors
     NAMED_HISTORY = 32, "random ids of tables and terms"
+    ARCHIVE_HISTORIES = 32, "a new history in the archive"  # the suffix `-hN` of its files
     SKIPPED_GROUPS = 33, "ids that a rollback does not reuse"  # the field `group_min` of all commands
+    HELD_UPGRADES = 34, "held upgrades"  # finish_upgrade
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level
         self.label = label
+
+
+UNRECORDED_LEVEL: Final = Feature.ALL_FACTORS.level
+"""The level in use of a cluster or data directory that records none: that of the last release without such records."""
+
+
+def waits_for_finish(label: str) -> str:
+    """The message for a feature that this release has, but whose level the cluster does not use yet."""
+    return f"the upgrade is not finished, so the cluster cannot use {label} yet: run `flotta upgrade finish`"

@@ -34,6 +34,7 @@ LOCK_FILE = "lock"
 LOOKS_MAX = 100
 LOOK_AGAIN_S = 0.01
 _FORMAT = 1
+_FORMAT_WITH_LEVEL = 2  # of the identity file: releases that would ignore its `used_level` refuse it
 _NODE_ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$")
 
 
@@ -55,6 +56,8 @@ class Identity:
 class Stored:
     identity: Identity
     formed: bool  # groups were created here
+    used_level: int = 0  # these two are explained in `levels.py`; 0: none is recorded
+    held_level: int = 0
 
 
 class DataDirectory:
@@ -128,6 +131,13 @@ class DataDirectory:
     @property
     def formed(self) -> bool:
         return self._stored.formed
+
+    @property
+    def stored(self) -> Stored:
+        return self._stored
+
+    def store_levels(self, used_level: int, held_level: int) -> None:
+        self._store(replace(self._stored, used_level=used_level, held_level=held_level))
 
     def adopt(self, cluster_id: str, node_num: int) -> Identity:
         """Become part of a cluster, durably. IdentityError if the directory belongs to another cluster or number."""
@@ -323,11 +333,12 @@ def _refuse_foreign_files(path: Path) -> None:
         )
 
 
-def _read_identity(path: Path, node_id: str) -> Stored | None:
+def read_stored(path: Path) -> Stored | None:
+    """The identity file of a directory, which may be in use. None if it has none."""
     file = path / IDENTITY_FILE
     if not file.exists():
         return None
-    row = _read_json(file)
+    row = _read_json(file, formats=(_FORMAT, _FORMAT_WITH_LEVEL))
     try:
         identity = Identity(
             node_id=str(row["node_id"]),
@@ -335,9 +346,16 @@ def _read_identity(path: Path, node_id: str) -> Stored | None:
             cluster_id=str(row["cluster_id"]),
             node_num=int(row["node_num"]),
         )
-        stored = Stored(identity, formed=bool(row["formed"]))
+        return Stored(identity, bool(row["formed"]), int(row.get("used_level", 0)), int(row.get("held_level", 0)))
     except (KeyError, TypeError, ValueError) as error:
         raise IdentityError(f"{file} is not a valid identity file: {error!r}") from error
+
+
+def _read_identity(path: Path, node_id: str) -> Stored | None:
+    stored = read_stored(path)
+    if stored is None:
+        return None
+    identity = stored.identity
     if identity.node_id != node_id:
         advice = "correct the node id, or use another directory"
         if not identity.cluster_id:
@@ -350,6 +368,10 @@ def _read_identity(path: Path, node_id: str) -> Stored | None:
 
 def _write_identity(path: Path, stored: Stored) -> None:
     row = {"format": _FORMAT, **asdict(stored.identity), "formed": stored.formed}
+    if stored.used_level:
+        row |= {"format": _FORMAT_WITH_LEVEL, "used_level": stored.used_level}
+    if stored.held_level:
+        row["held_level"] = stored.held_level
     replace_file(path / IDENTITY_FILE, json.dumps(row, indent=1).encode())
 
 
@@ -369,11 +391,11 @@ def _read_peers(path: Path, files: SmallFiles) -> dict[int, PeerRecord]:
         raise IdentityError(f"{path} is not a valid record of peers: {error!r}") from error
 
 
-def _read_json(path: Path, files: SmallFiles = DISK) -> dict[str, Any]:
+def _read_json(path: Path, files: SmallFiles = DISK, formats: tuple[int, ...] = (_FORMAT,)) -> dict[str, Any]:
     try:
         row = json.loads(files.read(path))
     except (OSError, ValueError) as error:
         raise IdentityError(f"{path} cannot be read: {error}") from error
-    if not isinstance(row, dict) or row.get("format") != _FORMAT:
+    if not isinstance(row, dict) or row.get("format") not in formats:
         raise IdentityError(f"{path} has a format that this release does not know: use the release that wrote it")
     return row

@@ -8,16 +8,21 @@ Example: an entry comes with level 2. With the members 1, 2 and 3 the leader wri
 more.
 
 The reported levels are on disk, so that a restarted leader knows the level of a member that is offline.
+
+Coordinators and storage nodes have a second limit, the cluster's *level in use*. It rises only when an upgrade is
+finished, so until then the previous release can read all that they store.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
-from flotta_cluster.features import Feature
+from flotta_cluster.features import UNRECORDED_LEVEL, Feature
+from flotta_runtime.logging import get_logger
 
-from flotta_consensus.identity import DataDirectory
+from flotta_consensus.identity import DataDirectory, IdentityError, Stored
 
 LEVEL: Final = max(feature.level for feature in Feature)
 """The level of this release."""
@@ -26,10 +31,72 @@ NOT_HEARD: Final = -1
 _DIGITS_MAX = 9
 
 
+def refuse_newer(path: Path, stored: Stored) -> None:
+    """IdentityError if the data directory may have what this release cannot read."""
+    if stored.used_level > LEVEL:
+        raise IdentityError(
+            f"the upgrade of {path} to release level {stored.used_level} is finished, and this release has only level "
+            f"{LEVEL}: install the newer release again"
+        )
+
+
+class DirectoryLevels:
+    """The level in use, and the hold, that a data directory records. Both only rise, and are on disk before they count.
+
+    `used`: the process stores nothing of a higher level, and a release below it refuses the directory.
+    `held`: only an operator may bring this level into use; 0: there has never been a hold.
+    """
+
+    def __init__(self, directory: DataDirectory | None = None) -> None:
+        """Without a directory, it records nothing, and limits nothing."""
+        self._directory = directory
+        self._failure = ""
+        self.used = LEVEL
+        self.held = 0
+
+    @classmethod
+    def open(cls, directory: DataDirectory, *, hold: bool) -> DirectoryLevels:
+        """IdentityError if a newer release has used the directory, or if the `hold` cannot be stored."""
+        refuse_newer(directory.path, directory.stored)
+        levels = cls(directory)
+        levels.used = directory.stored.used_level or UNRECORDED_LEVEL
+        levels.held = directory.stored.held_level
+        if hold and levels.used < LEVEL:
+            try:
+                levels._raise(0, LEVEL)
+            except OSError as error:
+                raise IdentityError(f"the hold cannot be stored in {directory.path}: {error.strerror}") from error
+        return levels
+
+    def is_waiting_for(self, feature: Feature) -> bool:
+        """Whether this release has the feature, but may not use it before the upgrade is finished."""
+        return self.used < feature.level <= LEVEL
+
+    def follow(self, *, used: int = 0, held: int = 0) -> None:
+        """Take over what another process reports, if that is more. Blocks for an fsync then. If the disk is full, the
+        process continues at its old level, and the next report tries again."""
+        try:
+            self._raise(min(used, LEVEL), held)
+        except OSError as error:
+            if str(error) != self._failure:
+                get_logger("levels").warning("the release level cannot be stored", reason=str(error))
+            self._failure = str(error)
+
+    def _raise(self, used: int, held: int) -> None:
+        if self._directory is None or (used <= self.used and held <= self.held):
+            return
+        used = max(used, self.used)
+        held = max(held, self.held)
+        self._directory.store_levels(used if used > UNRECORDED_LEVEL else 0, held)
+        self.used = used
+        self.held = held
+
+
 class PeerLevels:
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
         self._reported: dict[int, tuple[str, int]] = {}
+        self.limit = DirectoryLevels()  # of `least`
 
     def heard(self, node_num: int, node_id: str, reported: str) -> int:
         """Take the level that a peer reports, and return it. The caller stores it in the `PeerBook`, where `least`
@@ -39,11 +106,12 @@ class PeerLevels:
         return level
 
     def least(self, node_nums: Iterable[int]) -> int:
-        """The lowest level of these nodes. NOT_HEARD if one of them has never reported any."""
+        """The lowest level of these nodes, and of `limit`. NOT_HEARD if one of them has never reported any."""
         peers = self._directory.peers
         mine = self._directory.identity.node_num
         levels = (LEVEL if node_num == mine else peers.level_of(node_num) for node_num in node_nums)
-        return min((NOT_HEARD if level is None else level for level in levels), default=LEVEL)
+        lowest = min((NOT_HEARD if level is None else level for level in levels), default=LEVEL)
+        return min(lowest, self.limit.used)
 
     def by_name(self) -> dict[str, int]:
         """The level of this node, and of each node that has connected since the start, by node id."""

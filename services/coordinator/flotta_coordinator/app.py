@@ -10,6 +10,8 @@ from flotta_cluster.health.cluster_finding import finding_of
 from flotta_cluster.health.kinds import DISK_FILLING, LOG_SYNC_HANGS, LOG_SYNCS_SLOW, PEERS_OUTDATED
 from flotta_cluster.health.process_findings import outdated_admins
 from flotta_consensus.group_host import GroupHost
+from flotta_consensus.identity import IdentityError
+from flotta_consensus.levels import DirectoryLevels
 from flotta_consensus.peer_identity import Identify
 from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
@@ -52,6 +54,7 @@ from flotta_coordinator.api import (
     split_switch,
     staged_tables_service,
     tables_service,
+    upgrades_service,
 )
 from flotta_coordinator.archive_monitor import monitor_archives
 from flotta_coordinator.blocked_processes import find_blocked_processes
@@ -81,6 +84,7 @@ from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.size_totals import SizeMetrics
 from flotta_coordinator.stats import CoordinatorStats
 from flotta_coordinator.store import MetadataStore
+from flotta_coordinator.upgrades import Upgrades
 
 SPACE = "coordinator"
 
@@ -173,6 +177,7 @@ class CoordinatorApp:
         self._recorder = StatsRecorder(clock)
         self._recovery = QuorumRecovery(self.member, self.node.dial, lambda: self.node.directory.identity)
         self._roster_changes = RosterChanges(self.member, self._recovery)
+        self._upgrades = Upgrades(self.member, self._recovery, self.node.level)
 
     # --- life -------------------------------------------------------------------------------------------------------
 
@@ -180,6 +185,7 @@ class CoordinatorApp:
         """Bind the ports and begin. Returns while a first start may still wait for the other coordinators."""
         self.node.open()
         try:
+            self._open_levels()
             self._coordinators.load()
             services = self._services()
             waiting = tuple(name for _, one, name in services if not isinstance(one, recovery_service.RecoveryService))
@@ -270,13 +276,20 @@ class CoordinatorApp:
             recovery_service.RecoveryService(member, self._recovery),
             roster_service.RosterService(member, self._roster_changes),
             machines_service.MachinesService(member, self._roster_changes),
+            upgrades_service.UpgradesService(member, self._upgrades),
             self._recorder,
         )
         return [service_of(one) for one in servicers]
 
+    def _open_levels(self) -> None:
+        try:
+            self.member.stored_levels = DirectoryLevels.open(self.node.directory, hold=self.settings.hold_upgrade)
+        except IdentityError as error:
+            raise StartupError(str(error)) from error
+
     def _level(self) -> int:
         """A learner that has not connected yet must not turn features off: a member can at least read the roster."""
-        level = self.node.level()
+        level = min(self.node.level(), self.member.stored_levels.used)
         return max(level, Feature.ROSTER_CHANGES.level) if self._coordinators.roster.version else level
 
     def _identify(self) -> Identify:
@@ -317,6 +330,7 @@ class CoordinatorApp:
         self._recorder.watch(LogDiskStats(host.sync_times, disk, lambda: stats.log_bytes).measure)
         self._recovery.attach(host)
         self._roster_changes.attach(host)
+        self._leadership.before_session.append(self._upgrades.before_leading)
         host.on_role(self._leadership.on_role)
         await self.node.run(host)
         tasks.spawn("log size", stats.follow_log(host), critical=False)
@@ -329,6 +343,7 @@ class CoordinatorApp:
         tasks.spawn("peer reports", poll_peers(self.member))
         tasks.spawn("blocked processes", find_blocked_processes(self.member, self.node.dial), critical=False)
         tasks.spawn("archives", monitor_archives(self.member))
+        tasks.spawn("upgrades", self._upgrades.run())
         tasks.spawn("starts", self._starts.run())
         changes = MemberChanges(host, GROUP, partial(wanted, self.member), self._coordinators, "coordinator")
         tasks.spawn("member changes", changes.run())

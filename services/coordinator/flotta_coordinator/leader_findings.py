@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_consensus.levels import LEVEL
 
 from flotta_coordinator.core.known_gateways import HEARD_MS
 from flotta_coordinator.core.machines.machine_findings import machine_findings, stalled_retirements, without_retired
@@ -10,6 +11,7 @@ from flotta_coordinator.core.operations.failed_backups import failed_backups
 from flotta_coordinator.core.presence_findings import missing_services
 from flotta_coordinator.core.roster.change_steps import stuck_change
 from flotta_coordinator.core.state import ClusterState, NodeStatus
+from flotta_coordinator.core.upgrades.upgrade_rules import held_advice, is_held
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.member import CoordinatorMember
 
@@ -32,6 +34,8 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
         *stuck_change(state.recoveries.roster, session.roster_wait, member.pipeline.now_ms()),
         *failed_backups(state.operations.values(), member.pipeline.now_ms()),
     ]
+    if is_held(state, member.stored_levels.held, LEVEL):
+        findings.append(held_advice())
     if not member.leadership.auto_grow:
         return findings
     machines = member.machines(state)

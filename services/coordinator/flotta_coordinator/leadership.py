@@ -45,6 +45,7 @@ from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import ClusterState, Node, NodeStart, NodeStatus
+from flotta_coordinator.core.upgrades.upgrade_rules import LevelReport
 from flotta_coordinator.group_skip import GroupSkip
 from flotta_coordinator.pipeline import Pipeline, expect_applied
 from flotta_coordinator.store import MetadataStore, is_set_within
@@ -69,7 +70,7 @@ class LeaderSession:
         self.sizes = SizeReports()
         self.copy_reservations = CopyReservations(self.sizes)
         self.indexes = IndexReports()
-        self.levels: dict[str, int] = {}  # release levels of storage nodes, from their heartbeats
+        self.level_reports: dict[str, LevelReport] = {}  # of storage nodes, from their heartbeats
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.tls_modes: dict[str, str] = {}  # the `tls_mode` of each storage node, from its heartbeats
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
@@ -190,7 +191,7 @@ class Leadership:
         random_id: Callable[[], int] = lambda: secrets.randbits(63),
     ) -> None:
         self.auto_grow = auto_grow
-        self.before_session: Callable[[], Awaitable[None]] | None = None  # runs once the whole log is applied
+        self.before_session: list[Callable[[], Awaitable[None]]] = []  # these run once the whole log is applied
         self._store = store
         self._pipeline = pipeline
         self._role = role
@@ -198,7 +199,7 @@ class Leadership:
         self._timeouts = timeouts
         self._check_ms = check_ms
         self._cluster_id = cluster_id
-        self.level = level  # the release level that all coordinators know
+        self.level = level  # the release level that is in use, and that all coordinators know
         self._random_id = random_id
         self._group_skip = group_skip
         self._turned = asyncio.Event()  # set and replaced at each change of role
@@ -334,8 +335,8 @@ class Leadership:
             await self.wait_turn(RETRY_MS)
             return
         expect_applied(result)  # refused: the log belongs to another cluster
-        if self.before_session is not None:
-            await self.before_session()
+        for step in self.before_session:
+            await step()
         if self._role.leads(term):
             now_ms = self._clock.monotonic_ms()
             self._session = LeaderSession(term, FailureDetector(self._timeouts, now_ms), now_ms)

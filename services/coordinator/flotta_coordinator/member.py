@@ -25,6 +25,7 @@ from flotta_cluster.errors import (
 )
 from flotta_cluster.grpc_errors import LEADER_HINT
 from flotta_consensus.api import Rejected, Unknown
+from flotta_consensus.levels import DirectoryLevels
 from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure
 from flotta_replica.node.forwarding import Forwarder, is_forwarded
 from flotta_replica.node.group import ReplicatedGroup, Role
@@ -104,12 +105,13 @@ class CoordinatorMember:
     messages: wire.StateMessages
     clock: Clock
     wait_limits: WaitLimits
-    level: Callable[[], int]  # the release level that all coordinators know
+    level: Callable[[], int]  # the release level that is in use, and that all coordinators know
     notices: Callable[[], Iterable[ReportedNotice]] = tuple  # problems of this process
     unreachable: Callable[[], Iterable[str]] = tuple  # addresses of the peers that it cannot connect to
     explain_failures: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: ()  # for `unreachable`
     runs: ProcessRuns = field(default_factory=ProcessRuns)
     checker: SelfChecker | None = None  # the simulator has none
+    stored_levels: DirectoryLevels = field(default_factory=DirectoryLevels)
 
     async def at_leader(
         self,

@@ -71,6 +71,12 @@ class CoordinatorSettings(GrpcSettings):
     data_dir: Path = Field(
         default=Path("data/coordinator-1"), description="Directory of this coordinator's log and state."
     )
+    hold_upgrade: bool = Field(
+        default=False,
+        description="Preview. At the first start of a new release, keep the cluster able to return to the previous "
+        "one until `flotta upgrade finish`. The hold is stored. Use the variable, because 0.9.0 rejects the key.",
+        json_schema_extra=env("FLOTTA_HOLD_UPGRADE"),
+    )
     suspect_after_ms: DurationMs = Field(
         default=3_000, description="Time without a heartbeat, in ms, after which a storage node is SUSPECT."
     )

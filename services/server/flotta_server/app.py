@@ -15,7 +15,7 @@ from flotta_consensus.durable_files import make_directory
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import buffer_stderr, configure
 
-from flotta_server import local_checks, messages
+from flotta_server import held_upgrade, local_checks, messages
 from flotta_server.archive_folder import archive_in_use, prepare_archive
 from flotta_server.data_directory import DataDirectory, write
 from flotta_server.first_start import claim_directory
@@ -81,6 +81,8 @@ async def _run_locked(
         return
     directory.require_sole_coordinator(machine)
     warn_about(machine.host)
+    if options.hold_upgrade:
+        print(held_upgrade.hold(directory, machine), flush=True)
     keyring = Keyring.read(directory.keyring)
     settings = ServiceSettings(directory, directory.settings, environ, await local_checks.resolve(machine.host))
     loaded = local_checks.prepare_services(directory, settings, machine, keyring)
@@ -100,10 +102,13 @@ async def _machine_of(directory: DataDirectory, options: Options, environ: Mappi
         await claim_directory(directory, options, environ)
         return Machine.read(directory.machine)
     directory.refuse_older_copy()
+    held_upgrade.refuse_newer_release(directory)
     directory.discard_staging()
     stored = Machine.read(directory.machine)
     if not options.moved:
         return updated_machine(stored, options, environ)
+    if options.hold_upgrade or held_upgrade.is_held(directory):  # the previous release would not know of the move
+        raise StartupError("--moved is not possible while an upgrade is held: first run `flotta upgrade finish`")
     moved = at_new_address(stored, options, time.time_ns() // 1_000_000)
     moved = updated_machine(moved, options, environ)
     await check_move(directory, stored, moved, environ)

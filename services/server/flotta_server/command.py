@@ -81,6 +81,10 @@ def server(
     tls_key: Annotated[str | None, Option(metavar="FILE", help="Private key for --tls-cert.")] = None,
     tls_ca: Annotated[str | None, Option(metavar="FILE", help="CA of all machines' own certificates.")] = None,
     setup_only: Annotated[bool, Option("--setup-only", help="Set the machine up and exit, as for systemd.")] = False,
+    hold_upgrade: Annotated[
+        bool,
+        Option("--hold-upgrade", help="Preview: let the previous release run again, until `flotta upgrade finish`."),
+    ] = False,
     moved: Annotated[
         bool, Option("--moved", help="Preview: this is a copy of the cluster's only machine, now at --host.")
     ] = False,
@@ -139,6 +143,7 @@ def server(
         archive=archive,
         own_certificate=own_certificate,
         setup_only=setup_only,
+        hold_upgrade=hold_upgrade,
         moved=moved,
         zone=zone,
         log_level=log_level,

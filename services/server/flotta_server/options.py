@@ -36,6 +36,7 @@ class Options:
     archive: str | None = None
     own_certificate: CertificateFiles | None = None
     setup_only: bool = False
+    hold_upgrade: bool = False
     moved: bool = False
     zone: str | None = None
     log_level: LogLevel | None = None

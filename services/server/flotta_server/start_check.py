@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple
 from flotta_runtime.errors import StartupError
 from flotta_runtime.threads import to_thread
 
-from flotta_server import local_checks
+from flotta_server import held_upgrade, local_checks
 from flotta_server.data_directory import DataDirectory
 from flotta_server.host_names import host_warning
 from flotta_server.options import check_archive
@@ -84,6 +84,7 @@ def _check_files(directory: DataDirectory, machine: Machine) -> None:
     if machine.is_retired:
         raise StartupError(f"{machine.host} was retired from its cluster")
     directory.refuse_older_copy()
+    held_upgrade.refuse_newer_release(directory)
     directory.require_sole_coordinator(machine)
     _require_access(directory.root)
     for folder in (directory.run, directory.coordinator, directory.storage):

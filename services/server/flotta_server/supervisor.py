@@ -31,7 +31,7 @@ from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import TlsError
 
-from flotta_server import messages
+from flotta_server import held_upgrade, messages
 from flotta_server.cluster_client import ClusterClient
 from flotta_server.data_directory import DataDirectory, write, write_secret
 from flotta_server.first_start import found_cluster
@@ -104,6 +104,7 @@ class Supervisor:
     async def stop(self) -> None:
         for service in reversed(self._services.values()):
             await service.stop()
+        await self._attempt(partial(to_thread, self._record_level), "the data directory cannot be updated")
         if self._endpoints_file is not None:
             self._endpoints_file.close()
         await self._cluster.aclose()
@@ -249,11 +250,18 @@ class Supervisor:
         directory = self._directory
         if not directory.machine.exists():  # do not fill the mount point of a lost volume
             raise StartupError(f"{directory.machine} has disappeared")
+        self._record_level()
         write(directory.machine, self._machine.encode())
         self._write_service_files(self._keyring)
         directory.write_admin_keys(self._keyring)
         write_secret(directory.operator_token, self._operator_token)
         directory.write_join_file(self._machine, self._keyring)
+
+    def _record_level(self) -> None:
+        machine = held_upgrade.with_used_level(self._directory, self._machine)
+        if machine != self._machine:
+            write(self._directory.machine, machine.encode())
+            self._machine = machine
 
     def _publish_endpoints(self) -> None:
         machine = self._machine

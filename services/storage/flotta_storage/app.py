@@ -20,6 +20,7 @@ from flotta_consensus import failpoints
 from flotta_consensus.api import Failpoints
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.identity import DataDirectory, IdentityError
+from flotta_consensus.levels import DirectoryLevels
 from flotta_consensus.lost_files import watch_files
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.failpoints import FAILPOINTS as EMBEDDED_FAILPOINTS
@@ -84,6 +85,7 @@ class StorageNode:
         functions = load(settings.functions, settings.function_ms)
         self._failpoints = failpoints.from_environment(extra=(*EMBEDDED_FAILPOINTS, *FAILPOINTS))
         self.directory = _open_directory(settings, self._failpoints)
+        self.stored_levels = _open_levels(self.directory, settings)
         self._disk = DiskWatch(self.directory.path, settings.disk_reserve_bytes, clock)
         self._account = DiskAccount(self._disk, clock)
         self.metrics = Metrics("storage", settings.node_id)
@@ -91,6 +93,7 @@ class StorageNode:
         self.replicas = ReplicaTable(settings.history_bytes)
         self.backend: Backend | None = None
         network = NodeNetwork(settings, self.directory, clock, self._failpoints, self._account, self._address_of)
+        network.transport.levels.limit = self.stored_levels
         self._network = network
         self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(network.tls, self.metrics)
@@ -237,6 +240,7 @@ class StorageNode:
             explain_failures=ConnectFailures(network.tls).explain,
             reached_coordinators=lambda: network.coordinators.reached,
             roster_version=lambda: network.roster_file.stored.version,
+            stored_levels=self.stored_levels,
         )
 
     async def _unless_copy(self, work: Coroutine[Any, Any, T]) -> T:
@@ -258,6 +262,7 @@ class StorageNode:
             self.directory.adopt(answer.cluster_id, answer.node_num)
         except IdentityError as error:
             raise NodeRefused(str(error)) from error
+        self.stored_levels.follow(used=answer.used_level)
         self._network.cluster.join(answer.cluster_id)
         self._network.cluster.is_certain = True
         self.model.join(answer.cluster_id)
@@ -349,6 +354,14 @@ def _open_directory(settings: StorageSettings, points: Failpoints) -> DataDirect
     try:
         return DataDirectory.open(settings.data_dir, settings.node_id, failpoints=points)
     except IdentityError as error:
+        raise StartupError(str(error)) from error
+
+
+def _open_levels(directory: DataDirectory, settings: StorageSettings) -> DirectoryLevels:
+    try:
+        return DirectoryLevels.open(directory, hold=settings.hold_upgrade)
+    except IdentityError as error:
+        directory.close()
         raise StartupError(str(error)) from error
 
 

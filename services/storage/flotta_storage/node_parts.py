@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from flotta_consensus.api import Failpoints
 from flotta_consensus.identity import DataDirectory
+from flotta_consensus.levels import DirectoryLevels
 from flotta_proto.kvdb.coordinator_pb2 import ConnectFailure
 from flotta_runtime.clock import Clock
 from flotta_runtime.process.disk_account import DiskAccount
@@ -39,3 +40,4 @@ class NodeParts:
     reached_coordinators: Callable[[], Iterable[str]] = tuple
     roster_version: Callable[[], int] = lambda: 0  # of the roster on disk
     explain_failures: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: ()  # for `unreachable`
+    stored_levels: DirectoryLevels = field(default_factory=DirectoryLevels)

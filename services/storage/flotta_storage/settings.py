@@ -84,6 +84,12 @@ class StorageSettings(TracedSettings):
         default=Path("data/node-1"),
         description="Directory for this node's identity, Raft log and rows. It must not be shared.",
     )
+    hold_upgrade: bool = Field(
+        default=False,
+        description="Preview. At the first start of a new release, keep the cluster able to return to the previous "
+        "one until `flotta upgrade finish`. The hold is stored. Use the variable, because 0.9.0 rejects the key.",
+        json_schema_extra=env("FLOTTA_HOLD_UPGRADE"),
+    )
     memory_bytes: MemoryBytes = Field(
         default=MEMORY_BYTES_DEFAULT,
         description="Memory for RocksDB: its cache, and rows that are not on disk yet. The process uses 100 to 300MiB "

@@ -22,7 +22,7 @@ start() {
     mkdir -p "$ROOT/var/lib/$(sed -n 's/^StateDirectory=//p' "$ROOT/etc/systemd/system/$1.service")"
     exec 9>"$ROOT/run/$1.lock"
     if flock --nonblock 9; then
-        supervise $command >>"$ROOT/var/log/$1.log" 2>&1 &
+        supervise env $(cat "$ROOT/run/environment" 2>/dev/null) $command >>"$ROOT/var/log/$1.log" 2>&1 &
         echo $! >"$ROOT/run/$1.pid"
     fi
     exec 9>&-
@@ -36,6 +36,7 @@ stop() {
 case "$*" in
 "enable --now "*) for unit in "${@:3}"; do start "$unit"; done ;;
 "disable --now "*) for unit in "${@:3}"; do stop "$unit"; done ;;
+"set-environment "*) printf '%s\n' "${@:2}" >>"$ROOT/run/environment" ;;
 "restart "*) for unit in "${@:2}"; do stop "$unit"; start "$unit"; done ;;
 *) echo "this stand-in does not know: systemctl $*" >&2; exit 64 ;;
 esac

@@ -14,6 +14,7 @@ from unittest import mock
 
 import grpc.aio
 from flotta_cluster.hashing import shard_index, shard_modulus
+from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta import cluster_pb2, cluster_pb2_grpc, storage_pb2, storage_pb2_grpc
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc, gateway_pb2, kvstore_pb2_grpc
@@ -105,7 +106,8 @@ class ScriptedCoordinator(coordinator_pb2_grpc.CoordinatorServicer, cluster_pb2_
             )
 
         await self.change(edit)
-        return cluster_pb2.NodeHelloResponse(accepted=True, cluster_id=self.state.cluster_id, node_num=number)
+        cluster_id = self.state.cluster_id
+        return cluster_pb2.NodeHelloResponse(accepted=True, cluster_id=cluster_id, node_num=number, used_level=LEVEL)
 
     async def NodeHeartbeat(self, request: Any, context: Any) -> cluster_pb2.NodeHeartbeatResponse:
         self.beats += 1

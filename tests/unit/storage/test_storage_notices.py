@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 from flotta_consensus.core.starts import Start
+from flotta_consensus.levels import DirectoryLevels
 from flotta_consensus.start_file import StartFile
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -106,6 +107,7 @@ async def test_every_heartbeat_carries_the_current_notices() -> None:
     groups, duties = cast(Any, SimpleNamespace(led=lambda: ())), cast(Any, None)
     parts.unreachable = parts.reached_coordinators = parts.explain_failures = tuple
     parts.roster_version = lambda: 0
+    parts.stored_levels = DirectoryLevels()
     heartbeats = Heartbeats(parts, groups, duties, notices.now, lambda version: None, map_version=lambda: 1)
     beating = asyncio.create_task(heartbeats.run())
     first = await link.taken.get()

@@ -74,6 +74,7 @@ SECTIONS = {
         "drain": "operations.drain",
         "rebalance": "operations.rebalance",
         "may-restart": "may_restart.may_restart",
+        "upgrade": "upgrade.group",
         "coordinator": "roster.group",
         "recover": "recover.recover",
         "init": "init.init",

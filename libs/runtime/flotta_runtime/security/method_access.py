@@ -67,6 +67,7 @@ RULES: Final[AccessRules] = {
     "flotta.cluster.v1.Roster": {},
     "flotta.cluster.v1.RosterChanges": {},
     "flotta.cluster.v1.Machines": {},
+    "flotta.cluster.v1.Upgrades": {},
     "flotta.cluster.v1.Gateways": open_to_all("List"),
     "flotta.figures.v1.Figures": {},
     "flotta.sizes.v1.Sizes": {},

@@ -34,6 +34,7 @@ from flotta_admin.api.routes import (
     shards,
     sizes,
     tables,
+    upgrades,
 )
 from flotta_admin.api.routes import console as console_codes
 from flotta_admin.context import Context
@@ -69,7 +70,7 @@ def make_app(context: Context, codes: SignInCodes) -> FastAPI:
     responses.install(app)
     # `guard.Guard` checks the key. It is declared here only for the description and its "Authorize" button.
     key = Depends(APIKeyHeader(name="X-Admin-Api-Key", auto_error=False, description="The admin API key."))
-    topology = cluster, roster, machines, nodes, shards
+    topology = cluster, roster, machines, upgrades, nodes, shards
     for subject in (*topology, tables, sizes, queues, mirrors, credentials, operations, backups, archive):
         app.include_router(subject.router(context), dependencies=[key], responses=GUARDED)
     app.include_router(console_codes.router(codes), dependencies=[key], responses=GUARDED)

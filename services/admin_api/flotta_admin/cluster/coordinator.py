@@ -53,6 +53,8 @@ from flotta_proto.flotta import (
     sizes_pb2_grpc,
     tables_pb2,
     tables_pb2_grpc,
+    upgrades_pb2,
+    upgrades_pb2_grpc,
 )
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
@@ -224,6 +226,10 @@ class CoordinatorClient:
     async def shrink_by_machine(self, machine: str) -> machines_pb2.Machine:
         request = machines_pb2.RetireMachineRequest(machine=machine)
         return await self._send(machines_pb2_grpc.MachinesStub, lambda stub: stub.Shrink, request, takes_long=True)
+
+    async def finish_upgrade(self) -> upgrades_pb2.FinishUpgradeResponse:
+        request = upgrades_pb2.FinishUpgradeRequest()
+        return await self._send(upgrades_pb2_grpc.UpgradesStub, lambda stub: stub.Finish, request, takes_long=True)
 
     async def add_console_code(self, code_id: str) -> None:
         """Have the leading coordinator keep the id of a new code. If this raises, do not use the id: it is not retried,

@@ -68,6 +68,7 @@ class AccessService(access_pb2_grpc.AccessServicer):
         date = pb.StateDate(time_ms=clock.wall_ms())
         state = await self._member.fresh(context)
         date.map_version = state.map_version
+        date.level = self._member.stored_levels.used
         if state.access_log:
             last = state.access_log[-1]
             age_ms = max(0, self._member.pipeline.now_ms() - last.time_ms)  # group time may be ahead of the clock

@@ -25,6 +25,7 @@ from flotta_coordinator.core.machines.node_refusals import machine_refusal
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.shard_transitions import shard_after_report
 from flotta_coordinator.core.state import ClusterState, Node, Shard
+from flotta_coordinator.core.upgrades.upgrade_rules import LevelReport
 from flotta_coordinator.leader_findings import leader_findings
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, refuse_bad_argument, require_text
 from flotta_coordinator.node_starts import NodeStarts
@@ -89,6 +90,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             cluster_id=state.cluster_id,
             node_num=result.reply.node_num,
             map_version=result.reply.map_version,
+            used_level=self._member.stored_levels.used,
         )
 
     @at_leader(check=_check_heartbeat)
@@ -112,7 +114,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             if request.map_version > state.map_version:
                 self._member.leadership.saw_newer_map(request.node_id, request.map_version)
         session = self._member.leadership.require()
-        session.levels[node.node_id] = request.level
+        session.level_reports[node.node_id] = LevelReport(request.level, request.used_level, request.held_level)
         session.releases[node.node_id] = request.release[:RELEASE_CHARS_MAX]
         session.tls_modes[node.node_id] = request.tls_mode[:RELEASE_CHARS_MAX]
         session.map_versions[node.node_id] = request.map_version
@@ -132,6 +134,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         state = self._member.store.state()
         answer = session.exchange_disks(state, node.node_id, request.disk)
         answer.accepted = True
+        answer.used_level = self._member.stored_levels.used
         answer.map_version = state.map_version
         answer.leader_address = self._member.role.leader_address or ""
         return answer

@@ -101,8 +101,8 @@ def _extraction_for(member: CoordinatorMember, definition: IndexDefinition) -> i
     An older node counts even while it is down, because its shards could not build the index. A running node that has
     not reported its level yet makes `check_index_level` ask for a retry.
     """
-    reported = member.leadership.require().levels
-    levels = [reported[node_id] for node_id in member.store.state().nodes if node_id in reported]
+    reported = member.leadership.require().level_reports
+    levels = [reported[node_id].known for node_id in member.store.state().nodes if node_id in reported]
     is_upgraded = min([member.level(), *levels]) >= Feature.EXTENDED_INDEXES.level
     return SECOND_EXTRACTION if is_upgraded or is_extended(definition) else FIRST_EXTRACTION
 

@@ -31,7 +31,8 @@ async def take_readiness(member: CoordinatorMember, node_id: str, reports: Itera
     # A state of a later release counts as not ready.
     known = (one for one in reports if one.state in SplitReadiness.State.values())
     copies = {one.first_child_group: ReplicaCopy(CopyState(one.state), one.rows) for one in known}
-    session.splits[node_id] = NodeReadiness(session.levels.get(node_id, 0), copies)
+    report = session.level_reports.get(node_id)
+    session.splits[node_id] = NodeReadiness(report.known if report else 0, copies)
     for number, found in preparations(member, member.store.state()).items():
         if found.is_ready:
             await member.pipeline.submit(SwitchSplit(number))  # refused if another heartbeat came first

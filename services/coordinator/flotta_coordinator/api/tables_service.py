@@ -15,7 +15,7 @@ from typing import Any
 
 from flotta_cluster import deprecated
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable, Unfinished
-from flotta_cluster.features import Feature
+from flotta_cluster.features import Feature, waits_for_finish
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.tables.table_options import (
@@ -236,9 +236,15 @@ def is_done(member: CoordinatorMember, command: ClusterCommand) -> bool:
 
 def check_coordinators(member: CoordinatorMember, feature: Feature, label: str = "") -> None:
     """Refuse a command that some coordinator could not read in its log."""
+    _check_level_in_use(member, feature, label)
     if member.level() < feature.level:
         text = f"some coordinators are stopped, or run a release without {label or feature.label}"
         raise PreconditionFailed(f"{text}: start all of them, with a newer release")
+
+
+def _check_level_in_use(member: CoordinatorMember, feature: Feature, label: str) -> None:
+    if member.stored_levels.is_waiting_for(feature):
+        raise PreconditionFailed(waits_for_finish(label or feature.label))
 
 
 def check_option_levels(
@@ -261,14 +267,15 @@ def check_receivers(member: CoordinatorMember, *, tags: bool) -> None:
 
 def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], feature: Feature, label: str = "") -> None:
     """Refuse what one of these nodes does not know, or has not yet reported to know."""
-    levels = member.leadership.require().levels
+    _check_level_in_use(member, feature, label)
+    reports = member.leadership.require().level_reports
     for node in nodes:
-        level = levels.get(node.node_id)
-        if level is None:
+        report = reports.get(node.node_id)
+        if report is None:
             raise Unavailable(
                 f"{node.node_id} has not reported its release to the coordinator leader yet: try again in a few seconds"
             )
-        if level < feature.level:
+        if report.known < feature.level:
             raise PreconditionFailed(
                 f"{node.node_id} runs a release without {label or feature.label}: upgrade it first"
             )

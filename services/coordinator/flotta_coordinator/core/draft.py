@@ -322,6 +322,7 @@ class Draft:
             or bool(self._decisions or self._notes or self._operations or self._credentials or self._access_log)
             or bool(self._starts or self._archives)
             or self.cluster_id != base.cluster_id
+            or self.counters.level != base.counters.level
         )
         version = self.leap_to or base.map_version + (1 if visible else 0)
         reply = Reply(message, version, node_num=node_num, new_epoch=new_epoch, taken=taken, operation=operation)

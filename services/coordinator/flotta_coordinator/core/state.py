@@ -434,13 +434,14 @@ class Recoveries:
 
 @dataclass(frozen=True, slots=True)
 class Counters:
-    """The next free value of each number."""
+    """The next free value of each number, and the release level in use."""
 
     node_num: int = 1
     group_id: int = 1
     replica_sequence: int = 1
     decision: int = 1
     job: int = 1  # of operations
+    level: int = later(0)  # see `upgrade_transitions.level_in_use`
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,6 +60,7 @@ from flotta_coordinator.core.tables import (
     table_options,
     table_transitions,
 )
+from flotta_coordinator.core.upgrades import upgrade_transitions
 
 
 def apply(state: ClusterState, command: ClusterCommand, now_ms: int) -> Result:
@@ -84,6 +85,7 @@ def _found_cluster(draft: Draft, command: coordinator_commands.FoundCluster) -> 
 
 COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], Applied]]]] = {
     "found_cluster.1": (coordinator_commands.FoundCluster, _found_cluster),
+    "finish_upgrade.1": (coordinator_commands.FinishUpgrade, upgrade_transitions.finish_upgrade),
     "register_node.1": (node_commands.RegisterNode, node_transitions.register_node),
     "hello_node.1": (node_commands.HelloNode, node_transitions.hello_node),
     "note_starts.1": (node_commands.NoteStarts, node_transitions.note_starts),

@@ -67,7 +67,7 @@ class QuorumRecovery:
 
     def attach(self, host: Groups) -> None:
         self._host = host
-        self._member.leadership.before_session = self.check_before_leading
+        self._member.leadership.before_session.append(self.check_before_leading)
 
     async def close(self) -> None:
         await self._channels.close()
@@ -83,6 +83,9 @@ class QuorumRecovery:
             await self._mark_if_older_than(asker)
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
         answer = pb.RosterSurvey(identity=identity, peers=peers, roster=member.coordinators.message(), level=LEVEL)
+        answer.used_level = member.stored_levels.used
+        if asker.cluster_id == identity.cluster_id:
+            member.stored_levels.follow(held=asker.held_level)
         self.reported.record(asker.node_id, asker.address)
         answer.reported_addresses.extend(self.reported_addresses())
         for notice in member.notices():
@@ -242,6 +245,7 @@ class QuorumRecovery:
             recovered_ms=recoveries.recovered_ms,
             roster_version=self._member.coordinators.roster.version,
             address=self._member.coordinators.own_address,
+            held_level=self._member.stored_levels.held,
         )
 
     def _admits(self, recoveries: Recoveries, asker: pb.CoordinatorIdentity) -> bool:

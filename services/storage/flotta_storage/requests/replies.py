@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from flotta_cluster.features import waits_for_finish
 from flotta_cluster.indexes.definitions import LIST_ITEMS_MAX
 from flotta_cluster.indexes.values import INDEXED_BYTES_MAX
 from flotta_cluster.older_peers import DUPLICATE_PREFIX, UNKNOWN_KIND_PREFIX
@@ -136,6 +137,10 @@ def unavailable(request: Operation, message: str) -> Reply:
 def needs_upgrade(request: Operation, feature: str) -> Reply:
     text = f"a node of {request.shard_id} runs a release without {feature}: upgrade it first"
     return refused(request, Refusal("txn", text, unmet=True))
+
+
+def needs_finish(request: Operation, feature: str) -> Reply:
+    return refused(request, Refusal("txn", waits_for_finish(feature), unmet=True))
 
 
 def locked(request: Operation, home: str = "") -> Reply:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from flotta_cluster.features import Feature
+from flotta_cluster.features import UNRECORDED_LEVEL, Feature
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
@@ -136,6 +136,8 @@ class ShardAccess:
         feature = kind.feature
         if feature is None or gate.knows(feature):
             return OpenShard(replica, state, gate)
+        if feature.level > UNRECORDED_LEVEL and self.levels(()) < feature.level:  # this node's own limit
+            return replies.needs_finish(request, feature.label)
         if feature.level >= Feature.CROSS_SHARD.level and gate.level >= 0:
             return replies.needs_upgrade(request, feature.label)
         text = f"a node of the shard runs a release that does not know {feature.label}, or has not reported one yet"

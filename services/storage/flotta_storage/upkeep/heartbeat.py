@@ -219,6 +219,8 @@ class Heartbeats:
             zone=self._parts.settings.zone,
             machine=self._parts.settings.machine,
             level=LEVEL,
+            used_level=self._parts.stored_levels.used,
+            held_level=self._parts.stored_levels.held,
             start_number=start.number,
             start_id=start.start_id,
             release=release(),
@@ -251,6 +253,7 @@ class Heartbeats:
             raise refused_by(answer, identity.node_id)
         self.removed = answer.message if answer.removed else ""
         if answer.accepted:
+            self._parts.stored_levels.follow(used=answer.used_level)
             self._book.accepted(due, self._clock.monotonic_ms())
             self._logged_failure = ""
             self.on_failure("")

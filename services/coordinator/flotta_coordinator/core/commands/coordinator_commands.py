@@ -17,6 +17,13 @@ class FoundCluster(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
+class FinishUpgrade(ClusterCommand):
+    """Raise the cluster's level in use."""
+
+    level: int
+
+
+@dataclass(frozen=True, slots=True)
 class RecoverCoordinators(ClusterCommand):
     """One coordinator continues alone, because the quorum is permanently lost, or has only an outdated log. No leader
     logs this command: it is in the entry with which that coordinator begins."""

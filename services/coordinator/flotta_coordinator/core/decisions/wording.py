@@ -184,4 +184,5 @@ SENTENCES: Final = {
     "table-replaced": "{table} has its rows: it is {name} now",
     "table-restored": "{table} has all rows, and takes writes unless it is read-only",
     "table-sealed": "{successor} is to take the place of {table}, which is sealed",
+    "upgrade-finished": "the upgrade is finished: the cluster now uses release level {level}",
 }

@@ -1,0 +1,1 @@
+"""Upgrades: the release level that the cluster uses, and when it may rise."""

@@ -1,0 +1,31 @@
+"""The cluster's *level in use*: no process stores anything of a higher release level.
+
+Invariant: it never falls.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flotta_cluster.features import UNRECORDED_LEVEL, Feature
+
+from flotta_coordinator.core.commands.coordinator_commands import FinishUpgrade
+from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.results import Applied
+from flotta_coordinator.core.state import ClusterState
+
+
+def level_in_use(state: ClusterState) -> int:
+    """The logged level. Some builds gave ids to tables before they logged any level, which shows theirs."""
+    if state.counters.level:
+        return state.counters.level
+    has_uids = any(table.uid for table in state.tables.values())
+    return Feature.SKIPPED_GROUPS.level if has_uids else UNRECORDED_LEVEL
+
+
+def finish_upgrade(draft: Draft, command: FinishUpgrade) -> Applied:
+    if command.level > draft.counters.level:
+        draft.counters = replace(draft.counters, level=command.level)
+        if draft.base.nodes:  # a new cluster has no previous release
+            draft.decide("upgrade-finished", draft.cluster_id, level=command.level)
+    return draft.finish(f"the cluster uses release level {draft.counters.level}")

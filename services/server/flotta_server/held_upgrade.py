@@ -1,0 +1,70 @@
+"""A machine's part in a held upgrade. The hold and the level in use are in the data directories of its coordinator and
+storage node (`flotta_consensus/levels.py`).
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+from flotta_cluster.server_names import coordinator_id_of, node_id_of
+from flotta_consensus import identity
+from flotta_consensus.levels import LEVEL, DirectoryLevels, refuse_newer
+from flotta_runtime.errors import StartupError
+
+from flotta_server.data_directory import DataDirectory
+from flotta_server.records import Machine
+
+
+def refuse_newer_release(directory: DataDirectory) -> None:
+    """StartupError if the machine has finished an upgrade to a later release than this one."""
+    for path, stored in _stored(directory).items():
+        try:
+            refuse_newer(path, stored)
+        except identity.IdentityError as error:
+            raise StartupError(str(error)) from error
+
+
+def hold(directory: DataDirectory, machine: Machine) -> str:
+    """Store the hold while no service runs. Returns what the operator should know."""
+    if machine.cluster_id is None:
+        return "There is no upgrade to hold: the cluster is new."
+    if _used_level(directory) >= LEVEL:
+        return "There is no upgrade to hold: this machine already uses all features of this release."
+    node_ids = {directory.storage: node_id_of(machine.name), directory.coordinator: coordinator_id_of(machine.name)}
+    try:
+        for path in {directory.storage, *_stored(directory)}:
+            with closing(identity.DataDirectory.open(path, node_ids[path])) as opened:
+                DirectoryLevels.open(opened, hold=True)
+    except identity.IdentityError as error:
+        raise StartupError(str(error)) from error
+    return "The upgrade is held until `flotta upgrade finish`, also after starts without --hold-upgrade."
+
+
+def is_held(directory: DataDirectory) -> bool:
+    held_level = max((stored.held_level for stored in _stored(directory).values()), default=0)
+    return _used_level(directory) < min(held_level, LEVEL)
+
+
+def with_used_level(directory: DataDirectory, machine: Machine) -> Machine:
+    """The machine with the level that its services have reached, which makes older supervisors refuse its file."""
+    if machine.used_level >= LEVEL:
+        return machine
+    return machine.model_copy(update={"used_level": max(machine.used_level, _used_level(directory))})
+
+
+def _used_level(directory: DataDirectory) -> int:
+    return max((stored.used_level for stored in _stored(directory).values()), default=0)
+
+
+def _stored(directory: DataDirectory) -> dict[Path, identity.Stored]:
+    """The identity files that can be read. A service reports its own, and the others must be able to run without it."""
+    readable = {}
+    for path in (directory.coordinator, directory.storage):
+        try:
+            stored = identity.read_stored(path)
+        except identity.IdentityError:
+            continue
+        if stored is not None:
+            readable[path] = stored
+    return readable

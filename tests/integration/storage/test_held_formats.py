@@ -1,0 +1,149 @@
+"""A cluster whose upgrade is held stores nothing that its previous release cannot read.
+
+The same work runs during the hold and after it. Each feature in `tests/releases/stored_formats.txt` must leave a trace
+the second time, so a new format cannot pass because the work never reaches it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import re
+
+import grpc.aio
+import pytest
+from flotta_cluster.features import Feature
+from flotta_coordinator import store
+from flotta_coordinator.core import codec
+from flotta_coordinator.core.transitions import COMMANDS
+from flotta_proto.flotta.mirror_pb2 import KeepRowsRequest
+from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
+from flotta_runtime.security.method_access import token_metadata
+from flotta_storage import command_registry
+
+from tests.harness.cluster.held_upgrades import finish, held_cluster, is_held
+from tests.harness.mirrors.two_sites import Sites, address_of
+from tests.harness.waiting import until
+from tests.integration.backups.archive_steps import ARCHIVING, quickly  # noqa: F401 - a fixture
+from tests.releases.stored_formats import READABLE, field_element, later_elements, released_elements, row_element
+
+pytestmark = pytest.mark.timeout(300)
+
+SITE = {"nodes": 1, "dead_after_ms": 4_000}  # a new leader ends no operation before that
+RELEASED_FILES = re.compile(
+    r"(c|node-1)/(lock|flotta\.ballast|checks\.pb(\.new)?|(identity|start|peers|coordinators|roster)\.json(\.new)?"
+    r"|(raft|rocks|state|snapshots|incoming|history)/.*)"
+    r"|backups/archive/(changes(-\d+T\d+Z){2}-[0-9a-f]+\.log.*|full-\d+T\d+Z-[0-9a-f]+/.*)"
+    r"|backups/saved-\w+/(manifest\.json|[\w-]+\.rows)"
+)
+"""The files of 0.9.0. Add a later kind only if that release ignores it, and stays correct without it."""
+
+
+@pytest.fixture
+def coordinator_elements(monkeypatch):
+    """Collects the elements of the coordinators' entries and rows."""
+    seen = set()
+    names = {kind: name for name, (kind, _) in COMMANDS.items()}
+    to_plain = codec.to_plain
+    decode_commands = store.decode_commands
+
+    def encode_noted(value):
+        plain = to_plain(value)
+        if dataclasses.is_dataclass(value):
+            seen.update(field_element(type(value), name) for name in plain)
+        return plain
+
+    def decode_noted(payload):
+        commands = decode_commands(payload)
+        seen.update(f"coordinator:{names[type(command)]}" for command in commands)
+        return commands
+
+    monkeypatch.setattr(codec, "to_plain", encode_noted)
+    monkeypatch.setattr(store, "decode_commands", decode_noted)
+    return seen
+
+
+def shard_elements(cluster):
+    """The commands in the node's Raft log, and the kinds of its rows."""
+    log = b"".join(path.read_bytes() for path in (cluster.folder / "node-1/raft").iterdir())
+    names = (command.full_name for command in command_registry.COMMANDS)
+    commands = {f"command:{name}" for name in names if name.encode() in log}
+    views = (replica.machine.view() for replica in cluster.nodes["node-1"].replicas)
+    return commands | {row_element(key) for view in views for key, _ in view.scan(b"", None) if key[:1] == b"n"}
+
+
+def files_of(cluster):
+    return [str(path.relative_to(cluster.folder)) for path in cluster.folder.rglob("*") if path.is_file()]
+
+
+def identity_formats(cluster):
+    return {json.loads(path.read_text())["format"] for path in cluster.folder.glob("*/identity.json")}
+
+
+async def keep_rows(paris, name):
+    """Ask for a kept table as a gateway does. Returns the refusal, if any."""
+    mirror = paris.leader.store.state().table_named(name)
+    request = KeepRowsRequest(table_id=mirror.table_id, copy=mirror.mirror.copy, keep_ms=600_000)
+    async with grpc.aio.insecure_channel(paris.coordinator) as channel:
+        try:
+            await MirrorsStub(channel).KeepRows(request, metadata=token_metadata("token"))
+        except grpc.aio.AioRpcError as error:
+            return error.details()
+    return ""
+
+
+async def work(sites, name):
+    """Use everything that stores something. Extend this until it reaches a new format."""
+    rome = sites.rome
+    await rome.leader.stop()
+    await rome.start_coordinator()
+    client = rome.client
+    await until(lambda: client.create_table(name, shards=2, replicas=1, exist_ok=True), retry_on=(Exception,))
+    table = client.table(name)
+
+    async def write_two_shards(txn):
+        for number in range(8):
+            txn.put(f"key-{number}", json.dumps({"number": number}))
+
+    await table.transact(write_two_shards)
+    await table.put("brief", "{}", ttl_ms=1)
+    await sites.shown(name)
+    for shards in (4, 2):
+        ended = await rome.ended(await rome.order(f"/admin/tables/{name}/shards", num_shards=shards))
+        assert ended["status"] == "DONE", ended
+    await table.put("last", "{}")
+    await until(lambda: sites.paris.client.table(name).get("last"), retry_on=(Exception,))
+    async with client.lock(name):
+        await client.queue(name, str).put("job")
+    await rome.ended(await rome.order("/admin/backups", directory=f"saved-{name}", tables=[name]))
+    copy = {"directory": f"saved-{name}", "tables": [name], "names": {name: f"{name}-copy"}}
+    await rome.ended(await rome.order("/admin/restores", **copy))
+    await client.drop_table(f"{name}-copy")
+    await until(lambda: any((rome.backup_dir / "archive").glob("full-*/manifest.json")))
+    return await keep_rows(sites.paris, name)
+
+
+async def test_held_cluster_stores_only_what_the_previous_release_reads(tmp_path, coordinator_elements):
+    later = later_elements()
+    readable = released_elements() | {element for element, text in later.items() if text.startswith(READABLE)}
+    archiving = {"backup_dir": tmp_path / "rome/backups", "of_admin": ARCHIVING}
+    async with held_cluster(tmp_path / "rome", **SITE, **archiving) as rome:
+        follows = {"mirror_source": (address_of(rome),)}
+        async with held_cluster(tmp_path / "paris", **SITE, backup_dir=None, of_gateway=follows) as paris:
+            sites = Sites(rome, paris)
+
+            def stored():
+                return coordinator_elements | shard_elements(rome) | shard_elements(paris)
+
+            assert "run `flotta upgrade finish`" in await work(sites, "held")
+            assert stored() - readable == set()
+            for site in sites:
+                assert [name for name in files_of(site) if not RELEASED_FILES.fullmatch(name)] == []
+                assert identity_formats(site) == {1} and await is_held(site)
+
+            for site in sites:
+                await finish(site)
+                assert identity_formats(site) == {2} and not await is_held(site)
+            assert not await work(sites, "finished")
+            gated = {Feature[text] for text in later.values() if not text.startswith(READABLE)}
+            assert {Feature[later[element]] for element in stored() - readable} == gated

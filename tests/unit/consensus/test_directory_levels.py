@@ -1,0 +1,71 @@
+"""The level in use and the hold of a data directory."""
+
+from __future__ import annotations
+
+import errno
+import json
+from contextlib import closing, contextmanager
+from unittest import mock
+
+import pytest
+from flotta_cluster.features import UNRECORDED_LEVEL
+from flotta_consensus import identity
+from flotta_consensus.identity import DataDirectory, IdentityError
+from flotta_consensus.levels import LEVEL, DirectoryLevels, PeerLevels
+
+
+@contextmanager
+def started(path, *, hold=False):
+    with closing(DataDirectory.open(path, "node-1")) as directory:
+        yield DirectoryLevels.open(directory, hold=hold)
+
+
+def stored_format(path):
+    return json.loads((path / "identity.json").read_text())["format"]
+
+
+def full_disk():
+    return mock.patch.object(identity, "replace_file", side_effect=OSError(errno.ENOSPC, "No space left on device"))
+
+
+def test_hold_survives_a_start_without_it_in_the_old_format(tmp_path):
+    with started(tmp_path, hold=True):
+        pass
+    with started(tmp_path) as levels:
+        levels.follow(used=UNRECORDED_LEVEL)
+        assert (levels.used, levels.held, stored_format(tmp_path)) == (UNRECORDED_LEVEL, LEVEL, 1)
+
+
+def test_level_in_use_never_falls(tmp_path):
+    with started(tmp_path) as levels:
+        levels.follow(used=LEVEL + 1)
+    with started(tmp_path, hold=True) as levels:
+        levels.follow(used=UNRECORDED_LEVEL)
+        assert (levels.used, levels.held, stored_format(tmp_path)) == (LEVEL, 0, 2)
+
+
+def test_directory_of_a_finished_later_upgrade_is_refused_unchanged(tmp_path):
+    with closing(DataDirectory.open(tmp_path, "node-1")) as directory:
+        directory.store_levels(LEVEL + 1, 0)
+    before = (tmp_path / "identity.json").read_bytes()
+    with pytest.raises(IdentityError, match=f"to release level {LEVEL + 1} is finished"), started(tmp_path, hold=True):
+        pass
+    assert (tmp_path / "identity.json").read_bytes() == before
+
+
+def test_level_counts_only_once_it_is_stored(tmp_path):
+    with closing(DataDirectory.open(tmp_path, "node-1")) as directory:
+        peers = PeerLevels(directory)
+        peers.limit = DirectoryLevels.open(directory, hold=False)
+        with full_disk():
+            peers.limit.follow(used=LEVEL)
+        assert peers.least([0]) == UNRECORDED_LEVEL
+        peers.limit.follow(used=LEVEL)
+        assert peers.least([0]) == LEVEL
+
+
+def test_hold_that_cannot_be_stored_prevents_the_start(tmp_path):
+    with started(tmp_path):
+        pass
+    with full_disk(), pytest.raises(IdentityError, match="the hold cannot be stored"), started(tmp_path, hold=True):
+        pass
