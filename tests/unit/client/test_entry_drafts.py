@@ -1,10 +1,10 @@
 """An entry that was built from a draft cannot be distinguished from one that its constructor built."""
 
 import pickle
-from dataclasses import FrozenInstanceError, astuple
+from dataclasses import FrozenInstanceError, astuple, replace
 
 import pytest
-from flotta._core.entry_drafts import entries_in, entry_in
+from flotta._core.entry_drafts import entries_in, entry_in, with_value
 from flotta.models import Entry, Guarantee
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
@@ -28,3 +28,8 @@ def test_entry_of_a_get():
 def test_entry_of_a_page():
     [entry] = entries_in([ROW], Guarantee.UNKNOWN)
     assert_same(entry, Entry(*ROW))
+
+
+def test_entry_with_another_value():
+    stored = Entry(*ROW, Guarantee.LINEARIZABLE, "shard", 5)
+    assert_same(with_value(stored, "decoded"), replace(stored, value="decoded"))

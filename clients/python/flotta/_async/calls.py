@@ -109,7 +109,8 @@ class AsyncCalls:
 
     async def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
         """The entry that a read found."""
-        return entry_of(await self.send(request, "", timeout_ms), self.values and self.decoder(request.head_only))
+        values = UNREAD if self.values is not None and request.head_only else self.values
+        return entry_of(await self.send(request, "", timeout_ms), values)
 
     async def delete(self, delete: Delete, timeout_ms: Duration | None) -> int | None:
         """The version of the deletion; None if there was no key."""
@@ -276,7 +277,7 @@ class AsyncCalls:
 
     async def retry_on_overload(self, send: Callable[[], Awaitable[Any]], attempts: Attempts) -> Any:
         """The response to `send`, which is called again while the cluster is overloaded and time is left."""
-        cluster = self.cluster
+        cluster = self.connections.here()
         while True:
             response = await send()
             if response.status.code != _RATE_LIMITED:

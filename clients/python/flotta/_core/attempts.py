@@ -36,22 +36,23 @@ def time_for_rerun_s(run_s: float) -> float:
 class Attempts:
     """Made when the call begins. Pauses double up to a second, and vary by a quarter."""
 
+    _pause_ms: float = PAUSE_MS
+    _least_ms = 0  # the shortest next pause
+    _sent_ms = 0
+    is_admitted = False
+    on_late_reply: Callable[[bytes], object] | None = None  # as in `Rpc`
+
     def __init__(self, timeout_ms: float, clock: Clock = SYSTEM_CLOCK) -> None:
         self.timeout_s = timeout_ms / 1000
         self.deadline_s = time.monotonic() + self.timeout_s
-        self._pause_ms: float = PAUSE_MS
-        self._least_ms = 0  # the shortest next pause
         self._clock = clock
-        self._sent_ms = 0
         self.in_doubt = False
         """Whether an earlier attempt may have changed something. The caller sets it, and resets it before the call's
         next request."""
-        self.is_admitted = False
         self.has_begun = False
         """Whether the call has sent a request or run a function, or continues one that has: it reads the next page, or
         keeps or returns what the client holds. It needs no admission, and its requests do not wait behind new calls."""
         self.flow: FlowKey | None = None  # in which its requests are counted; None: only while the client is busy
-        self.on_late_reply: Callable[[bytes], object] | None = None  # as in `Rpc`
 
     def __copy__(self) -> Attempts:
         """Each request of a transaction gets a copy. The generic `copy.copy` takes several times as long."""

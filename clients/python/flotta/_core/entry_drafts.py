@@ -45,6 +45,23 @@ def entry_in(
     return finished
 
 
+def with_value(stored: Entry[Any], value: object) -> Entry[Any]:
+    """Like `dataclasses.replace`."""
+    entry: Any = _EntryDraft()
+    entry.key = stored.key
+    entry.value = value
+    entry.version = stored.version
+    entry.expire_time_ms = stored.expire_time_ms
+    entry.create_time_ms = stored.create_time_ms
+    entry.update_time_ms = stored.update_time_ms
+    entry.guarantee = stored.guarantee
+    entry.shard_id = stored.shard_id
+    entry.revision = stored.revision
+    entry.__class__ = Entry
+    finished: Entry[Any] = entry
+    return finished
+
+
 def entries_in(rows: Iterable[Row], guarantee: Guarantee) -> list[Entry[Any]]:
     entries = []
     for key, value, version, create_time_ms, update_time_ms, expire_time_ms in rows:

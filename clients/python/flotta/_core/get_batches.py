@@ -1,11 +1,12 @@
-"""The requests of a batch of gets that differ only in their keys and tables. Pure.
+"""Requests that are joined from bytes, which costs a fraction of building a message for each. Pure.
 
-`template` is their request without a key. Joining bytes costs a fraction of building a message for each.
+The gets of a batch differ only in their keys and tables. `template` is their request without a key.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 
 from flotta_cluster.wire import field_head, nested_head
 from flotta_proto.flotta import kv_tables_pb2
@@ -17,6 +18,12 @@ _KEY_FIELD = GetRequest.KEY_FIELD_NUMBER
 _ITEMS_FIELD = kv_tables_pb2.GetAllRequest.ITEMS_FIELD_NUMBER
 _TABLE_FIELD = kv_tables_pb2.GetRequest.TABLE_FIELD_NUMBER
 _TABLE_GET_FIELD = kv_tables_pb2.GetRequest.GET_FIELD_NUMBER
+
+
+@lru_cache(maxsize=4096)
+def table_head(table: str, size: int) -> bytes:
+    """The bytes before a get, put, delete or scan of this size that make it one of a named table."""
+    return kv_tables_pb2.GetRequest(table=table).SerializeToString() + field_head(_TABLE_GET_FIELD, size)
 
 
 def serialised_gets(items_field: int, template: GetRequest, keys: Sequence[bytes]) -> bytes:

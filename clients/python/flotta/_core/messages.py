@@ -10,7 +10,6 @@ import base64
 import re
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from flotta_cluster.older_peers import duplicate_index
@@ -36,8 +35,11 @@ GUARANTEES = {guarantee.value: guarantee for guarantee in Guarantee}
 _OK = pb.Status.OK
 _NOT_FOUND = pb.Status.NOT_FOUND
 _STRONG = Consistency.STRONG
+_EVENTUAL = Consistency.EVENTUAL
 _STRONG_READ = pb.ReadOptions(consistency=pb.STRONG)
-_STRONG_GET = partial(pb.GetRequest.FromString, pb.GetRequest(options=_STRONG_READ).SerializeToString())
+_STRONG_GET = pb.GetRequest(options=_STRONG_READ).SerializeToString()
+_EVENTUAL_GET = pb.GetRequest(options=pb.ReadOptions(consistency=pb.EVENTUAL)).SerializeToString()
+_parse_get = pb.GetRequest.FromString
 _ARGUMENTS = {
     "if_not_exists": "if_absent",
     "if_version_equals": "if_version",
@@ -111,11 +113,12 @@ def get_request(
     max_staleness_ms: Duration = 0,
     head_only: bool = False,
 ) -> pb.GetRequest:
-    request = _STRONG_GET()
+    is_eventual = consistency is _EVENTUAL
+    request = _parse_get(_EVENTUAL_GET if is_eventual else _STRONG_GET)
     request.key = arguments.data("key", key)
     if head_only:
         request.head_only = True
-    if consistency is not _STRONG or type(max_staleness_ms) is not int or max_staleness_ms:
+    if not (is_eventual or consistency is _STRONG) or type(max_staleness_ms) is not int or max_staleness_ms:
         set_reading(request.options, consistency, max_staleness_ms)
     add_trace(request)
     return request
@@ -149,7 +152,7 @@ def requests_of(operations: Iterable[Operation], ids: WriteIds | None) -> list[R
 
 
 def set_reading(options: pb.ReadOptions, consistency: Consistency, max_staleness_ms: Duration) -> None:
-    is_weak = arguments.consistency(consistency) is Consistency.EVENTUAL
+    is_weak = arguments.consistency(consistency) is _EVENTUAL
     options.consistency = pb.EVENTUAL if is_weak else pb.STRONG
     if staleness_ms := arguments.duration_ms("max_staleness_ms", max_staleness_ms, arguments.UINT32_MAX):
         options.max_staleness_ms = staleness_ms

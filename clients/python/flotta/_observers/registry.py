@@ -23,6 +23,8 @@ A = TypeVarTuple("A")
 OnEnd = Callable[[CallInfo], object]
 _LOG: Final = logging.getLogger("flotta")
 _CALL_LOG: Final = logging.getLogger("flotta.calls")
+_LOGGING_LEVELS: Final = frozenset(range(logging.NOTSET + 1, logging.DEBUG + 1))
+"""An inherited level does not count: a root handler that stores its records in Flotta would log its own calls."""
 _IN_OBSERVER: Final = ContextVar("flotta_in_observer", default=False)
 
 
@@ -52,7 +54,7 @@ def is_observed() -> bool:
     """The only work that a call without observers does for them."""
     if PROCESS_OBSERVERS or BLOCK_OBSERVERS.get():
         return True
-    return _is_logging()
+    return _CALL_LOG.level in _LOGGING_LEVELS
 
 
 def is_tracing() -> bool:
@@ -72,11 +74,6 @@ def when_tracing(set_up: Callable[[], object]) -> None:
         set_up()
 
 
-def _is_logging() -> bool:
-    """An inherited level does not count: a root handler that stores its records in Flotta would log its own calls."""
-    return logging.NOTSET < _CALL_LOG.level <= logging.DEBUG
-
-
 def current_observers(*, only_tracer: bool) -> list[Observer]:
     if _IN_OBSERVER.get():
         return []
@@ -84,7 +81,7 @@ def current_observers(*, only_tracer: bool) -> list[Observer]:
         tracer = PROCESS_OBSERVERS.get(TRACING)
         return [] if tracer is None else [tracer]
     observers = [*PROCESS_OBSERVERS.copy().values(), *BLOCK_OBSERVERS.get()]
-    if _is_logging():
+    if _CALL_LOG.level in _LOGGING_LEVELS:
         observers.append(_LOG_OBSERVER)
     return observers
 

@@ -110,7 +110,8 @@ class Calls:
 
     def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
         """The entry that a read found."""
-        return entry_of(self.send(request, "", timeout_ms), self.values and self.decoder(request.head_only))
+        values = UNREAD if self.values is not None and request.head_only else self.values
+        return entry_of(self.send(request, "", timeout_ms), values)
 
     def delete(self, delete: Delete, timeout_ms: Duration | None) -> int | None:
         """The version of the deletion; None if there was no key."""
@@ -275,7 +276,7 @@ class Calls:
 
     def retry_on_overload(self, send: Callable[[], Any], attempts: Attempts) -> Any:
         """The response to `send`, which is called again while the cluster is overloaded and time is left."""
-        cluster = self.cluster
+        cluster = self.connections.here()
         while True:
             response = send()
             if response.status.code != _RATE_LIMITED:

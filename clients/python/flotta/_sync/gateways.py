@@ -24,7 +24,7 @@ from google.protobuf.message import Message
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
 from flotta._core.flow_window import FlowKey, begun_flow
-from flotta._core.get_batches import serialised_gets
+from flotta._core.get_batches import serialised_gets, table_head
 from flotta._core.messages import Request, Response, response_of
 from flotta._core.pages import ScanReply
 from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
@@ -63,12 +63,12 @@ _DEFAULT_SCAN = _DEFAULT_TABLE["Scan"]._replace(parse=ScanReply)
 _NAMED_SCAN = _NAMED_TABLE["Scan"]._replace(parse=ScanReply)
 _DEFAULT_ITEMS = kv_pb2.BatchRequest.ITEMS_FIELD_NUMBER
 _NAMED_ITEMS = kv_tables_pb2.BatchRequest.ITEMS_FIELD_NUMBER
-_FORMS: dict[type[Request], tuple[str, str, Any]] = {
-    pb.GetRequest: ("Get", "get", kv_tables_pb2.GetRequest),
-    pb.PutRequest: ("Put", "put", kv_tables_pb2.PutRequest),
-    pb.DeleteRequest: ("Delete", "delete", kv_tables_pb2.DeleteRequest),
+_FORMS: dict[type[Request], tuple[Method, Method, str]] = {
+    pb.GetRequest: (_DEFAULT_TABLE["Get"], _NAMED_TABLE["Get"], "get"),
+    pb.PutRequest: (_DEFAULT_TABLE["Put"], _NAMED_TABLE["Put"], "put"),
+    pb.DeleteRequest: (_DEFAULT_TABLE["Delete"], _NAMED_TABLE["Delete"], "delete"),
 }
-"""The method of a request, its field in an enclosing message, and that message for a named table."""
+"""The methods of a request for the default table and for a named one, and its field in an item of a batch."""
 
 
 class _Traits(NamedTuple):
@@ -86,6 +86,7 @@ class Gateways(ClientState):
     def __init__(self, addresses: Sequence[str], tls: Tls | None, token: Token = "") -> None:
         super().__init__(has_one_credential=not callable(token) or isinstance(token, TokenFile))
         self._addresses = tuple(addresses)
+        self._has_several = len(addresses) > 1
         self._token = token
         self._authorization = None if callable(token) else auth_metadata(token)
         self._channels = Channels(tls)
@@ -113,13 +114,12 @@ class Gateways(ClientState):
 
     def call(self, table: str, request: Request, attempts: Attempts) -> Any:
         """The response to a request about one key."""
-        method, field, enclosing = _FORMS[type(request)]
+        default_method, named_method, _ = _FORMS[type(request)]
+        writes = () if type(request) is pb.GetRequest else (request,)
         if table == DEFAULT_TABLE:
-            return self.exchange(_DEFAULT_TABLE[method], request, attempts, (request,))
-        in_table = enclosing()
-        in_table.table = table
-        getattr(in_table, field).CopyFrom(request)
-        return self.exchange(_NAMED_TABLE[method], in_table, attempts, (request,), table=table)
+            return self.exchange(default_method, request, attempts, writes)
+        data = request.SerializeToString()
+        return self.exchange(named_method, table_head(table, len(data)) + data, attempts, writes, table=table)
 
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in order."""
@@ -127,8 +127,9 @@ class Gateways(ClientState):
         methods = _DEFAULT_TABLE if table == DEFAULT_TABLE else _NAMED_TABLE
         add = batch.items.add
         for request in requests:
-            getattr(add(), _FORMS[type(request)][1]).CopyFrom(request)
-        reply = self.exchange(methods["Batch"], batch, attempts, requests, table=table)
+            getattr(add(), _FORMS[type(request)][2]).CopyFrom(request)
+        writes = [request for request in requests if type(request) is not pb.GetRequest]
+        reply = self.exchange(methods["Batch"], batch, attempts, writes, table=table)
         return [response_of(result) for result in _results_of(reply, len(requests))]
 
     def get_many(
@@ -149,17 +150,15 @@ class Gateways(ClientState):
         """One page of a scan."""
         if table == DEFAULT_TABLE:
             return self.exchange(_DEFAULT_SCAN, request, attempts)
-        in_table = kv_tables_pb2.ScanRequest()
-        in_table.table = table
-        in_table.scan.CopyFrom(request)
-        return self.exchange(_NAMED_SCAN, in_table, attempts, table=table)
+        data = request.SerializeToString()
+        return self.exchange(_NAMED_SCAN, table_head(table, len(data)) + data, attempts, table=table)
 
     def exchange(
         self,
         method: Method,
         message: Message | bytes,
         attempts: Attempts,
-        requests: Sequence[Request] = (),
+        writes: Sequence[Request] = (),
         *,
         metadata: Metadata = (),
         table: str = DEFAULT_TABLE,
@@ -171,8 +170,8 @@ class Gateways(ClientState):
     ) -> Any:
         """The answer to a message, from the first gateway that gives one.
 
-        `requests`: the requests about keys in the message. `changes`: the message changes something besides those keys,
-        so a lost answer leaves the outcome in doubt. `safe`: the message may then be sent again, if its requests may.
+        `writes`: the puts and deletes in the message. `changes`: the message changes something besides their keys,
+        so a lost answer leaves the outcome in doubt. `safe`: the message may then be sent again, if its writes may.
         `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
         `retry_fields`: serialised fields that are added to the message after an attempt in doubt.
         """
@@ -183,21 +182,20 @@ class Gateways(ClientState):
         if has_begun:
             flow = begun_flow(flow, method.path)
         attempts.has_begun = True
-        if (trace := trace_headers()) and hasattr(message, "ctx"):
-            add_trace(message)
-        data = message.SerializeToString() if isinstance(message, Message) else message
+        if trace := trace_headers():
+            metadata += trace
+            if hasattr(message, "ctx"):
+                add_trace(message)
+        data = message if isinstance(message, bytes) else message.SerializeToString()
         del message  # it may have its own copy of a large value, which would stay for the whole call
         kind = SHORT if len(data) <= CALL_BYTES_MAX else Kind.ALONE
         if waits:
             kind = Kind.WAITING
-        metadata += trace
         is_safe = safe
-        writes = False
-        for request in requests:
-            if type(request) is not pb.GetRequest:
-                is_safe = is_safe and is_safe_to_retry(request)
-                writes = True
-        check_age = partial(check_request_age, requests, attempts) if writes else None
+        check_age = None
+        if writes:
+            is_safe = safe and all(map(is_safe_to_retry, writes))
+            check_age = partial(check_request_age, writes, attempts)
         failovers = 0
         reply = None
         place = None
@@ -206,7 +204,7 @@ class Gateways(ClientState):
         self.open_requests += 1
         try:
             while True:
-                if len(self._addresses) > 1 and self._channels.must_leave(self._address):
+                if self._has_several and self._channels.must_leave(self._address):
                     self.switch_from(self._address)
                 address = self._address
                 body = data + retry_fields if attempts.in_doubt else data
@@ -225,12 +223,12 @@ class Gateways(ClientState):
                         self.switch_from(address, is_failover=True)
                         if self.rest(attempts):
                             continue
-                    elif len(self._addresses) > 1 and may_be_cut_off(reply):
+                    elif self._has_several and may_be_cut_off(reply):
                         self.switch_from(address)
                     return reply
                 except RpcError as error:
                     failovers += error.is_failover
-                    traits = _Traits(is_safe, writes, changes, outlasts_overload)
+                    traits = _Traits(is_safe, bool(writes), changes, outlasts_overload)
                     self._prepare_retry(error, address, method, attempts, traits)
         finally:
             self.open_requests -= 1
@@ -302,7 +300,7 @@ class Gateways(ClientState):
 
     def _reach_s(self, left_s: float) -> float:
         """The time for connecting to one gateway, so that the last one is tried too."""
-        if len(self._addresses) == 1:
+        if not self._has_several:
             return left_s
         is_urgent = time.monotonic() - self._failover_s < FAILOVER_LASTS_S
         return min(left_s / len(self._addresses), FAILOVER_REACH_S if is_urgent else REACH_S)

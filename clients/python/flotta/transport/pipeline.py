@@ -80,11 +80,10 @@ class CallPipeline:
     def write(self, queue: CallQueue[Rpc], now_s: float) -> bool:
         """Send one frame with the first calls of the queue. False: they have to wait."""
         leg = self._current
-        if leg is None or leg.stream.unsent or self.cancelled or len(self.open) >= leg.calls_max:
+        if leg is None or leg.stream.unsent or self.cancelled or (room := leg.calls_max - len(self.open)) <= 0:
             return False
         frame = RequestFrame()
         size = 0
-        room = leg.calls_max - len(self.open)
         add = frame.requests.add
         while (call := queue.first) and room and size < _FRAME_BYTES and call.authorization == self._authorization:
             queue.remove(call, now_s)

@@ -7,10 +7,10 @@ import socket
 import ssl
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
 
 from flotta.transport.socket_errors import CLOSED_BY_PEER, NO_SIGPIPE
 
+_RECORD_BYTES_MAX = 1 << 14  # RFC 8446, section 5.1
 _no_fork = threading.RLock()
 """Held for each step of a handshake: a child that is forked inside OpenSSL finds that library's locks taken."""
 if hasattr(os, "register_at_fork"):
@@ -46,7 +46,11 @@ class TlsLayer:
     def decrypt(self, data: bytes) -> Iterator[bytes]:
         """An empty item is the end of the connection."""
         self._incoming.write(data)
-        with suppress(ssl.SSLWantReadError):
-            while plain := self._tls.read(1 << 16):
-                yield plain
-            yield b""
+        while self._incoming.pending:  # each read takes a whole record, and one in vain raises a costly exception
+            try:
+                plain = self._tls.read(_RECORD_BYTES_MAX)
+            except ssl.SSLWantReadError:
+                return
+            yield plain
+            if not plain:
+                return

@@ -8,7 +8,6 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
@@ -27,6 +26,7 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_gets, get_all
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._core import arguments
+from flotta._core.entry_drafts import with_value
 from flotta._core.messages import entry_of, get_request, scan_request
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
@@ -259,7 +259,7 @@ class AsyncTransaction(Generic[V]):
                 self._read.setdefault(entry.key, entry)
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
-        return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
+        return entry if self._values is None else with_value(entry, self._values.decode(entry.key, entry.value))
 
     def _left_ms(self) -> float:
         self._run.check_time()

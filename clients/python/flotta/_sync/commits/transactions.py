@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 COMMIT = service(pb, "Transactions", "transactions")["Commit"]
 _CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
 
+_RATE_LIMITED = Status.RATE_LIMITED
+
 CHUNK_ROWS = 500
 TXN_ROWS_MAX = 10_000
 
@@ -52,10 +54,19 @@ def commit(calls: Calls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) -> pb
 
 def answer_to(calls: Calls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) -> pb.CommitResponse:
     """The cluster's answer, a refusal included."""
-    writes = any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
-    request = pb.CommitRequest(table=calls.table, txn=txn, ticket=ticket)
-    response: pb.CommitResponse = until_known(calls, COMMIT, request, attempts, writes=writes)
+    request = pb.CommitRequest()
+    request.table = calls.table
+    request.txn.CopyFrom(txn)
+    if ticket:
+        request.ticket = ticket
+    response: pb.CommitResponse = until_known(calls, COMMIT, request, attempts, writes=_has_write(txn))
     return response
+
+
+def _has_write(txn: pb.Txn) -> bool:
+    if txn.success and not txn.success[0].HasField("get"):  # nearly always, and each step costs an object
+        return True
+    return any(not step.HasField("get") for step in (*txn.success, *txn.failure))
 
 
 def until_known(
@@ -77,21 +88,18 @@ def until_known(
     if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
-    exchange = calls.cluster.exchange
-    send = partial(
-        exchange,
-        method,
-        request,
-        attempts,
-        table=calls.table,
-        changes=writes,
-        safe=safe,
-        waits=waits,
-        retry_fields=retry_fields,
-    )
-    response = calls.retry_on_overload(send, attempts)
-    while ids is not None and renewed_id(ids, request, response, attempts):
-        response = calls.retry_on_overload(send, attempts)
+    cluster = calls.cluster
+    table = calls.table
+    while True:
+        response = cluster.exchange(
+            method, request, attempts, table=table, changes=writes, safe=safe, waits=waits, retry_fields=retry_fields
+        )
+        if response.status.code == _RATE_LIMITED:
+            attempts.pause_at_least(response.status.retry_after_ms)
+            if cluster.rest(attempts):
+                continue
+        if ids is None or not renewed_id(ids, request, response, attempts):
+            break
     if attempts.in_doubt and writes:
         raise_in_doubt(response)
         if proves_nothing is not None and proves_nothing(response):

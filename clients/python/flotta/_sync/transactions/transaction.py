@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
@@ -19,6 +18,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core import arguments
+from flotta._core.entry_drafts import with_value
 from flotta._core.messages import entry_of, get_request, scan_request
 from flotta._core.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
@@ -258,7 +258,7 @@ class Transaction(Generic[V]):
                 self._read.setdefault(entry.key, entry)
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
-        return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
+        return entry if self._values is None else with_value(entry, self._values.decode(entry.key, entry.value))
 
     def _left_ms(self) -> float:
         self._run.check_time()
