@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import _thread
 import inspect
 import logging
 import math
@@ -17,6 +16,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import TypeVar
 
+from flotta._spare_threads import run_in_spare_thread
 from flotta._threads import Event as Event
 from flotta._threads import start_thread
 from flotta.errors import InvalidArgumentError
@@ -112,7 +112,8 @@ def detach(work: Callable[[], object]) -> None:
 def spawn(work: Callable[[], object], _on_cancel: Callable[[], object]) -> object:
     """Run work that ends by itself. Cheaper than `Background`, because `Thread.start` waits for the new thread, and for
     a lock that all threads need to start and end. RuntimeError if no thread can be had."""
-    return _thread.start_new_thread(work, ())
+    run_in_spare_thread(work)
+    return None
 
 
 class Background:
