@@ -1,9 +1,14 @@
 """Pages are decoded by column, although protobuf omits empty fields."""
 
+from dataclasses import dataclass
+from typing import Annotated, NamedTuple
+
 import pytest
-from flotta import Entry, Guarantee
+from flotta import DecodeError, Entry, Guarantee
 from flotta._core.pages import ScanReply, entries_of
+from flotta._core.values import Values
 from flotta_proto.flotta.kv_pb2 import ScanColumns, ScanResponse
+from pydantic import Field
 
 FIELDS = ("key", "value", "version", "create_time_ms", "update_time_ms", "expire_time_ms")
 
@@ -39,3 +44,25 @@ def test_columns_have_every_field_of_a_response():
         return {field.name: field.number for field in message.DESCRIPTOR.fields}
 
     assert numbers(ScanColumns) == numbers(ScanResponse)
+
+
+@dataclass
+class Renamed:
+    size: Annotated[int, Field(alias="Size")]
+
+
+class RenamedTuple(NamedTuple):
+    size: Annotated[int, Field(alias="Size")]
+
+
+@pytest.mark.parametrize("kind", [Renamed, RenamedTuple])
+def test_field_with_an_alias_is_read_by_its_name(kind):
+    (entry,) = entries_of(reply_of(entries=[{"key": b"k", "value": b'{"size":3}'}]), Values(kind))
+    assert entry.value == kind(3)
+
+
+def test_decode_error_names_the_key_of_its_row():
+    reply = reply_of(entries=[{"key": b"a", "value": b"1"}, {"key": b"b", "value": b"x"}, {"key": b"c", "value": b"y"}])
+    with pytest.raises(DecodeError) as raised:
+        entries_of(reply, Values(int))
+    assert raised.value.key == b"b"

@@ -277,7 +277,7 @@ class AsyncCalls:
 
     async def retry_on_overload(self, send: Callable[[], Awaitable[Any]], attempts: Attempts) -> Any:
         """The response to `send`, which is called again while the cluster is overloaded and time is left."""
-        cluster = self.connections.here()
+        cluster = self.cluster
         while True:
             response = await send()
             if response.status.code != _RATE_LIMITED:

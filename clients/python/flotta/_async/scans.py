@@ -257,7 +257,7 @@ class AsyncScan(LazyResult, Generic[V]):
             return self._observed_page(request)
         return self._fetch_page(request)
 
-    @observed("scan", _on_scan, rows=lambda reply: len(reply.columns.entries.key[reply.dropped :]))
+    @observed("scan", _on_scan, rows=lambda reply: len(reply.keys[reply.dropped :]))
     async def _observed_page(self, request: ScanRequest) -> ScanReply:
         add_trace(request)
         reply = await self._fetch_page(request)

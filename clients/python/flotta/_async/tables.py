@@ -138,8 +138,10 @@ class AsyncTable(AsyncKeyCalls[V]):
         request = scan_request(
             prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
-        request.keys_only = bool(keys_only)
-        request.page_token = page_token(token)
+        if keys_only:
+            request.keys_only = True
+        if resumed_at := page_token(token):
+            request.page_token = resumed_at
         pager = AsyncPager(self._calls, timeout_ms).observed_as("scan")
         return AsyncScan(pager, request, limit, page_size, on_decode_error, offset)
 

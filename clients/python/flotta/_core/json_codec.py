@@ -12,7 +12,7 @@ from typing_extensions import TypeAliasType
 
 from flotta._core.caller_warnings import warn
 from flotta._core.exact_numbers import Digits, ExactNumbers, may_round
-from flotta._core.field_names import FieldNames, schemas_in
+from flotta._core.field_names import FieldNames, Schema, schemas_in
 from flotta._core.generated_defaults import GeneratedDefaults
 from flotta._core.misfits import (
     describe_change,
@@ -56,6 +56,8 @@ class JsonCodec:
         """Like `decode`, but warns if the next read of the same bytes would give another value."""
         if self._generated.attributes:
             self.read = self._read_checked
+        elif not _may_have_aliases(self.schema):
+            self.read = self._validate  # `by_name` changes nothing, and passing it takes a sixth of a small row's time
 
     def decode(self, data: bytes) -> Any:
         return self._validate(data, by_name=True)
@@ -149,6 +151,11 @@ class JsonCodec:
             return _add_digits(data, numbers.find_digits(encoded, new), partial(matches, new))
 
         return with_stored_digits
+
+
+def _may_have_aliases(schema: Schema) -> bool:
+    """Older releases of pydantic describe a named tuple as arguments, whose aliases are in no schema of their own."""
+    return any("validation_alias" in part or part["type"].startswith("arguments") for part in schemas_in(schema))
 
 
 def _add_digits(data: bytes, digits: Digits, decodes_to_value: Callable[[bytes], bool]) -> bytes:

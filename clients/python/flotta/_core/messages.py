@@ -39,7 +39,9 @@ _EVENTUAL = Consistency.EVENTUAL
 _STRONG_READ = pb.ReadOptions(consistency=pb.STRONG)
 _STRONG_GET = pb.GetRequest(options=_STRONG_READ).SerializeToString()
 _EVENTUAL_GET = pb.GetRequest(options=pb.ReadOptions(consistency=pb.EVENTUAL)).SerializeToString()
+_STRONG_SCAN = ScanRequest(options=_STRONG_READ).SerializeToString()
 _parse_get = pb.GetRequest.FromString
+_parse_scan = ScanRequest.FromString
 _ARGUMENTS = {
     "if_not_exists": "if_absent",
     "if_version_equals": "if_version",
@@ -239,7 +241,7 @@ def scan_request(
     high = arguments.data("end", end)
     if high and low > high:
         raise errors.InvalidArgumentError("start comes after end; a range has its smaller key first, in reverse too")
-    request = ScanRequest()
+    request = _parse_scan(_STRONG_SCAN)
     if wanted := arguments.data("prefix", prefix):
         request.prefix = wanted
     if low:
@@ -249,7 +251,8 @@ def scan_request(
     if reverse:
         request.reverse = True
     add_trace(request)
-    set_reading(request.options, consistency, max_staleness_ms)
+    if consistency is not _STRONG or type(max_staleness_ms) is not int or max_staleness_ms:
+        set_reading(request.options, consistency, max_staleness_ms)
     return request
 
 

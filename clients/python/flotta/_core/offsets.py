@@ -40,5 +40,5 @@ def can_replace_skip(reply: ScanReply, scan: ScanRequest) -> bool:
     """
     if reply.status.code != Status.OK:
         return reply.status.code != Status.INVALID_ARGUMENT  # a gateway's limits may allow only the page itself
-    kept = len(reply.columns.entries.key) - reply.dropped
+    kept = len(reply.keys) - reply.dropped
     return kept >= (scan.limit or 1) or not reply.columns.next_page_token

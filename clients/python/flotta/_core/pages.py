@@ -6,9 +6,8 @@ Reading a field of a message takes as long as copying several values of a repeat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import cached_property
-from itertools import repeat
 from typing import Any
 
 from flotta_cluster.ranges import bounds_of
@@ -20,6 +19,10 @@ from flotta._core.values import Values
 from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Entry, Guarantee
 
+_UNKNOWN = Guarantee.UNKNOWN
+_ROW_FIELDS = {"key": b"", "value": b"", "version": 0, "create_time_ms": 0, "update_time_ms": 0, "expire_time_ms": 0}
+"""Those of a `Row`, with their defaults."""
+
 
 class ScanReply:
     """A serialised `ScanResponse`. `columns` has all of its fields."""
@@ -30,30 +33,35 @@ class ScanReply:
         self._data = data
         self.columns = ScanColumns.FromString(data)
         self.status = self.columns.status
+        self._entries = self.columns.entries
+        self.keys: list[bytes] = self._entries.key[:]  # with the dropped ones; protobuf omits none, as none is empty
 
     @cached_property
     def response(self) -> ScanResponse:
         return ScanResponse.FromString(self._data)
 
     def rows(self, values: Values | None = None) -> Iterable[Row]:
-        columns = self.columns.entries
-        keys = columns.key[self.dropped :]  # a key is never empty
-        count = len(columns.key)
-        stored = self._filled(columns.value, count, "value", b"")
-        return zip(
+        entries = self._entries
+        keys = self.keys
+        count = len(keys)
+        columns: list[list[Any]] = [
             keys,
-            stored if values is None else values.decode_all(keys, stored),
-            self._filled(columns.version, count, "version", 0),
-            self._filled(columns.create_time_ms, count, "create_time_ms", 0),
-            self._filled(columns.update_time_ms, count, "update_time_ms", 0),
-            self._filled(columns.expire_time_ms, count, "expire_time_ms", 0),
-            strict=True,
-        )
+            entries.value[:],
+            entries.version[:],
+            entries.create_time_ms[:],
+            entries.update_time_ms[:],
+            entries.expire_time_ms[:] or [0] * count,
+        ]
+        if self.dropped or sum(map(len, columns)) != count * len(columns):
+            columns = [self._filled(name, column) for name, column in zip(_ROW_FIELDS, columns, strict=True)]
+        if values is not None:
+            columns[1] = values.decode_all(columns[0], columns[1])
+        return zip(*columns, strict=True)
 
     def guarantee(self) -> Guarantee:
         """The weakest of all shards that were read."""
-        weakest = max(self.columns.shards.guarantee[:], default=0)
-        return GUARANTEES.get(weakest, Guarantee.UNKNOWN)
+        guarantees = self.columns.shards.guarantee[:]
+        return GUARANTEES.get(max(guarantees), _UNKNOWN) if guarantees else _UNKNOWN
 
     def revisions(self) -> dict[str, int]:
         """By shard id."""
@@ -64,12 +72,13 @@ class ScanReply:
             return dict(zip(shard_ids, revisions, strict=True))
         return {shard.shard_id: shard.revision for shard in self.response.shards}
 
-    def _filled(self, column: Sequence[Any], count: int, name: str, default: object) -> Iterable[Any]:
+    def _filled(self, name: str, column: list[Any]) -> list[Any]:
         """A column with the default values, which protobuf omits, and without the dropped rows."""
+        count = len(self.keys)
         if len(column) == count:
             return column[self.dropped :]
         if not column:
-            return repeat(default, count - self.dropped)
+            return [_ROW_FIELDS[name]] * (count - self.dropped)
         return [getattr(entry, name) for entry in self.response.entries[self.dropped :]]
 
 
@@ -87,9 +96,9 @@ class ScanPosition:
     def check_within_range(self, reply: ScanReply) -> None:
         """A token replaces the bound at which a scan starts. It is not signed, and may come from a program's users."""
         request = self.request
-        if not request.page_token or not reply.columns.entries.key:
+        if not request.page_token or not reply.keys:
             return
-        first_key = reply.columns.entries.key[0]
+        first_key = reply.keys[0]
         low, high = bounds_of(request.prefix, request.start, request.end)
         if first_key < low or (high and first_key >= high):
             raise InvalidArgumentError("token is corrupt: it points outside the range of the scan")

@@ -122,13 +122,13 @@ class Values:
     def decode_all(self, keys: Sequence[bytes], stored: Iterable[bytes]) -> list[Any]:
         """Like `decode` for each. A loop that does nothing else keeps the decoder in the CPU's caches."""
         decode = self._decode
-        decoded = []
-        for key, data in zip(keys, stored, strict=True):
+        decoded: list[Any] = []
+        for data in stored:
             try:
                 if (value := decode(data)) is None:
                     raise TypeError("it is null")
             except Exception as error:
-                self._raise_for_decoding(key, error)
+                self._raise_for_decoding(keys[len(decoded)], error)
             decoded.append(value)
         return decoded
 

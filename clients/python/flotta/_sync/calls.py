@@ -276,7 +276,7 @@ class Calls:
 
     def retry_on_overload(self, send: Callable[[], Any], attempts: Attempts) -> Any:
         """The response to `send`, which is called again while the cluster is overloaded and time is left."""
-        cluster = self.connections.here()
+        cluster = self.cluster
         while True:
             response = send()
             if response.status.code != _RATE_LIMITED:

@@ -139,8 +139,10 @@ class Table(KeyCalls[V]):
         request = scan_request(
             prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
-        request.keys_only = bool(keys_only)
-        request.page_token = page_token(token)
+        if keys_only:
+            request.keys_only = True
+        if resumed_at := page_token(token):
+            request.page_token = resumed_at
         pager = Pager(self._calls, timeout_ms).observed_as("scan")
         return Scan(pager, request, limit, page_size, on_decode_error, offset)
 

@@ -30,8 +30,9 @@ _NOT_FOUND = Status.NOT_FOUND
 
 
 async def send_query(calls: AsyncCalls, query: pb.QueryRequest, attempts: Attempts) -> ScanReply:
-    method = _QUERY_EXTENDED if query.any_of or is_extended_scan(query.scan) else _QUERY
-    if query.scan.HasField("seek"):
+    scan = query.scan
+    method = _QUERY_EXTENDED if query.any_of or is_extended_scan(scan) else _QUERY
+    if scan.HasField("seek"):
         method = _QUERY_FROM
     reply: ScanReply = await calls.cluster.exchange(method, query, attempts, table=query.table)
     if reply.status.code == _NOT_FOUND:

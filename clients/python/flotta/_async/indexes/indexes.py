@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -60,9 +61,8 @@ class AsyncIndexPager(AsyncPager):
         query = pb.QueryRequest()
         query.scan.CopyFrom(request)
         query.MergeFrom(self._query)
-        reply: ScanReply = await self._calls.retry_on_overload(
-            lambda: send_query(self._calls, query, attempts), attempts
-        )
+        send = partial(send_query, self._calls, query, attempts)
+        reply: ScanReply = await self._calls.retry_on_overload(send, attempts)
         reply.dropped = dropped
         if reply.status.code != _OK or query.invalid:
             return reply
@@ -181,8 +181,10 @@ class AsyncIndex(Generic[V]):
         request = scan_request(
             b"", b"", b"", reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
-        request.keys_only = bool(keys_only)
-        request.page_token = page_token(token)
+        if keys_only:
+            request.keys_only = True
+        if resumed_at := page_token(token):
+            request.page_token = resumed_at
         pager = AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return AsyncScan(
             pager.observed_as("index.scan", self.name), request, *sizes(limit, page_size), on_decode_error, offset

@@ -77,12 +77,14 @@ def needs_audit(calls: Calls, query: pb.QueryRequest, reply: ScanReply) -> bool:
 
 def is_empty_tag_query(query: pb.QueryRequest, reply: ScanReply) -> bool:
     """Whether the query fixes `$tag`, and its whole result is this empty page."""
+    if reply.keys:
+        return False
     columns = reply.columns
     place = tag_place(columns.index_definition)
     if place is None or place >= len(query.values):
         return False
     is_resumed = bool(query.scan.page_token or query.scan.seek)
-    return not (columns.entries.key or columns.count or columns.next_page_token or is_resumed)
+    return not (columns.count or columns.next_page_token or is_resumed)
 
 
 class IndexAudit:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -61,7 +62,8 @@ class IndexPager(Pager):
         query = pb.QueryRequest()
         query.scan.CopyFrom(request)
         query.MergeFrom(self._query)
-        reply: ScanReply = self._calls.retry_on_overload(lambda: send_query(self._calls, query, attempts), attempts)
+        send = partial(send_query, self._calls, query, attempts)
+        reply: ScanReply = self._calls.retry_on_overload(send, attempts)
         reply.dropped = dropped
         if reply.status.code != _OK or query.invalid:
             return reply
@@ -180,8 +182,10 @@ class Index(Generic[V]):
         request = scan_request(
             b"", b"", b"", reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
-        request.keys_only = bool(keys_only)
-        request.page_token = page_token(token)
+        if keys_only:
+            request.keys_only = True
+        if resumed_at := page_token(token):
+            request.page_token = resumed_at
         pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return Scan(
             pager.observed_as("index.scan", self.name), request, *sizes(limit, page_size), on_decode_error, offset
