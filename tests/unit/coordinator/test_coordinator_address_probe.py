@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import grpc.aio
 import pytest
 from flotta_coordinator.address_probe import AddressProbe
 from flotta_coordinator.core.node_addresses import PingAnswer
-from flotta_proto.kvdb.kvstore_pb2 import PingRequest
+from flotta_proto.kvdb.kvstore_pb2 import PingRequest, PingResponse
 from flotta_proto.kvdb.kvstore_pb2_grpc import KVServiceServicer, add_KVServiceServicer_to_server
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.rpc.server import dialer
@@ -34,5 +35,22 @@ async def test_flooded_node_is_not_mistaken_for_another_process(code: grpc.Statu
     try:
         reaching = AddressProbe(unused, unused, unused, dialer(None, None), SYSTEM_CLOCK)
         assert await reaching._ping(f"127.0.0.1:{port}") == who
+    finally:
+        await server.stop(None)
+
+
+async def test_ping_is_sent_only_after_the_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its timeout is shorter than a lookup that waits for a dead name server."""
+    server = grpc.aio.server()
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    channel = dialer(None, None)(f"localhost:{port}")
+    reply = PingResponse(node_id="node")
+    stub = Mock(Ping=AsyncMock(side_effect=lambda *_, **__: reply if channel.is_connected() else PingResponse()))
+    monkeypatch.setattr("flotta_coordinator.address_probe.KVServiceStub", lambda _: stub)
+    unused: Any = None
+    try:
+        reaching = AddressProbe(unused, unused, unused, lambda _: channel, SYSTEM_CLOCK)
+        assert await reaching._ping(channel.address) == PingAnswer("node", "")
     finally:
         await server.stop(None)
