@@ -92,9 +92,9 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     groups = f"{keep_files}-groups QUEUES_SEED={base} QUEUES_BATCH=100 QUEUES_GROUP_JOBS={options.races} {PYTHON}"
     groups += " -m pytest -q -s tests/campaigns/queues/test_queues_under_faults.py -k groups_keep"
     frameworks = f"make test-frameworks SEEDS={seeds} SIM_BASE={base}"
-    production = f"make production-test ARGS=--victim=db{base % 3 + 1}"
     other = f"OTHER={shlex.quote(str(options.other or OTHER_RELEASE))}"
     build_other = "" if options.other else f"{PYTHON} scripts/nightly.py --build-other-release && "
+    production = f"{build_other}make production-test {other} ARGS=--victim=db{base % 3 + 1}"
     mixed = f"{build_other}make mixed-releases {other}"
     endurance = f"{build_other}{keep_files}-endurance make endurance {other} MINUTES={minutes} SEED={base}"
     # `make soak` would replace the installed native module and the benchmark's record.
@@ -118,7 +118,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
         Part("network", "make network-test", 45, r"^\d+ faults, .*"),
-        Part("production", production, 45, r"^\d+ payments .*"),
+        Part("production", production, 120, r"^\d+ payments .*"),
         Part("alerts", "make alerts-test", 60, r"^\d+ of \d+ scenarios passed"),
         Part("dist", "make dist test-dist ARCH=x86_64 && make test-dist ARCH=aarch64", 90, r"^Flotta .*|^\d+ passed"),
         Part("frameworks", frameworks, 120 + seeds, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),

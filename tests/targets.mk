@@ -141,9 +141,11 @@ self-care: build ## test self-healing under load with lost, added and drained no
 kubernetes-test: build ## test the Helm chart on a real kubelet under write load (needs root and micromamba); ARGS=--help lists the steps
 	$(PYTHON) tests/campaigns/kubernetes/run.py $(ARGS)
 
-production-test: build ## follow the guides to production on machines with systemd (needs root); ARGS=--help lists the options
+production-test: build ## follow the guides to production with IPv4 and IPv6, upgrading from OTHER=/path or the last release (needs root); ARGS=--help lists the options
 	scripts/setup_network.sh --systemd
-	$(PYTHON) tests/campaigns/production/run.py $(ARGS)
+	$(if $(OTHER)$(filter --chapters --help,$(ARGS)),,$(PYTHON) scripts/nightly.py --build-other-release)
+	$(PYTHON) tests/campaigns/production/run.py --other $(or $(OTHER),build/nightly/other-release) $(ARGS)
+	$(if $(filter --help,$(ARGS)),,$(PYTHON) tests/campaigns/production/run.py --ipv6 --logs build/production-ipv6 $(ARGS))
 
 network-test: build ## check that no call fails while a host has a network fault (needs root); ARGS=--help lists the faults
 	scripts/setup_network.sh

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tests.campaigns.production.containers import THIS_RELEASE, Container, Site
 from tests.campaigns.production.ledger import Ledger
+from tests.campaigns.production.network import DB_HOSTS
 from tests.harness.docs.guides import Step, steps
 
 INSTALL, INIT, HEALTHY, CREATE_TOKEN, CONNECT, FOREGROUND = steps("production/one-machine")
@@ -30,7 +31,7 @@ class Deployment:
 
     @property
     def machines(self) -> list[Container]:
-        return list(self.site.running.values())
+        return [machine for name, machine in self.site.running.items() if name in DB_HOSTS]
 
     def use_credentials(self, machine: Container) -> None:
         self.token = (machine.home / "app-token").read_text().strip()
@@ -38,12 +39,15 @@ class Deployment:
 
     def urls(self, hosts: Iterable[str] = ()) -> list[str]:
         """Each lists all `hosts`, or else all running machines, and begins with a different one."""
-        gateways = [f"{name}:7000" for name in hosts or self.site.running]
+        gateways = [f"{name}:7000" for name in hosts or (machine.name for machine in self.machines)]
         orders = [gateways[first:] + gateways[:first] for first in range(len(gateways))]
         return [f"flottas://{self.token}@{','.join(order)}?ca={self.ca}" for order in orders]
 
-    def load(self, phase: str, hosts: Iterable[str] = ()) -> AbstractContextManager[None]:
-        return self.ledger.load(phase, self.urls(hosts))
+    def load(
+        self, phase: str, hosts: Iterable[str] = (), timeout_ms: int | None = None
+    ) -> AbstractContextManager[None]:
+        option = "" if timeout_ms is None else f"&timeout_ms={timeout_ms}"
+        return self.ledger.load(phase, [url + option for url in self.urls(hosts)])
 
     def check_ledger(self) -> None:
         self.ledger.check(self.urls()[0])

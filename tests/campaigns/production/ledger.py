@@ -26,10 +26,20 @@ PAUSE_S = 0.2
 PAYMENTS_MIN = 5
 
 
-def check_rows(payments: list[str], rows: Mapping[str, int]) -> None:
+def _read_rows(url: str) -> dict[str, int]:
+    with Client(url) as client:
+        return {row.key.decode(): row.value for row in client.table(TABLE, int).scan("")}
+
+
+def _expected_rows(payments: list[str]) -> dict[str, int]:
     """A payment's name is `PAYER/ID`."""
     expected = Counter(f"total:{payment.partition('/')[0]}" for payment in payments)
     expected.update(f"{kind}:{payment}" for payment in payments for kind in ("entry", "receipt"))
+    return dict(expected)
+
+
+def check_rows(payments: list[str], rows: Mapping[str, int]) -> None:
+    expected = _expected_rows(payments)
     wrong = {
         key: (rows.get(key), expected.get(key)) for key in {*rows, *expected} if rows.get(key) != expected.get(key)
     }
@@ -45,8 +55,10 @@ class Ledger:
             client.create_table(TABLE)
 
     def check(self, url: str) -> None:
-        with Client(url) as client:
-            check_rows(self.payments, {row.key.decode(): row.value for row in client.table(TABLE, int).scan("")})
+        check_rows(self.payments, _read_rows(url))
+
+    def has_all_rows(self, url: str) -> bool:
+        return _read_rows(url) == _expected_rows(self.payments)
 
     @contextmanager
     def load(self, phase: str, urls: list[str]) -> Iterator[None]:

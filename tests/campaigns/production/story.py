@@ -10,7 +10,7 @@ import subprocess
 import time
 from collections.abc import Sequence
 
-from tests.campaigns.production.containers import Site
+from tests.campaigns.production.containers import OTHER_RELEASE, THIS_RELEASE, Site
 from tests.campaigns.production.deployment import (
     CONNECT,
     CONNECT_TO_THREE,
@@ -31,10 +31,14 @@ from tests.harness.waiting import wait_until
 BACK_UP_DEV, *RESTORE_DEV = steps("production/dev-data")
 RETIRE, REPLACED = steps("production/replace-machine")
 FIVE_COORDINATORS, FIVE_REPLICAS, TWO_MAY_FAIL, THREE_REPLICAS, SHRINK, ONE_MAY_FAIL = steps("production/five-machines")
-BACK_UP, STOP, START, UPGRADED = steps("production/upgrade-machines")
+BACK_UP, STOP, HOLD, START, UPGRADED, FINISH_UPGRADE = steps("production/upgrade-machines")
 CREATE_SECRETS, FETCH_SECRETS, TRUST, COPY_CA, SWITCH, FINISH_ROTATION = steps("production/rotate-secrets")
 SHOW_ARCHIVE, *REBUILD = steps("production/restore-archive")
 PACK, UNPACK, MOVED = steps("production/move-machine")
+ALLOW_PARIS, INIT_PARIS, FETCH_TOKEN, FETCH_CA, START_PARIS, FOLLOWING, PREPARE_APP, *FAIL_OVER = steps(
+    "production/mirror-site"
+)
+PROMOTE, DETACH, CONNECT_TO_PARIS = FAIL_OVER
 LATE_DISK = """
 sudo systemctl stop flotta-server
 sudo mv /var/lib/flotta /disk
@@ -44,6 +48,8 @@ printf '[Service]\\nType=oneshot\\nExecStart=test -e /disk-is-ready\\n' | sudo t
 printf '[Unit]\\nDefaultDependencies=no\\nRequires=disk.service\\nAfter=disk.service\\n' | sudo tee var-lib-flotta.mount
 printf '[Mount]\\nWhat=/disk\\nWhere=/var/lib/flotta\\nOptions=bind\\n' | sudo tee -a var-lib-flotta.mount
 """
+IS_HELD = Step("sudo flotta status --json | grep upgrade-held")
+RESTART_TIMEOUT_MS = 120_000
 BOOT_INTERVAL_S = 15  # so that the first machine runs for a while without a quorum
 
 
@@ -123,13 +129,57 @@ class Story:
         machines[-1].do(FAULT_TOLERANT)
         cluster.check_ledger()
 
-    def upgrade(self) -> None:
-        """To the same build."""
+    def restart(self) -> None:
         cluster = self._three_machines()
-        with cluster.load("upgrading"):
-            cluster.machines[0].do(BACK_UP)
+        with cluster.load("restarting"):
             for machine in cluster.machines:
                 machine.do(STOP.replace("db1", machine.name), START, UPGRADED)
+
+    def upgrade_and_go_back(self, machines: int) -> None:
+        """From the other release, back to it, and forward again. Calls to a single machine wait for its restarts."""
+        cluster = self._found(OTHER_RELEASE)
+        self._cluster = None
+        if machines > 1:
+            cluster.grow_to_three()
+        db1 = cluster.machines[0]
+        timeout_ms = RESTART_TIMEOUT_MS if machines == 1 else None
+        with cluster.load("upgrading with a hold, and going back", timeout_ms=timeout_ms):
+            db1.do(BACK_UP)
+            _install_everywhere(cluster, THIS_RELEASE, HOLD)
+            db1.wait_for(IS_HELD)
+            db1.run("sudo flotta table create during-hold; sudo flotta put release new --table during-hold")
+            _install_everywhere(cluster, OTHER_RELEASE)
+            db1.do(Step("sudo flotta get release --table during-hold", "new"), SHOW_ARCHIVE)
+        with cluster.load("upgrading again, and finishing", timeout_ms=timeout_ms):
+            _install_everywhere(cluster, THIS_RELEASE, HOLD)
+            db1.wait_for(IS_HELD)
+            db1.do(FINISH_UPGRADE, UPGRADED)
+        db1.wait_for(Step(f"! {IS_HELD.script}"))
+
+    def mirror_and_fail_over(self) -> None:
+        cluster = self._three_machines()
+        self._cluster = None
+        rome = cluster.machines
+        start = START_PARIS
+        for number, machine in enumerate(rome, 1):
+            start = start.replace(f"rome{number}", machine.name)
+        with cluster.load("mirroring"):
+            rome[0].do(ALLOW_PARIS)
+            paris = self._site.add("paris1")
+            paris.do(INSTALL, INIT_PARIS)
+            paris.do(FETCH_TOKEN.replace("rome1", rome[0].name), FETCH_CA.replace("rome1", rome[0].name), start)
+            paris.wait_for(FOLLOWING)
+            paris.do(PREPARE_APP)
+        cluster.use_credentials(paris)
+        (url,) = cluster.urls([paris.name])
+        paris.wait_for(Step("sudo flotta mirror | grep 'ledger .*FOLLOWING'"))
+        wait_until(lambda: cluster.ledger.has_all_rows(url), "the mirror catches up", max_pause_s=1)
+        for machine in rome:
+            machine.power_off()
+        paris.do(PROMOTE, DETACH)
+        paris.wait_for(CONNECT_TO_PARIS)
+        with cluster.ledger.load("after the failover", [url]):
+            paris.do(HEALTHY)
 
     def rotate(self) -> None:
         cluster = self._three_machines()
@@ -210,8 +260,8 @@ class Story:
         db1.run(activate + export + create_token.script)
         db1.run(activate + CONNECT.script)
 
-    def _found(self) -> Deployment:
-        self._cluster = Deployment(self._site)
+    def _found(self, release: str = THIS_RELEASE) -> Deployment:
+        self._cluster = Deployment(self._site, release)
         self.ledgers.append(self._cluster.ledger)
         return self._cluster
 
@@ -225,3 +275,10 @@ class Story:
         if len(cluster.machines) == 1:
             cluster.grow_to_three()
         return cluster
+
+
+def _install_everywhere(cluster: Deployment, release: str, *before_start: Step) -> None:
+    for machine in cluster.machines:
+        machine.do(STOP.replace("db1", machine.name))
+        machine.install(release)
+        machine.do(*before_start, START, UPGRADED)
