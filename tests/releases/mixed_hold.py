@@ -1,6 +1,6 @@
 """`flotta server` is upgraded with a hold, goes back, is upgraded again, and finishes, all under load.
 
-    .venv/bin/python tests/releases/mixed_hold.py /path/to/a/checkout/of/the/other/release [--machines 3]
+    .venv/bin/python tests/releases/mixed_hold.py /path/to/a/checkout/of/the/other/release [--machines 3 [--grow]]
 
 After each step, every acknowledged write must be there. The other release also restores what this one has archived
 during the hold, and refuses a machine whose upgrade is finished.
@@ -129,14 +129,18 @@ def wait_until_healthy(machine: Machine) -> None:
     wait_until(partial(machine.run, "status"), "the cluster is healthy", 180, accept=lambda run: run.returncode == 0)
 
 
+def join(first: Machine, joining: Sequence[Machine], python: Path) -> None:
+    for machine in joining:
+        machine.start_with(python, "--join", str(first.join_file), *machine.flags)
+    if joining:
+        wait_until(lambda: "1 machine may fail" in first.run("status").stdout, "fault tolerance", 180)
+
+
 def install(machines: Sequence[Machine], other: Path, archive: Path) -> Client:
     first = machines[0]
     archive.mkdir()
     first.start_with(other, "--init", *first.flags, "--shards", "1", "--archive", str(archive))
-    for machine in machines[1:]:
-        machine.start_with(other, "--join", str(first.join_file), *machine.flags)
-    if machines[1:]:
-        wait_until(lambda: "1 machine may fail" in first.run("status").stdout, "fault tolerance", 180)
+    join(first, machines[1:], other)
     hosts = ",".join(f"{machine.host}:{machine.port}" for machine in machines)
     token = (first.data / "operator-token").read_text().strip()
     client = Client(f"flottas://{token}@{hosts}?ca={first.data}/ca.pem&timeout_ms=10000")
@@ -232,18 +236,20 @@ def finish(machines: Sequence[Machine], other: Path, load: Load) -> None:
     load.check("finished")
 
 
-def main(other: Path, folder: Path, machine_count: int) -> None:
+def main(other: Path, folder: Path, machine_count: int, *, grows: bool) -> None:
     machines = [Machine(folder, number) for number in range(1, machine_count + 1)]
+    founders = machines[:1] if grows else machines
     with ExitStack() as cleanup:
         for machine in machines:
             cleanup.callback(machine.kill)
-        client = cleanup.enter_context(install(machines, other, folder / "mount"))
+        client = cleanup.enter_context(install(founders, other, folder / "mount"))
         load = Load(client)
         pool = cleanup.enter_context(ThreadPoolExecutor())
         cleanup.callback(load.stopping.set)
         writers = [pool.submit(load.run, kind) for kind in load.acknowledged]
         load.check("before")
-        upgrade(machines, load)
+        upgrade(founders, load)
+        join(machines[0], machines[len(founders) :], THIS)
         work_while_held(machines[0], client)
         go_back(machines, other, load, client)
         go_forward(machines, load)
@@ -260,6 +266,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("other", type=Path, help="a built checkout of the other release")
     parser.add_argument("--machines", type=int, choices=(1, 3), default=1)
+    parser.add_argument("--grow", action="store_true", help="all machines but the first join during the hold")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
-        main(arguments.other.resolve() / ".venv/bin/python", Path(temporary), arguments.machines)
+        main(arguments.other.resolve() / ".venv/bin/python", Path(temporary), arguments.machines, grows=arguments.grow)

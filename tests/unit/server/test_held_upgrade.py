@@ -1,0 +1,83 @@
+"""A machine's hold, and the mark of its finished upgrade."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack, closing
+
+import pytest
+from flotta_consensus import identity
+from flotta_consensus.levels import LEVEL
+from flotta_runtime.errors import StartupError
+from flotta_server import held_upgrade
+from flotta_server.app import run_machine
+from flotta_server.data_directory import DataDirectory, write
+from flotta_server.options import Options
+from flotta_server.records import Machine, Ports
+
+MACHINE = Machine(
+    name="db1", host="127.0.0.1", ports=Ports(), shards=1, cluster_id="one", coordinators=("127.0.0.1:9001",)
+)
+
+
+@pytest.fixture
+def directory(tmp_path):
+    """As a release that records no level leaves it."""
+    directory = DataDirectory(tmp_path)
+    write(directory.machine, MACHINE.encode())
+    identity.DataDirectory.open(directory.coordinator, "coordinator-db1").close()
+    identity.DataDirectory.open(directory.storage, "node-db1").close()
+    return directory
+
+
+def finish_at(directory, level):
+    with closing(identity.DataDirectory.open(directory.storage, "node-db1")) as storage:
+        storage.store_levels(level, storage.stored.held_level)
+
+
+def contents(directory):
+    return {path: path.read_bytes() for path in directory.root.rglob("*") if path.is_file()}
+
+
+def format_of(machine):
+    return machine.encode().split(b":")[1]
+
+
+async def refusal_of(options):
+    async with AsyncExitStack() as cleanup:
+        with pytest.raises(StartupError) as refused:
+            await run_machine(options, {}, cleanup)
+    return str(refused.value)
+
+
+def test_machine_file_keeps_its_format_until_the_upgrade_is_finished(directory):
+    assert "flotta upgrade finish" in held_upgrade.hold(directory, MACHINE)
+    assert {identity.read_stored(path).held_level for path in (directory.coordinator, directory.storage)} == {LEVEL}
+    assert held_upgrade.is_held(directory)
+    assert format_of(held_upgrade.with_used_level(directory, MACHINE)) == b"1"
+    finish_at(directory, LEVEL)
+    finished = held_upgrade.with_used_level(directory, MACHINE)
+    write(directory.machine, finished.encode())
+    assert format_of(finished) == b"2" and Machine.read(directory.machine) == finished
+    assert not held_upgrade.is_held(directory)
+
+
+def test_flag_changes_nothing_in_a_new_or_finished_cluster(directory):
+    before = contents(directory)
+    assert "the cluster is new" in held_upgrade.hold(directory, MACHINE.model_copy(update={"cluster_id": None}))
+    assert contents(directory) == before
+    finish_at(directory, LEVEL)
+    before = contents(directory)
+    assert "no upgrade to hold" in held_upgrade.hold(directory, MACHINE)
+    assert contents(directory) == before
+
+
+async def test_machine_of_a_finished_later_upgrade_is_refused_unchanged(directory):
+    finish_at(directory, LEVEL + 1)
+    before = contents(directory)
+    assert f"to release level {LEVEL + 1} is finished" in await refusal_of(Options(directory.root, setup_only=True))
+    assert contents(directory) == before
+
+
+async def test_move_waits_for_the_finish(directory):
+    held_upgrade.hold(directory, MACHINE)
+    assert "flotta upgrade finish" in await refusal_of(Options(directory.root, host="127.0.0.2", moved=True))
