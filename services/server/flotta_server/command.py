@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 import typer
 from flotta.command_line.help_pages import CommandWithHelp, GroupWithHelp
@@ -51,7 +51,9 @@ group = typer.Typer(cls=_ServerGroup)
 
 Json = Annotated[bool, Option("--json", help="Print JSON.")]
 Data = Annotated[str, Option("--data", metavar="DIR", envvar=DATA_VARIABLE, help="This machine's data directory.")]
+Timeout = Annotated[str, Option("--timeout", metavar="TIME", help="How long to wait for name servers and disks.")]
 Step = Literal["create", "trust", "switch", "finish"]
+T = TypeVar("T")
 
 
 @group.callback(invoke_without_command=True)
@@ -154,7 +156,7 @@ def server(
 
 
 @group.command()
-def check(data: Data = DATA_DEFAULT, json_: Json = False) -> None:
+def check(data: Data = DATA_DEFAULT, timeout: Timeout = "1m", json_: Json = False) -> None:
     """Preview: check whether this machine can start.
 
     Checks its settings, host name, ports, certificate and files, whether or not the server is running, and changes
@@ -163,18 +165,16 @@ def check(data: Data = DATA_DEFAULT, json_: Json = False) -> None:
     Examples:
         flotta server check
     """
+    timeout_ms = duration_ms(timeout, "--timeout")
     with _importing_server():
-        import asyncio
-
         from flotta_server import inspection
-    with _reporting_errors():
-        result = asyncio.run(inspection.check(_path(data, "--data"), os.environ))
+    result = _run_within(timeout_ms, inspection.check(_path(data, "--data"), os.environ))
     print(inspection.check_json(result) if json_ else inspection.check_text(result))
     raise typer.Exit(1 if result.problems else 0)
 
 
 @group.command()
-def settings(data: Data = DATA_DEFAULT) -> None:
+def settings(data: Data = DATA_DEFAULT, timeout: Timeout = "1m", json_: Json = False) -> None:
     """Preview: print this machine's effective settings.
 
     Prints what each service would use at the next start, as TOML, with the source of each value. Secrets are masked.
@@ -182,12 +182,11 @@ def settings(data: Data = DATA_DEFAULT) -> None:
     Examples:
         flotta server settings
     """
+    timeout_ms = duration_ms(timeout, "--timeout")
     with _importing_server():
-        import asyncio
-
         from flotta_server import inspection
-    with _reporting_errors():
-        print(asyncio.run(inspection.effective_settings(_path(data, "--data"), os.environ)), end="")
+    effective = _run_within(timeout_ms, inspection.effective_settings(_path(data, "--data"), os.environ))
+    print(inspection.settings_json(effective) if json_ else inspection.settings_text(effective))
 
 
 @group.command()
@@ -231,6 +230,19 @@ def rotate(
             case "finish":
                 message = asyncio.run(rotation.finish())
     print(json.dumps({"host": rotation.host, "step": step, "message": message}, indent=2) if json_ else message)
+
+
+def _run_within(timeout_ms: int, work: Awaitable[T]) -> T:
+    import asyncio
+
+    async def run() -> T:
+        try:
+            return await asyncio.wait_for(work, timeout_ms / 1000)
+        except TimeoutError:
+            raise StartupError("there was no result within --timeout: check the name servers and the disk") from None
+
+    with _reporting_errors():
+        return asyncio.run(run())
 
 
 def _path(text: str | None, flag: str) -> Path:

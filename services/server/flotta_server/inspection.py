@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from flotta.local_cluster import LocalClusterError, look
+from flotta_runtime.config.settings import Settings
+from flotta_runtime.config.settings_load import Sources, plain, render_config
 from flotta_runtime.errors import StartupError
 
 from flotta_server import local_checks
@@ -14,6 +16,8 @@ from flotta_server.data_directory import DataDirectory
 from flotta_server.records import Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
 from flotta_server.start_check import Defect, StartCheck, check_start
+
+EffectiveSettings = Mapping[str, tuple[Settings, Sources]]
 
 
 async def check(data: Path, environ: Mapping[str, str]) -> StartCheck:
@@ -46,9 +50,26 @@ def check_json(result: StartCheck) -> str:
     return json.dumps(answer, indent=2)
 
 
-async def effective_settings(data: Path, environ: Mapping[str, str]) -> str:
+async def effective_settings(data: Path, environ: Mapping[str, str]) -> EffectiveSettings:
     directory = DataDirectory(data)
     directory.require_machine()
     machine = Machine.read(directory.machine)
     settings = ServiceSettings(directory, directory.settings, environ, await local_checks.resolve(machine.host))
-    return settings.render(machine, Keyring.read(directory.keyring))
+    return settings.load_with_sources(machine, Keyring.read(directory.keyring))
+
+
+def settings_text(effective: EffectiveSettings) -> str:
+    return "\n".join(f"[{service}]\n{render_config(*loaded)}" for service, loaded in effective.items()).rstrip()
+
+
+def settings_json(effective: EffectiveSettings) -> str:
+    services = {
+        service: {name: {"value": _json_value(value), "source": sources.origin(name)} for name, value in settings}
+        for service, (settings, sources) in effective.items()
+    }
+    return json.dumps(services, indent=2)
+
+
+def _json_value(value: object) -> object:
+    """Secrets are masked."""
+    return value if value is None or isinstance(value, int) else plain(value)

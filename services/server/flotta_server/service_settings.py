@@ -24,7 +24,6 @@ from flotta_runtime.config.settings_load import (
     SettingsError,
     Sources,
     gather,
-    render_config,
     require_known,
     validate,
     variables,
@@ -91,10 +90,8 @@ class ServiceSettings:
         """Validates the settings as the services will."""
         return {service: self._validate(service, machine, keyring)[0] for service in SERVICES}
 
-    def render(self, machine: Machine, keyring: Keyring) -> str:
-        """The effective settings as TOML, each with its source. Secrets are masked."""
-        tables = (f"[{name}]\n{render_config(*self._validate(name, machine, keyring))}" for name in SERVICES)
-        return "\n".join(tables)
+    def load_with_sources(self, machine: Machine, keyring: Keyring) -> dict[str, tuple[TokenSettings, Sources]]:
+        return {service: self._validate(service, machine, keyring) for service in SERVICES}
 
     def written_ports(self, machine: Machine, keyring: Keyring) -> set[int]:
         """The ports on which the running services listen. They may come from an earlier `settings.toml`."""
@@ -123,9 +120,14 @@ class ServiceSettings:
         cls = SERVICES[service]
         chosen = self._tables.get(service, {})
         try:
+            config = tomllib.loads(self._config(service, machine, keyring))
+        except tomllib.TOMLDecodeError as error:
+            reason = "a value is infinite, is not a number, or has a control character"
+            raise StartupError(f"{self._settings_file}: in [{service}], {reason}") from error
+        try:
             require_known(cls, chosen, self._settings_file)
             sources = gather(cls, (), self.environment(service, machine, keyring))
-            sources.file = tomllib.loads(self._config(service, machine, keyring))
+            sources.file = config
             sources.file_path = str(self._settings_file)
             sources.file_origins = dict.fromkeys(sources.file.keys() - chosen.keys(), "flotta server")
             return validate(cls, sources), sources

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from flotta_runtime.errors import StartupError
+from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
 
 from flotta_server import held_upgrade, local_checks
@@ -89,13 +90,15 @@ def _check_files(directory: DataDirectory, machine: Machine) -> None:
     _require_access(directory.root)
     for folder in (directory.run, directory.coordinator, directory.storage):
         for path in (folder, *folder.rglob("*")):
-            _require_access(path)
+            if "lost+found" not in path.relative_to(folder).parts:  # root's, in a file system of its own
+                _require_access(path)
 
 
 def _require_access(path: Path) -> None:
     """A running service deletes files at any time."""
-    if not os.access(path, os.R_OK | os.W_OK) and path.exists():
-        raise StartupError(f"{path} is not writable: check its owner, and that its file system is not read-only")
+    needed = os.R_OK | os.W_OK if path.is_dir() else os.R_OK
+    if not os.access(path, needed) and path.exists():
+        raise StartupError(f"this user cannot use {path}: check its owner, and that its file system is not read-only")
 
 
 @contextmanager
@@ -121,6 +124,10 @@ def _noting(defects: list[Defect], subject: Subject) -> Iterator[None]:
         defects.append(Defect(subject, error))
     except OSError as error:
         defects.append(Defect(subject, as_refusal(error)))
+    except Exception as error:  # it would end the start as well, but must not end a running server
+        get_logger("server").error("a check of the next start failed", subject=subject, exc_info=error)
+        failure = StartupError(f"the check of the {subject} failed with {type(error).__name__}: see the log")
+        defects.append(Defect(subject, failure))
 
 
 def as_refusal(error: OSError) -> StartupError:

@@ -13,7 +13,7 @@ import os
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import IO, Final
@@ -131,7 +131,13 @@ class Supervisor:
         await watch_next_start(self._directory, self._machine.host, self._environ, self._report)
 
     async def _report(self, report: ProcessReport) -> None:
-        await self._cluster.report(report)
+        """On connections of its own, because a rotation closes the others."""
+
+        async def send() -> None:
+            async with aclosing(self._connect()) as cluster:
+                await cluster.report(report)
+
+        await self._attempt(send, "the check of the next start cannot be reported")
 
     def _check_processes(self) -> None:
         self._directory.refuse_older_copy()

@@ -57,7 +57,8 @@ COMMANDS: dict[str, Any] = {
 }
 """Those of a group by both names, such as `table create`."""
 VERBS = sorted(set(COMMANDS) - BY_THEMSELVES)
-ADDRESSED_VERBS = [verb for verb in VERBS if verb != "server rotate"]  # it works on a data directory
+ON_A_DIRECTORY = {"server check", "server rotate", "server settings"}
+ADDRESSED_VERBS = [verb for verb in VERBS if verb not in ON_A_DIRECTORY]
 Run = Callable[..., Any]
 
 

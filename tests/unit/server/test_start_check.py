@@ -9,7 +9,7 @@ import socket
 import tomllib
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from flotta.local_cluster import publish
@@ -74,6 +74,7 @@ async def start(options):
     ("name", "content", "subject", "reason"),
     [
         ("settings.toml", "[", "settings", "not valid TOML"),
+        ("settings.toml", "admin.archive_keep = inf", "settings", "in [admin], a value is infinite"),
         ("settings.toml", "storage.memory_byte = 1", "settings", "did you mean 'memory_bytes'"),
         ("settings.toml", "storage.zone.name = 'a'", "settings", "zone must be a value, not a table"),
         ("settings.toml", "storage.memory_bytes = 'much'", "settings", "settings.toml"),
@@ -105,7 +106,17 @@ async def test_file_of_another_user_is_a_problem(directory, monkeypatch):
     foreign = directory.storage / "db" / "CURRENT"
     write(foreign, b"")
     monkeypatch.setattr(os, "access", lambda path, _mode: path != foreign)  # root may access everything
-    assert (await problems_of(directory))["files"].startswith(f"{foreign} is not writable")
+    assert (await problems_of(directory))["files"].startswith(f"this user cannot use {foreign}")
+    foreign = directory.storage / "lost+found"
+    foreign.mkdir()
+    assert await problems_of(directory) == {}
+
+
+async def test_unexpected_error_of_a_check_is_a_problem(directory, monkeypatch):
+    monkeypatch.setattr(ServiceSettings, "load", Mock(side_effect=RecursionError("secret")))
+    assert await problems_of(directory) == {
+        "settings": "the check of the settings failed with RecursionError: see the log"
+    }
 
 
 async def test_running_server_holds_only_its_own_ports(directory, port):
@@ -131,12 +142,15 @@ def test_check_exits_with_1_for_a_problem_but_not_for_a_warning(directory):
 async def test_effective_settings_name_their_source_and_no_secret(directory):
     directory.settings.write_text("storage.log_level = 'debug'")
     change_machine(directory, zone="east")
-    text = await inspection.effective_settings(directory.root, {"FLOTTA_GATEWAY_LOG_LEVEL": "error"})
+    effective = await inspection.effective_settings(directory.root, {"FLOTTA_GATEWAY_LOG_LEVEL": "error"})
+    text = inspection.settings_text(effective)
+    as_json = inspection.settings_json(effective)
+    assert json.loads(as_json)["storage"]["zone"] == {"value": "east", "source": "flotta server"}
     assert f'log_level = "debug"  # {directory.settings}\n' in text
     assert 'log_level = "error"  # environment variable FLOTTA_GATEWAY_LOG_LEVEL\n' in text
     assert text.count('zone = "east"  # flotta server\n') == 2
     assert tomllib.loads(text).keys() == {"coordinator", "storage", "gateway", "admin"}
-    assert KEYRING.current.internal_token not in text
+    assert KEYRING.current.internal_token not in text + as_json
 
 
 def test_zone_is_remembered_until_it_is_cleared(directory):
