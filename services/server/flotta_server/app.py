@@ -107,8 +107,6 @@ async def _machine_of(directory: DataDirectory, options: Options, environ: Mappi
     stored = Machine.read(directory.machine)
     if not options.moved:
         return updated_machine(stored, options, environ)
-    if options.hold_upgrade or held_upgrade.is_held(directory):  # the previous release would not know of the move
-        raise StartupError("--moved is not possible while an upgrade is held: first run `flotta upgrade finish`")
     moved = at_new_address(stored, options, time.time_ns() // 1_000_000)
     moved = updated_machine(moved, options, environ)
     await check_move(directory, stored, moved, environ)

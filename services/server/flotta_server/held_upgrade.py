@@ -41,11 +41,6 @@ def hold(directory: DataDirectory, machine: Machine) -> str:
     return "The upgrade is held until `flotta upgrade finish`, also after starts without --hold-upgrade."
 
 
-def is_held(directory: DataDirectory) -> bool:
-    held_level = max((stored.held_level for stored in _stored(directory).values()), default=0)
-    return _used_level(directory) < min(held_level, LEVEL)
-
-
 def with_used_level(directory: DataDirectory, machine: Machine) -> Machine:
     """The machine with the level that its services have reached, which makes older supervisors refuse its file."""
     if machine.used_level >= LEVEL:

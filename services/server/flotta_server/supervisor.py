@@ -137,7 +137,8 @@ class Supervisor:
             async with aclosing(self._connect()) as cluster:
                 await cluster.report(report)
 
-        await self._attempt(send, "the check of the next start cannot be reported")
+        if not self._machine.is_retired:  # it needs no next start
+            await self._attempt(send, "the check of the next start cannot be reported")
 
     def _check_processes(self) -> None:
         self._directory.refuse_older_copy()

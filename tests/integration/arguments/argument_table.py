@@ -107,7 +107,9 @@ OFFLINE = ("check",)  # commands whose row in `COMMANDS` uses no address
 
 NOT_RUN = {
     "dev": "data host gateway_port admin_port regatta_port shards",
-    "server": "join data host port archive shards tls_cert tls_key tls_ca",
+    "server": "join data host extra_name port archive shards tls_cert tls_key tls_ca zone log_level log_format",
+    "server check": "data timeout",
+    "server settings": "data timeout",
     "server rotate": "step secrets data timeout",
     "worker": "modules processes queues recycle_after stop_timeout health_address",
     "watch-map": "count coordinators",
@@ -310,6 +312,7 @@ COMMANDS = f"""
     ? | coordinator cancel
     ? | server list
     ? | server retire name=missing
+    ? | upgrade finish
     ? | rebalance
     ? | may-restart name=node-1
     3 | recover shards=shard-0 node=node-1 --dry-run

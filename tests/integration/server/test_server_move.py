@@ -75,6 +75,7 @@ def test_only_machine_moves_and_grows_but_one_of_two_does_not_move(machines):
     before = files_of(old)
     assert f"also has {other.host}" in old.output("server", "--moved", *old.flags, code=1)
     assert files_of(old) == before
+    check_retirement_blocks_no_restart(other, new)
 
 
 def check_typo_blocks_the_restart(machine, node):
@@ -97,3 +98,12 @@ def check_failed_start_is_explained(failing, observer):
     with socket.create_server((failing.host, failing.port)):
         assert "the port is in use" in failing.output("server", code=1)
     wait_until(lambda: "the port is in use" in observer.run("status").stdout, "status names the cause", TIMEOUT_S)
+
+
+def check_retirement_blocks_no_restart(leaving, staying):
+    for machine in (staying, leaving):
+        machine.start()
+        machine.wait_until_running()
+    staying.output("server", "retire", leaving.host, "--wait")
+    assert leaving.process.wait(TIMEOUT_S) == 0
+    assert "next start" not in staying.run("status").stdout

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, closing
+from unittest.mock import AsyncMock
 
 import pytest
 from flotta_consensus import identity
@@ -52,13 +53,11 @@ async def refusal_of(options):
 def test_machine_file_keeps_its_format_until_the_upgrade_is_finished(directory):
     assert "flotta upgrade finish" in held_upgrade.hold(directory, MACHINE)
     assert {identity.read_stored(path).held_level for path in (directory.coordinator, directory.storage)} == {LEVEL}
-    assert held_upgrade.is_held(directory)
     assert format_of(held_upgrade.with_used_level(directory, MACHINE)) == b"1"
     finish_at(directory, LEVEL)
     finished = held_upgrade.with_used_level(directory, MACHINE)
     write(directory.machine, finished.encode())
     assert format_of(finished) == b"2" and Machine.read(directory.machine) == finished
-    assert not held_upgrade.is_held(directory)
 
 
 def test_flag_changes_nothing_in_a_new_or_finished_cluster(directory):
@@ -78,6 +77,8 @@ async def test_machine_of_a_finished_later_upgrade_is_refused_unchanged(director
     assert contents(directory) == before
 
 
-async def test_move_waits_for_the_finish(directory):
+async def test_held_machine_can_move(directory, monkeypatch):
+    """It cannot finish the upgrade at an address that it has lost."""
+    monkeypatch.setattr("flotta_server.app.check_move", AsyncMock(side_effect=StartupError("the move is checked")))
     held_upgrade.hold(directory, MACHINE)
-    assert "flotta upgrade finish" in await refusal_of(Options(directory.root, host="127.0.0.2", moved=True))
+    assert await refusal_of(Options(directory.root, host="127.0.0.2", moved=True)) == "the move is checked"
