@@ -29,6 +29,7 @@ from flotta_runtime.process.exit_reasons import exit_reason
 from flotta_runtime.process.limit_findings import LimitFinding, describe_memory_limits, limit_findings
 from flotta_runtime.process.path_findings import PathSample, path_findings
 from flotta_runtime.process.resources import oom_kills, sample_resources
+from flotta_runtime.process.spare_descriptors import SpareDescriptors
 from flotta_runtime.process.tcp_statistics import sample_connections
 from flotta_runtime.rpc.grpcio_tls import open_blocking_channel
 from flotta_runtime.rpc.server import client_options
@@ -65,6 +66,7 @@ class ProcessReporter:
         self._tls: Tls | None = None  # as last read
         self._can_connect = not settings.tls_files()  # with TLS, only once its files were read
         self._calls: list[Any] = []  # of the newest report
+        self._spares = SpareDescriptors()
         self._log = get_logger("reporter")
 
     def starting(self) -> None:
@@ -91,6 +93,7 @@ class ProcessReporter:
             return
         deadline_s = time.monotonic() + DELAY_S_MAX
         self._has_ended.set()
+        self._spares.release()
         self._is_running.set()
         for call in self._calls:
             call.cancel()
@@ -109,11 +112,14 @@ class ProcessReporter:
         reported: list[LimitFinding] = []
         refresh_s = 0.0
         stubs: list[Any] = []
-        with ExitStack() as channels:
+        with ExitStack() as cleanup:
+            cleanup.callback(self._spares.release)
+            channels = cleanup.enter_context(ExitStack())
             while not self._has_ended.is_set():
                 findings = [*limit_findings(samples), *path_findings(list(paths))]
                 if findings or reported or time.monotonic() >= refresh_s:
                     if not stubs:
+                        self._spares.release()
                         self._read_tls()
                         stubs = self._connect(channels)
                     asked = self._coordinators
@@ -125,6 +131,7 @@ class ProcessReporter:
                 if not findings:  # otherwise keep them: the process may lack the CPU or descriptors for new ones
                     channels.close()
                     stubs = []
+                    self._spares.hold()
                 reported = findings
                 self._has_ended.wait(SAMPLE_EVERY_S)
                 samples.append(sample_resources())

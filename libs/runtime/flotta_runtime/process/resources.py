@@ -78,8 +78,9 @@ def _open_files() -> Usage | None:
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit == resource.RLIM_INFINITY:
         return None
-    if not (slots := Usage(_counters(_OWN / "status").get("FDSize", 0), limit)).is_near_limit:
-        return slots  # an upper bound: counting thousands of files would compete with the event loop
+    slots = _counters(_OWN / "status").get("FDSize", limit)  # reading it needs a descriptor too
+    if not Usage(slots, limit).is_near_limit:
+        return Usage(slots, limit)  # an upper bound: counting thousands of files would compete with the event loop
     try:
         return Usage(len(os.listdir(_OWN / "fd")), limit)
     except OSError as error:
