@@ -6,6 +6,7 @@ Invariants:
 - The archiver compares the files with what it has stored. A table whose files are lost gets a new full backup, and
   files of another cluster stop the archiver.
 - It writes to one history of the cluster. After a rollback (`lineage.py`) it begins the next one, without any chain.
+  During a held upgrade, it waits for the finish instead.
 - It changes the store only through an `OwnedStore`, and only while no other copy of the cluster does
   (`other_copies.py`).
 """
@@ -35,7 +36,7 @@ from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.change_log import ChangeLog
 from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.following import Following
-from flotta_admin.backups.archiver.lineage import RolledBack
+from flotta_admin.backups.archiver.lineage import RolledBack, require_new_history
 from flotta_admin.backups.archiver.other_copies import CopyGuard, OtherCopy, Writer
 from flotta_admin.backups.archiver.owned_store import OwnedStore
 from flotta_admin.backups.archiver.report import ArchiveReport
@@ -182,7 +183,10 @@ class Archiver:
         await self._check_copies(store, histories, is_writing=False)
         run = self._new_run()
         chains = Chains.resumed(histories.numbered(self._history))
-        chains.lineage.check_date((await coordinators.dated_credentials()).date)
+        date = (await coordinators.dated_credentials()).date
+        if self._history > histories.last_number:
+            require_new_history(date)
+        chains.lineage.check_date(date)
         changes = ChangeLog(store, cluster_id, run, self._new_run())
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)
         rounds = ArchiveRounds(coordinators, clock, chains, changes, following, report)
