@@ -154,7 +154,7 @@ class Story:
             _install_everywhere(cluster, THIS_RELEASE, HOLD)
             db1.wait_for(IS_HELD)
             db1.do(FINISH_UPGRADE, UPGRADED)
-        db1.wait_for(Step(f"! {IS_HELD.script}"))
+        db1.wait_for(Step("sudo flotta status --json > status.json; ! grep upgrade-held status.json"))
 
     def mirror_and_fail_over(self) -> None:
         cluster = self._three_machines()
@@ -172,7 +172,7 @@ class Story:
             paris.do(PREPARE_APP)
         cluster.use_credentials(paris)
         (url,) = cluster.urls([paris.name])
-        paris.wait_for(Step("sudo flotta mirror | grep 'ledger .*FOLLOWING'"))
+        paris.wait_for(Step("sudo flotta mirror | grep -cE '^(ledger|queues) .*FOLLOWING +nothing'", "2"))
         wait_until(lambda: cluster.ledger.has_all_rows(url), "the mirror catches up", max_pause_s=1)
         for machine in rome:
             machine.power_off()
