@@ -29,7 +29,7 @@ DIRECTORIES = re.compile(r"/(?:etc/flotta|etc/systemd|opt/flotta|usr/local/bin|v
 TIMEOUT_S = 120
 STAND_INS = {
     "useradd": "#!/bin/sh\n",
-    "journalctl": '#!/bin/sh\ntail -n "$4" "$ROOT/var/log/$2.log"\n',
+    "journalctl": '#!/bin/sh\ntail -n "$4" "$ROOT"/var/log/$2.log\n',
     "systemctl": Path(__file__).with_name("systemctl.sh").read_text(),
 }
 OWNERS = {"-g flotta": f"-g {os.getgid()}", "chgrp flotta": f"chgrp {os.getgid()}", "-R flotta": f"-R {os.getuid()}"}
