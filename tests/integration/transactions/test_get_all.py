@@ -94,14 +94,18 @@ def test_invalid_arguments_send_nothing(client, orders, sent):
     with Client("127.0.0.1:1") as other:
         invalid = {
             r"gets\[1\] must be a tuple": [(orders, "a")],
-            r"keys\[1\] is 0 bytes": (orders, ""),
-            r"keys\[1\] is None": (orders, None),
+            r"the key of gets\[1\] is 0 bytes": (orders, ""),
+            r"the key of gets\[1\] is None": (orders, None),
             r"gets\[1\] has a session": (orders.session(), "a"),
             "must be of this client": (other.table("orders"), "a"),
+            r"the table of gets\[1\] is of type int; it must be of this client": (7, "a"),
+            "has an empty name": ("", "a"),
         }
         for message, get in invalid.items():
             with pytest.raises(InvalidArgumentError, match=message):
                 client.get_all((orders, "a"), get)
+    with pytest.raises(InvalidArgumentError, match=r"as get_all\(\*gets\)"):
+        client.get_all([(orders, "a"), (orders, "b")])
     assert sent == []
 
 

@@ -284,7 +284,7 @@ class Client(Table[bytes]):
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
     ) -> tuple[Entry[Any] | None, ...]:
-        """Read keys of any tables in one round trip (preview). Each argument is a table and a key:
+        """Read keys of any tables in one round trip. Each argument is a table and a key:
         `user, order = client.get_all((users, "ann"), (orders, "7"))`. Returns the entry, or None, for each, with
         the type of its table. If a get fails, its error is raised.
 

@@ -23,10 +23,10 @@ from flotta._core.messages import entry_of, get_request
 from flotta._core.values import Values
 from flotta._sync.calls import BATCH_ITEMS, Calls
 from flotta._sync.gateways import Gateways
-from flotta._sync.handles import calls_of_view
+from flotta._sync.handles import TableHandle, calls_of_view
 from flotta._sync.sessions import Session
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError
-from flotta.models import Consistency, Duration, Entry
+from flotta.models import Consistency, Duration, Entry, TableInfo
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
 
@@ -54,18 +54,38 @@ def checked_gets(calls: Calls, given: Sequence[object]) -> list[TableGet]:
     """The gets of a program, each a table of the same client and a key."""
     gets = []
     for place, pair in enumerate(given):
+        argument = f"gets[{place}]"
         if not isinstance(pair, tuple) or len(pair) != 2:
+            hint = "; pass a list of them as get_all(*gets)" if isinstance(pair, list) and len(given) == 1 else ""
             raise InvalidArgumentError(
-                f"gets[{place}] must be a tuple of a table and a key, as in get_all((users, id))"
+                f"{argument} must be a tuple of a table and a key, as in get_all((users, id)){hint}"
             )
         table, key = pair
-        if isinstance(table, Session):
-            raise InvalidArgumentError(f"gets[{place}] has a session; it must have a table")
-        name = key if type(key) is bytes else arguments.data(f"keys[{place}]", key)
+        table_calls = _calls_of(calls, argument, table)
+        name = key if type(key) is bytes else arguments.data(f"the key of {argument}", key)
         if not 0 < len(name) <= KEY_BYTES_MAX:
-            raise InvalidArgumentError(f"keys[{place}] is {len(name)} bytes long; it must have 1 to {KEY_BYTES_MAX}")
-        gets.append(TableGet(calls_of_view(calls, table, bytes, False), name))
+            raise InvalidArgumentError(
+                f"the key of {argument} is {len(name)} bytes long; it must have 1 to {KEY_BYTES_MAX}"
+            )
+        gets.append(TableGet(table_calls, name))
     return gets
+
+
+def _calls_of(calls: Calls, argument: str, table: object) -> Calls:
+    if isinstance(table, Session):
+        raise InvalidArgumentError(f"{argument} has a session; it must have a table")
+    if isinstance(table, TableHandle):
+        if table._calls.connections is not calls.connections:
+            raise InvalidArgumentError(f"the table of {argument} must be of this client")
+        return table._calls
+    if not isinstance(table, str | TableInfo):
+        raise InvalidArgumentError(
+            f"the table of {argument} is of type {type(table).__name__}; it must be of this client, as from "
+            "client.table(name), or a table's name"
+        )
+    if not table:
+        raise InvalidArgumentError(f"the table of {argument} has an empty name")
+    return calls_of_view(calls, table, bytes, False)
 
 
 def get_all(

@@ -131,7 +131,8 @@ class Permissions:
         for quota, amounts in charges:
             if (excess := quota.excess(amounts, now_ms)) is not None:
                 unit, limit, wait_ms = excess
-                text = f"credential {holder.name} is over its limit of {limit} {unit}/s for {wait_ms / 1000:.1f} s more"
+                wait_s = max(0.1, wait_ms / 1000)
+                text = f"credential {holder.name} is over its limit of {limit} {unit}/s for {wait_s:.1f} s more"
                 raise RateLimited(text, retry_after_ms=int(wait_ms) + 1)
         for quota, amounts in charges:
             quota.charge(amounts, now_ms)

@@ -171,7 +171,7 @@ class AsyncTransaction(Generic[V]):
     @tracked_read
     @observed("t.get_all", on_cluster, rows=many_rows)
     async def get_all(self, *gets: tuple[TableOrName, Data]) -> tuple[Entry[Any] | None, ...]:
-        """Like `AsyncClient.get_all`, as reads of this transaction (preview). They include its earlier writes."""
+        """Like `AsyncClient.get_all`, as reads of this transaction. They include its earlier writes."""
         wanted = checked_gets(self._calls, gets)
         note_keys(get.key for get in wanted)
         with self._lock:
