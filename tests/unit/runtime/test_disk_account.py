@@ -14,7 +14,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def disk(monkeypatch):
-    blocks = SimpleNamespace(f_frsize=MIB, f_blocks=1_000, f_bfree=225, f_bavail=225)
+    blocks = SimpleNamespace(f_frsize=MIB, f_blocks=1_000, f_bfree=225, f_bavail=225, f_files=0, f_favail=0)
     monkeypatch.setattr("os.statvfs", lambda folder: blocks)
     return blocks
 

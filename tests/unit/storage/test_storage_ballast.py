@@ -26,7 +26,7 @@ class Disk:
 
     def statvfs(self, folder):
         free = self.usable_mib - self.ballast_mib()
-        return SimpleNamespace(f_frsize=MIB, f_blocks=100_000, f_bfree=free, f_bavail=free)
+        return SimpleNamespace(f_frsize=MIB, f_blocks=100_000, f_bfree=free, f_bavail=free, f_files=0, f_favail=0)
 
     def allocate(self, descriptor, offset, size):
         os.ftruncate(descriptor, size)

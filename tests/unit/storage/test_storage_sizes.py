@@ -203,7 +203,7 @@ async def test_counting_takes_two_percent_of_time_or_ten_while_growing(table, fi
 
 
 def test_a_disk_is_as_full_as_df_says(tmp_path):
-    blocks = SimpleNamespace(f_frsize=10, f_blocks=100, f_bfree=70, f_bavail=20)
+    blocks = SimpleNamespace(f_frsize=10, f_blocks=100, f_bfree=70, f_bavail=20, f_files=0, f_favail=0)
     with mock.patch("os.statvfs", return_value=blocks):
         usage = UsageMeter(DiskWatch(tmp_path, 0, ManualClock()), ManualClock())()
     assert (usage.disk_bytes, usage.disk_free_bytes) == (500, 200)
