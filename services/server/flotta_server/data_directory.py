@@ -135,7 +135,11 @@ class DataDirectory:
     def write_join_file(self, machine: Machine, keyring: Keyring) -> None:
         assert machine.cluster_id is not None
         join_file = JoinFile(
-            cluster_id=machine.cluster_id, coordinators=machine.coordinators, keyring=keyring, archive=machine.archive
+            cluster_id=machine.cluster_id,
+            coordinators=machine.coordinators,
+            keyring=keyring,
+            archive=machine.archive,
+            used_level=machine.used_level,
         )
         write(self.join_file, join_file.encode())
 

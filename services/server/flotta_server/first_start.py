@@ -23,6 +23,7 @@ from flotta_storage.settings import StorageSettings
 from flotta_server import local_checks
 from flotta_server.cluster_client import ClusterClient
 from flotta_server.data_directory import DataDirectory, write
+from flotta_server.held_upgrade import refuse_newer_cluster
 from flotta_server.join_checks import check_join
 from flotta_server.keyrings import generate_secrets
 from flotta_server.options import Options, new_machine
@@ -38,6 +39,8 @@ async def claim_directory(directory: DataDirectory, options: Options, environ: M
     if own := options.own_certificate:
         given |= {own.cert, own.key, own.ca}
     join_file = JoinFile.read(options.join) if options.join else None
+    if join_file is not None:
+        refuse_newer_cluster(join_file)
     directory.require_unused(given)
     machine = new_machine(options, join_file, environ)
     keyring = join_file.keyring if join_file else Keyring(current=generate_secrets(with_ca=own is None))

@@ -13,7 +13,7 @@ from flotta_consensus.levels import LEVEL, DirectoryLevels, refuse_newer
 from flotta_runtime.errors import StartupError
 
 from flotta_server.data_directory import DataDirectory
-from flotta_server.records import Machine
+from flotta_server.records import JoinFile, Machine
 
 
 def refuse_newer_release(directory: DataDirectory) -> None:
@@ -23,6 +23,15 @@ def refuse_newer_release(directory: DataDirectory) -> None:
             refuse_newer(path, stored)
         except identity.IdentityError as error:
             raise StartupError(str(error)) from error
+
+
+def refuse_newer_cluster(join_file: JoinFile) -> None:
+    """This release could not read the replicas that the machine would get."""
+    if join_file.used_level > LEVEL:
+        raise StartupError(
+            f"--join: the cluster uses release level {join_file.used_level}, and this release has only level {LEVEL}: "
+            "install the release that its machines run"
+        )
 
 
 def hold(directory: DataDirectory, machine: Machine) -> str:

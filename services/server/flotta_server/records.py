@@ -21,7 +21,7 @@ from flotta_runtime.security.loopback import is_loopback
 from pydantic import BaseModel, ConfigDict, Field
 
 FORMAT: Final = b"1"
-FORMAT_WITH_LEVEL: Final = b"2"  # releases that would ignore a machine's `used_level` refuse its file
+FORMAT_WITH_LEVEL: Final = b"2"  # releases that would ignore a file's `used_level` refuse it
 FILE_BYTES_MAX: Final = 1 << 20
 
 
@@ -123,6 +123,10 @@ class JoinFile(Record):
     coordinators: tuple[str, ...] = Field(min_length=1)
     keyring: Keyring
     archive: Archive | None
+    used_level: int = Field(default=0, exclude_if=not_)  # as in the machine file
+
+    def _format(self) -> bytes:
+        return FORMAT_WITH_LEVEL if self.used_level else FORMAT
 
 
 class CertificateFiles(Model):

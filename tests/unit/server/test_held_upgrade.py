@@ -12,8 +12,9 @@ from flotta_runtime.errors import StartupError
 from flotta_server import held_upgrade
 from flotta_server.app import run_machine
 from flotta_server.data_directory import DataDirectory, write
+from flotta_server.keyrings import generate_secrets
 from flotta_server.options import Options
-from flotta_server.records import Machine, Ports
+from flotta_server.records import JoinFile, Keyring, Machine, Ports
 
 MACHINE = Machine(
     name="db1", host="127.0.0.1", ports=Ports(), shards=1, cluster_id="one", coordinators=("127.0.0.1:9001",)
@@ -82,3 +83,14 @@ async def test_held_machine_can_move(directory, monkeypatch):
     monkeypatch.setattr("flotta_server.app.check_move", AsyncMock(side_effect=StartupError("the move is checked")))
     held_upgrade.hold(directory, MACHINE)
     assert await refusal_of(Options(directory.root, host="127.0.0.2", moved=True)) == "the move is checked"
+
+
+async def test_older_release_cannot_join_a_finished_cluster(directory, tmp_path):
+    keyring = Keyring(current=generate_secrets(with_ca=True))
+    directory.write_join_file(MACHINE, keyring)
+    assert format_of(JoinFile.read(directory.join_file)) == b"1"
+    directory.write_join_file(MACHINE.model_copy(update={"used_level": LEVEL + 1}), keyring)
+    assert format_of(JoinFile.read(directory.join_file)) == b"2"
+    joining = Options(tmp_path / "new", join=directory.join_file, host="127.0.0.2")
+    assert f"uses release level {LEVEL + 1}" in await refusal_of(joining)
+    assert list(joining.data.iterdir()) == []
