@@ -97,7 +97,7 @@ async def _run_locked(
 
 
 async def _machine_of(directory: DataDirectory, options: Options, environ: Mapping[str, str]) -> Machine:
-    """The machine with the changes that the flags ask for. They are not stored yet."""
+    """The machine with the changes that the flags ask for. Its file does not have them yet."""
     if not directory.machine.exists():
         await claim_directory(directory, options, environ)
         return Machine.read(directory.machine)
@@ -107,9 +107,9 @@ async def _machine_of(directory: DataDirectory, options: Options, environ: Mappi
     stored = Machine.read(directory.machine)
     if not options.moved:
         return updated_machine(stored, options, environ)
-    moved = at_new_address(stored, options, time.time_ns() // 1_000_000)
-    moved = updated_machine(moved, options, environ)
+    moved = updated_machine(at_new_address(stored, options), options, environ)
     await check_move(directory, stored, moved, environ)
+    directory.record_move(time.time_ns() // 1_000_000)
     return moved
 
 

@@ -1,7 +1,8 @@
 """The files in a machine's data directory.
 
 Invariants: only their owner can read them, and each is replaced atomically. A directory belongs to a server once it has
-the machine file. Only that file and the keyring are state: the supervisor derives its other files from them.
+the machine file. Only that file, the keyring and the time of the last move are state: the supervisor derives its other
+files from them.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ class DataDirectory:
         self.machine = root / SERVER_FILE
         self.keyring = root / "keyring"
         self.settings = root / "settings.toml"
+        self.last_move = root / "last-move"  # not in the machine file, from which 0.9.0 would drop it
         self.join_file = root / "join-file"
         self.ca = root / "ca.pem"
         self.admin_key = root / ADMIN_KEY_FILE
@@ -112,6 +114,18 @@ class DataDirectory:
             if not self.machine.exists():
                 self.keyring.unlink(missing_ok=True)
             shutil.rmtree(self.staging)
+
+    def moved_ms(self) -> int:
+        """When `--moved` was last given; 0: never. Of several copies, the one that moved last writes the archive."""
+        try:
+            return int(self.last_move.read_bytes())
+        except FileNotFoundError:
+            return 0
+        except ValueError:
+            raise StartupError(f"{self.last_move} is corrupt: delete it, and start with --moved again") from None
+
+    def record_move(self, now_ms: int) -> None:
+        write(self.last_move, f"{max(now_ms, self.moved_ms() + 1)}\n".encode())
 
     def tls_files(self, machine: Machine) -> TlsFiles:
         if own := machine.own_certificate:

@@ -1,7 +1,7 @@
 """`--moved`: gives the copied data directory of a cluster's only machine its new address.
 
 Names, secrets and the CA stay. A sole coordinator takes its address from its settings, and a storage node announces its
-own, so only the machine file changes.
+own, so only the machine file and the time of the last move change.
 
 Invariant: the checks use a staging directory, so a refused move changes nothing.
 """
@@ -36,7 +36,7 @@ COORDINATOR_START_S: Final = 120.0
 REPLACE_INSTEAD: Final = "join the new host with an empty directory, and retire the old one"
 
 
-def at_new_address(machine: Machine, options: Options, now_ms: int) -> Machine:
+def at_new_address(machine: Machine, options: Options) -> Machine:
     if options.host is None:
         raise StartupError("--moved needs --host: the name at which others now reach this machine")
     if machine.cluster_id is None:
@@ -47,12 +47,7 @@ def at_new_address(machine: Machine, options: Options, now_ms: int) -> Machine:
         raise StartupError(f"--moved is only for a cluster of one machine, and this one has several: {REPLACE_INSTEAD}")
     host = machine.host if parse_host(options.host) == machine.host else parse_new_host(options.host)
     ports = machine.ports if options.port is None else Ports.starting_at(options.port)
-    changes = {
-        "host": host,
-        "ports": ports,
-        "coordinators": (join_address(host, ports.coordinator),),
-        "moved_ms": max(now_ms, machine.moved_ms + 1),
-    }
+    changes = {"host": host, "ports": ports, "coordinators": (join_address(host, ports.coordinator),)}
     return machine.model_copy(update=changes)
 
 

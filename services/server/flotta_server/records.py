@@ -161,8 +161,6 @@ class Machine(Record):
     is_retired: bool = False
     # These are omitted while they are unset, so that an upgrade on a full disk need not rewrite the file.
     zone: str = Field(default="", exclude_if=not_)  # empty: the settings decide
-    # Of the last `--moved`. Of several copies, the one that moved last writes the archive.
-    moved_ms: int = Field(default=0, exclude_if=not_)
     extra_names: tuple[str, ...] = Field(default=(), exclude_if=not_)
 
     @property

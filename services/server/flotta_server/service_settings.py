@@ -169,7 +169,7 @@ class ServiceSettings:
         if service == "admin":
             values |= {
                 "machine": machine.name,
-                "moved_ms": machine.moved_ms,
+                "moved_ms": directory.moved_ms(),
                 "api_key": None,
                 "api_key_file": directory.admin_key,
                 "api_key_also_file": directory.second_admin_key,

@@ -14,6 +14,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from flotta.local_cluster import ENDPOINT_FILE
+from flotta_consensus.identity import IDENTITY_FILE
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
@@ -87,6 +89,9 @@ def _check_files(directory: DataDirectory, machine: Machine) -> None:
     directory.refuse_older_copy()
     held_upgrade.refuse_newer_release(directory)
     directory.require_sole_coordinator(machine)
+    has_run = (directory.root / ENDPOINT_FILE).exists()
+    if has_run and not (directory.storage / IDENTITY_FILE).exists():
+        raise StartupError(f"{directory.storage} lacks the data of the storage node: mount it, or put it back")
     _require_access(directory.root)
     for folder in (directory.run, directory.coordinator, directory.storage):
         for path in (folder, *folder.rglob("*")):

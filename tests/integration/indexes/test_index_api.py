@@ -20,6 +20,7 @@ from flotta import (
 )
 from flotta._core.retries import raise_in_doubt
 from flotta_coordinator.core.indexes.index_reports import IndexReports
+from flotta_coordinator.core.upgrades.upgrade_rules import LevelReport
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_proto.regatta import regatta_pb2, regatta_pb2_grpc
@@ -163,7 +164,7 @@ class FixedLevels(dict):
     """The release levels of all nodes, which their heartbeats cannot change."""
 
     def __init__(self, member, level):
-        super().__init__(dict.fromkeys(member.store.state().nodes, level))
+        super().__init__(dict.fromkeys(member.store.state().nodes, LevelReport(level)))
 
     def __setitem__(self, node_id, level):
         pass
@@ -173,7 +174,7 @@ def test_half_upgraded_cluster_refuses_an_index(cluster, new_table):
     users, member = new_table(), cluster.leader.member
     for older in (
         mock.patch.object(member, "level", lambda: 21),
-        mock.patch.object(member.leadership.session, "levels", FixedLevels(member, 21)),
+        mock.patch.object(member.leadership.session, "level_reports", FixedLevels(member, 21)),
     ):
         with older, pytest.raises(PreconditionFailedError, match="a release without secondary indexes"):
             users.create_index("email", ["email"])

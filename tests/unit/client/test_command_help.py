@@ -19,7 +19,7 @@ from tests.harness.client.built_command_line import command_line
 pytestmark = pytest.mark.slow
 
 ROOT: Any = typer.main.get_command(command_line())
-SECTIONS = ["Data", "Tables", "Cluster", "Backups", "Access"]
+SECTIONS = ["Data", "Tables", "Cluster", "Backups and access"]
 ROWS_MAX = 46
 
 

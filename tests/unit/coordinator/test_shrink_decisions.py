@@ -107,6 +107,14 @@ def test_lost_machine_of_three_cannot_shrink_the_cluster():
         removed(world, "c", roster="abc")
 
 
+def test_replacement_of_a_lost_machine_cannot_leave_either():
+    world = cluster("abc")
+    world.observe("node-c", NodeStatus.DEAD)
+    world.join("node-d", "")
+    with pytest.raises(PreconditionFailed, match="2 running machines would remain"):
+        removed(world, "d", roster="abc")
+
+
 def test_replication_factor_is_never_lowered():
     with pytest.raises(PreconditionFailed, match="too few for the replicas of default: run `flotta table replicas"):
         removed(cluster(factor=5), "e")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import socket
 import tomllib
 from contextlib import AsyncExitStack
@@ -46,6 +47,7 @@ def directory(tmp_path, port):
     write(directory.machine, machine.encode())
     write(directory.keyring, KEYRING.encode())
     write(directory.coordinator / "log", b"")
+    write(directory.storage / "identity.json", b"")
     prepare_services(directory, ServiceSettings(directory, directory.settings, {}, ()), machine, KEYRING)
     return directory
 
@@ -100,6 +102,21 @@ async def test_files_that_a_start_writes_again_are_no_problem(directory):
     for path in (directory.certificate, directory.ca, directory.admin_key):
         path.unlink()
     assert await problems_of(directory) == {}
+
+
+async def test_lost_storage_directory_is_a_problem_once_the_machine_has_run(directory):
+    shutil.rmtree(directory.storage)
+    assert await problems_of(directory) == {}
+    publish(directory.root, {}).close()
+    assert "lacks the data of the storage node" in (await problems_of(directory))["files"]
+
+
+async def test_last_move_only_rises_and_survives_a_rewritten_machine_file(directory):
+    directory.record_move(1_000)
+    directory.record_move(500)
+    change_machine(directory)
+    admin, _ = (await inspection.effective_settings(directory.root, {}))["admin"]
+    assert admin.moved_ms == 1_001
 
 
 async def test_file_of_another_user_is_a_problem(directory, monkeypatch):

@@ -79,13 +79,11 @@ SECTIONS = {
         "recover": "recover.recover",
         "init": "init.init",
     },
-    "Backups": {
+    "Backups and access": {
         "backup": "backups.backup",
         "restore": "backups.restore",
         "archive": "backups.archive",
         "check": "check.check",
-    },
-    "Access": {
         "credential": "credentials.group",
         "console": "console.console",
     },

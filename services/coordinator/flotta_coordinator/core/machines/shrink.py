@@ -25,7 +25,7 @@ def plan_shrink(
     """The coordinators to remove; none if enough machines remain for all, or if they are being removed already."""
     check_host_is_not_reused(machines, machine)
     leaving = [other for other in machines if (other is machine or other.is_leaving) and has_roles(state, other)]
-    if machine.is_retired or not leaving:
+    if machine.is_retired or (machine.is_leaving and not leaving):
         return ()
     staying = [other for other in machines if other is not machine and not other.is_leaving]
     remaining = _count_remaining(staying)
