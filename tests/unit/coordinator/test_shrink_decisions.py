@@ -115,6 +115,14 @@ def test_replacement_of_a_lost_machine_cannot_leave_either():
         removed(world, "d", roster="abc")
 
 
+def test_request_does_not_rely_on_a_change_that_needs_a_lost_machine():
+    world = cluster()
+    retire(world, "d")
+    world.observe("node-a", NodeStatus.DEAD)
+    with pytest.raises(PreconditionFailed, match="in progress needs a"):
+        removed(world, "d", target="abc")
+
+
 def test_replication_factor_is_never_lowered():
     with pytest.raises(PreconditionFailed, match="too few for the replicas of default: run `flotta table replicas"):
         removed(cluster(factor=5), "e")

@@ -34,11 +34,22 @@ def plan_shrink(
             f"machine: {count(remaining, 'machine')} would remain, too few for the replicas of {name_some(tables)}: "
             f"run `flotta table replicas --all {FAULT_TOLERANT_MACHINES} --wait` first"
         )
+    _require_running_target(roster, machines)
     if len(roster.target or roster.members) <= remaining or not any(other.is_in_roster for other in leaving):
         return ()
     if roster.target:
         raise PreconditionFailed(CHANGE_IN_PROGRESS)
     return _surplus_coordinators([other for other in machines if other.is_in_roster], leaving)
+
+
+def _require_running_target(roster: Roster, machines: Sequence[ServerMachine]) -> None:
+    """The leader may yet cancel a change that needs a lost machine, so a request cannot rely on it."""
+    target = {member.node_id for member in roster.target}
+    if lost := [other.name for other in machines if other.coordinator_id in target and not other.is_alive]:
+        raise PreconditionFailed(
+            f"machine: the change of the coordinators that is in progress needs {name_some(lost)}: start that, or "
+            "wait until the change has ended, and repeat this command"
+        )
 
 
 def _count_remaining(staying: Sequence[ServerMachine]) -> int:
