@@ -111,7 +111,7 @@ class PlannerLoop:
         return [*limit_warnings(state), *merges, *kept_table_advice(state)]
 
     def draft(self, state: ClusterState) -> PlanDraft:
-        """What the planner would begin with now. Raises as `Leadership.require` does."""
+        """The draft with which the planner would begin now. Raises as `Leadership.require` does."""
         return PlanDraft(self._view(self._leadership.require(), state), self._policy)
 
     def waits_for(self, state: ClusterState) -> dict[int, str]:

@@ -19,7 +19,7 @@ from flotta_server.service_settings import ARCHIVE_FOLDER
 
 
 def archive_in_use(directory: DataDirectory) -> Archive | None:
-    """That of earlier starts. Call it before the machine file is changed."""
+    """The archive of earlier starts. Call it before the machine file is changed."""
     if not directory.machine.exists():
         return None
     machine = Machine.read(directory.machine)

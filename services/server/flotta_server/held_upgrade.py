@@ -26,7 +26,7 @@ def refuse_newer_release(directory: DataDirectory) -> None:
 
 
 def refuse_newer_cluster(join_file: JoinFile) -> None:
-    """This release could not read the replicas that the machine would get."""
+    """StartupError if this release could not read the replicas that the machine would get."""
     if join_file.used_level > LEVEL:
         raise StartupError(
             f"--join: the cluster uses release level {join_file.used_level}, and this release has only level {LEVEL}: "

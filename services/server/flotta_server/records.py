@@ -165,7 +165,7 @@ class Machine(Record):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Those of its certificate. Other machines use only the host."""
+        """The names in its certificate. Other machines use only the host."""
         return tuple(dict.fromkeys((self.host, *self.extra_names)))
 
     def address(self, port: int) -> str:

@@ -6,9 +6,8 @@
     state-20261224T093002130Z-1a2b.json                          the state of an earlier release
 
 No change in a `.log` file has a group time outside of its name's period. An archiver picks a random suffix at startup,
-which begins with the id of its admin service.
-After a rollback of the cluster, the suffix ends with the number of the new history, as in
-`1a2b-h1`. Releases up to 0.9.0 ignore such files.
+which begins with the id of its admin service. After a rollback of the cluster, the suffix ends with the number of the
+new history, as in `1a2b-h1`. Releases up to 0.9.0 ignore such files.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _CHANGES: Final = re.compile(rf"changes-{_MOMENT}-{_MOMENT}-{_RUN}\.log")
 _STATE: Final = re.compile(rf"state-{_MOMENT}-([0-9a-f]+)\.json")
 _MARK: Final = re.compile(rf"(moved|refused)-{_MOMENT}-([0-9a-f]+)\.txt")
 WRITER_CHARS: Final = 8
-"""Of the id at the beginning of a suffix. The whole suffix of earlier releases has no more."""
+"""The length of the id at the beginning of a suffix. A whole suffix of an earlier release is no longer."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ class Severity(StrEnum):
 
 
 class Subject(StrEnum):
-    """What the subject of a finding names."""
+    """The type of thing that a finding is about."""
 
     CLUSTER = "none"
     MACHINE = "machine"

@@ -14,11 +14,11 @@ from flotta_runtime.process.path_findings import ConnectionCounts
 
 DESCRIPTORS_MAX: Final = 512  # looking at more would compete with the event loop
 _TCP_INFO: Final = struct.Struct("=68xI28xI16xQ28xI")
-"""Of `struct tcp_info`: tcpi_rtt, tcpi_total_retrans, tcpi_bytes_acked and tcpi_data_segs_out."""
+"""Fields of `struct tcp_info`: tcpi_rtt, tcpi_total_retrans, tcpi_bytes_acked and tcpi_data_segs_out."""
 
 
 def sample_connections() -> dict[str, ConnectionCounts]:
-    """Those to other hosts, by the inode of the socket."""
+    """The connections to other hosts, by the inode of the socket."""
     sample = {}
     with suppress(OSError), os.scandir("/proc/self/fd") as entries:  # not Linux, or no descriptor is left
         for entry in islice(entries, DESCRIPTORS_MAX):

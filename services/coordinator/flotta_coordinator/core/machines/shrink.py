@@ -53,7 +53,7 @@ def _require_running_target(roster: Roster, machines: Sequence[ServerMachine]) -
 
 
 def _count_remaining(staying: Sequence[ServerMachine]) -> int:
-    """Those that can take over now. Refuses if they are too few."""
+    """The number of machines that can take over now. Refuses if they are too few."""
     unavailable = [other.name for other in staying if not may_take_replicas(other.node)]
     remaining = len(staying) - len(unavailable)
     if remaining >= FAULT_TOLERANT_MACHINES:
@@ -68,8 +68,8 @@ def _count_remaining(staying: Sequence[ServerMachine]) -> int:
 
 
 def _surplus_coordinators(members: Sequence[ServerMachine], leaving: Sequence[ServerMachine]) -> tuple[str, ...]:
-    """Those that are down go first, because all that stay must respond. Then those that leave, those in the zones with
-    the most coordinators, and the newest. One that leaves but is not chosen is swapped for a spare afterwards."""
+    """Coordinators that are down go first, because all that stay must respond. Then those that leave, those in the
+    zones with the most, and the newest. One that leaves but is not chosen is swapped for a spare afterwards."""
     kept = list(members)
     removed = []
     while len(kept) > FAULT_TOLERANT_MACHINES:

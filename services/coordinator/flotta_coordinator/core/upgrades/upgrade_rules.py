@@ -40,7 +40,7 @@ class UpgradeView:
 
     @property
     def reports(self) -> dict[str, LevelReport | None]:
-        """Of the coordinators, and of the storage nodes that have joined."""
+        """The levels of the coordinators, and of the storage nodes that have joined."""
         joined = (name for name, node in self.state.nodes.items() if node.store_id)
         return {**self.coordinators, **{name: self.nodes.get(name) for name in joined}}
 
