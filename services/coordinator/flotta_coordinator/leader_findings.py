@@ -21,12 +21,9 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
     away = (node for node in state.nodes.values() if node.status is not NodeStatus.ALIVE)
     down = {node.node_id: session.failure_detector.silent_ms(node, now_ms) for node in away}
     down |= dict.fromkeys(member.unreachable())
-    running = {
-        *state.nodes,
-        *(address for _, address in member.coordinators.members),
-        *(gateway.address for gateway in session.gateways.there(now_ms)),
-        *(admin.address for admin in session.admins.there(now_ms)),
-    }
+    gateways = [gateway.address for gateway in session.gateways.there(now_ms)]
+    admin_addresses = [admin.address for admin in session.admins.there(now_ms)]
+    running = {*state.nodes, *(address for _, address in member.coordinators.members), *gateways, *admin_addresses}
     findings = [
         *session.links.findings(now_ms, member.runs.origins()),
         *member.runs.findings(running - down.keys(), down, now_ms),
@@ -41,7 +38,7 @@ def leader_findings(member: CoordinatorMember, session: LeaderSession, state: Cl
     machines = member.machines(state)
     if now_ms - session.began_ms >= HEARD_MS:  # by then, all have announced themselves to a new leader
         hosts = {machine.host for machine in machines if machine.is_alive and machine.node.node_id not in down}
-        findings += missing_services(member.runs.unheard(running, now_ms, HEARD_MS), hosts)
+        findings += missing_services(member.runs.unheard(running, now_ms, HEARD_MS), hosts, gateways, admin_addresses)
     wait = session.roster_wait or session.growth_wait
     admins = session.admins.running(now_ms)
     return [

@@ -13,12 +13,14 @@ def test_only_a_silent_service_of_a_running_machine_is_missing():
         ("gateway", "a:7000", ProcessReport.RUNNING, 0),
         ("admin service", "a:8089", ProcessReport.STOPPED, 0),
         ("gateway", "heard:7000", ProcessReport.RUNNING, 0),
+        ("gateway", "heard:7100", ProcessReport.RUNNING, 0),
         ("gateway", "new:7000", ProcessReport.RUNNING, 19_000),
         ("gateway", "down:7000", ProcessReport.RUNNING, 0),
         ("coordinator", "a:9001", ProcessReport.RUNNING, 0),
     ):
         runs.take(ProcessReport(role=role, name=name, stage=stage), "", time_ms)
-    (finding,) = missing_services(runs.unheard({"heard:7000"}, 20_000, 15_000), {"a", "heard", "new"})
+    unheard = runs.unheard({"heard:7000"}, 20_000, 15_000)
+    (finding,) = missing_services(unheard, {"a", "heard", "new"}, ["heard:7000"], ["a:8089"])
     assert (finding.kind, finding.subject, finding.is_problem) == ("service-missing", "a:7000", True)
 
 

@@ -7,7 +7,6 @@ cleanly, such as a pod that was scaled down, is not mentioned.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from typing import Final
 
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.kinds import ADMIN_SILENT, GATEWAY_ADDRESS_SHARED, GATEWAY_SILENT, SERVICE_MISSING
@@ -16,8 +15,6 @@ from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway, ProcessRepor
 from flotta_runtime.security.loopback import host_of
 
 from flotta_coordinator.core.known_gateways import KnownGateways, T
-
-ANNOUNCED_ROLES: Final = ("gateway", "admin service")
 
 
 def presence_findings(
@@ -35,10 +32,15 @@ def presence_findings(
         yield finding_of(GATEWAY_ADDRESS_SHARED, address, text)
 
 
-def missing_services(unheard: Iterable[ProcessReport], running_hosts: Collection[str]) -> Iterator[ClusterFinding]:
-    """`flotta server` keeps all services running, so on a machine whose node is ALIVE, a silent one is a problem."""
+def missing_services(
+    unheard: Iterable[ProcessReport], running_hosts: Collection[str], gateways: Iterable[str], admins: Iterable[str]
+) -> Iterator[ClusterFinding]:
+    """`flotta server` keeps all services running, so on a machine whose node is ALIVE, a silent one is a problem,
+    unless another has taken its place. `gateways` and `admins`: the addresses of those that report."""
+    served_hosts = {"gateway": set(map(host_of, gateways)), "admin service": set(map(host_of, admins))}
     for report in unheard:
-        if report.role in ANNOUNCED_ROLES and host_of(report.name) in running_hosts:
+        host = host_of(report.name)
+        if report.role in served_hosts and host in running_hosts and host not in served_hosts[report.role]:
             text = (
                 f"{report.role} {report.name} does not report although its machine runs, and it has not exited, so it "
                 "is frozen or blocked: check its log, and kill it, so that `flotta server` starts it again"
