@@ -20,7 +20,8 @@ from tests.harness.cluster.process_cluster import ProcessCluster, until
 from tests.releases import mixed_groups_client
 from tests.releases.mixed_groups_client import BURIED_TURN, QUEUE
 
-EARLIER = ("node-1", "gateway")  # are of the other release
+EARLIER = ("coordinator-1", "node-1", "gateway")  # are of the other release
+HOLD = {"FLOTTA_HOLD_UPGRADE": "true"}  # the nodes return to that release at the end
 NODES = ("node-1", "node-2", "node-3")
 EVERY_SECOND = "* * * * * *"
 GROUPS = 20
@@ -44,7 +45,7 @@ async def require_refusal(address: str, error: type[FlottaError]) -> None:
 async def upgrade(cluster: ProcessCluster, client: AsyncClient) -> None:
     for name in EARLIER:
         cluster.kill(name)
-    await cluster.command("start")
+    await cluster.command("start", variables=HOLD)
 
     async def is_upgraded() -> bool:
         try:
