@@ -1,4 +1,4 @@
-"""Tells the coordinators that a machine could not start, or that its next start would fail.
+"""Reports to the coordinators that a machine could not start, or that its next start would fail.
 
 Reports are best effort. Everyone who may run `flotta status` can read them, so they quote no setting's value.
 """

@@ -1,4 +1,4 @@
-"""What `flotta server check` finds, and what a server tells the coordinators about its starts."""
+"""Tests of `flotta server check`, and of the reports of a server about its starts."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def port():
 
 @pytest.fixture
 def directory(tmp_path, port):
-    """Of a founded machine that is stopped."""
+    """The directory of a founded machine that is stopped."""
     directory = DataDirectory(tmp_path / "data")
     machine = new_machine(Options(directory.root, host="127.0.0.1", port=port), None, {})
     machine = machine.model_copy(update={"cluster_id": "ours"})

@@ -21,7 +21,7 @@ from flotta.models import Entry, Guarantee
 
 _UNKNOWN = Guarantee.UNKNOWN
 _ROW_FIELDS = {"key": b"", "value": b"", "version": 0, "create_time_ms": 0, "update_time_ms": 0, "expire_time_ms": 0}
-"""Those of a `Row`, with their defaults."""
+"""The columns of a `Row`, with their defaults."""
 
 
 class ScanReply:

@@ -32,7 +32,7 @@ _CHANGES: Final = re.compile(rf"changes-{_MOMENT}-{_MOMENT}-{_RUN}\.log")
 _STATE: Final = re.compile(rf"state-{_MOMENT}-([0-9a-f]+)\.json")
 _MARK: Final = re.compile(rf"(moved|refused)-{_MOMENT}-([0-9a-f]+)\.txt")
 WRITER_CHARS: Final = 8
-"""The length of the id at the beginning of a suffix. A whole suffix of an earlier release is no longer."""
+"""The length of the id at the beginning of a suffix. An earlier release writes at most this many."""
 
 
 @dataclass(frozen=True, slots=True)
