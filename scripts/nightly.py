@@ -27,6 +27,7 @@ PYTHON = ".venv/bin/python"
 OUTPUT = Path("build/nightly")
 OTHER_RELEASE = OUTPUT / "other-release"
 FUZZ_CORPUS = Path("native/fuzz/corpus")
+FEATURES = "libs/cluster/flotta_cluster/features.py"
 STORED_COUNTS = "bench/counts/stored.json"
 COUNTS_NOT_COMPARABLE = 3  # an exit code of `python -m bench counts`
 
@@ -155,10 +156,16 @@ def git(*arguments: str | Path) -> str:
     return subprocess.check_output(["git", *arguments], text=True).strip()
 
 
-def last_commit(*filters: str) -> str:
-    """Empty without the full history: in a shallow clone, the oldest commit appears to change every file."""
+def list_commits(*filters: str) -> list[str]:
+    """Newest first. Empty without the full history: in a shallow clone, the oldest one appears to change every file."""
     has_history = Path(".git").exists() and git("rev-parse", "--is-shallow-repository") == "false"
-    return git("log", "-1", "--format=%h", *filters) if has_history else ""
+    return git("log", "--format=%h", *filters).split() if has_history else []
+
+
+def release_level(commit: str) -> int:
+    """The highest level of a `Feature` in that commit."""
+    levels = re.findall(r"^    [A-Z_]+ = (\d+),", git("show", f"{commit}:{FEATURES}"), re.MULTILINE)
+    return max(map(int, levels))
 
 
 def build_commit(commit: str, folder: Path, kind: str = "quick") -> None:
@@ -173,11 +180,13 @@ def build_commit(commit: str, folder: Path, kind: str = "quick") -> None:
 
 
 def build_other_release() -> None:
-    """Builds the last release before HEAD."""
-    if not (commit := last_commit("-G^RELEASE = ", "HEAD^", "--", "version.py")):
-        raise SystemExit("error: found no earlier release; fetch the full git history, or set OTHER=/path")
-    print(f"other release: {commit}", flush=True)
-    build_commit(commit, OTHER_RELEASE)
+    """Builds the last release of a lower level. From one of the same level, there would be no upgrade to hold."""
+    for commit in list_commits("-G^RELEASE = ", "HEAD", "--", "version.py"):
+        if release_level(commit) < release_level("HEAD"):
+            print(f"other release: {commit}", flush=True)
+            build_commit(commit, OTHER_RELEASE)
+            return
+    raise SystemExit("error: found no release of a lower level; fetch the full git history, or set OTHER=/path")
 
 
 def check_counts() -> int:
@@ -185,8 +194,9 @@ def check_counts() -> int:
     counts = [PYTHON, "-m", "bench", "counts"]
     if (status := subprocess.call([*counts, "--check"])) != COUNTS_NOT_COMPARABLE:
         return status
-    if not (commit := last_commit("--", STORED_COUNTS)):
+    if not (commits := list_commits("-1", "--", STORED_COUNTS)):
         raise SystemExit(f"error: found no commit of {STORED_COUNTS}; fetch the full git history")
+    (commit,) = commits
     print(f"compared with a build of {commit}", flush=True)
     kind = Path(".venv/.native").read_text().split()[0]
     folder = OUTPUT / f"counted-{kind}"

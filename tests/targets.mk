@@ -142,7 +142,7 @@ self-care: build ## test self-healing under load with lost, added and drained no
 kubernetes-test: build ## test the Helm chart on a real kubelet under write load (needs root and micromamba); ARGS=--help lists the steps
 	$(PYTHON) tests/campaigns/kubernetes/run.py $(ARGS)
 
-production-test: build ## follow the guides to production with IPv4 and IPv6, upgrading from OTHER=/path or the last release (needs root); ARGS=--help lists the options
+production-test: build ## follow the guides to production with IPv4 and IPv6, upgrading from OTHER=/path or an earlier release (needs root); ARGS=--help lists the options
 	scripts/setup_network.sh --systemd
 	$(if $(OTHER)$(filter --chapters --help,$(ARGS)),,$(PYTHON) scripts/nightly.py --build-other-release)
 	$(PYTHON) tests/campaigns/production/run.py --other $(or $(OTHER),build/nightly/other-release) $(ARGS)
