@@ -6,7 +6,7 @@
 # ADMIN_PORT, REGATTA_PORT, NUM_SHARDS, RF, FLOTTA_IMAGE, BASE_IMAGE, BUILD_IMAGE, WHEELS.
 
 x-image: &image
-  image: ${FLOTTA_IMAGE:-flotta:0.9.0}
+  image: ${FLOTTA_IMAGE:-flotta:0.10.0}
   build:
     context: .
     dockerfile: deploy/Dockerfile

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 # `make release` writes these two.
-RELEASE = "0.9.0"
-RELEASE_HASHES = "1221bf17 d9a3e04d"
+RELEASE = "0.10.0"
+RELEASE_HASHES = "f33b41ff 7e968593"
 ROOT = Path(__file__).resolve().parent
 
 
