@@ -578,7 +578,7 @@ async def call_function(function: Callable[[AsyncTransaction[V]], Awaitable[R]],
     """The result of the function. Calls that are still in flight afterwards raise an error."""
     transaction: AsyncTransaction[V] = AsyncTransaction(run.calls, run)
     began_s = time.monotonic()
-    running = RunningFunction(run, run.attempts, current_caller)
+    running = RunningFunction(transaction, run, run.attempts, current_caller)
     try:
         result = arguments.finished(await returned_by(function, transaction), transaction)
         run.check_writes_finished()

@@ -71,9 +71,12 @@ class RunningFunction:
     Created when a function begins. `run` is None after its end: tasks that it starts keep copies of its context.
     """
 
-    __slots__ = ("_caller", "_current_caller", "attempts", "outer", "run")
+    __slots__ = ("_caller", "_current_caller", "attempts", "outer", "run", "transaction")
 
-    def __init__(self, run: RunAccesses, attempts: Attempts, current_caller: Callable[[], object]) -> None:
+    def __init__(
+        self, transaction: object, run: RunAccesses, attempts: Attempts, current_caller: Callable[[], object]
+    ) -> None:
+        self.transaction = transaction
         self.attempts = attempts
         self.run: RunAccesses | None = run
         self.outer = _innermost()
@@ -83,6 +86,7 @@ class RunningFunction:
 
     def end(self) -> None:
         self.run = None
+        self.transaction = None
         self._caller = None
 
     def is_caller(self) -> bool:
@@ -104,6 +108,15 @@ def running_function() -> RunningFunction | None:
     """None also within `outside_transaction`."""
     function = _innermost()
     return None if function is _EXEMPT.get() else function
+
+
+def running_transaction() -> object | None:
+    """The `Transaction` or `AsyncTransaction` within whose function the caller is. None also within
+    `outside_transaction`, and after `t.commit()`."""
+    function = running_function()
+    if function is None or (run := function.run) is None or run.closed_by:
+        return None
+    return function.transaction
 
 
 def enclosing_attempts() -> Attempts | None:

@@ -573,7 +573,7 @@ def call_function(function: Callable[[Transaction[V]], R], run: FunctionRun) -> 
     """The result of the function. Calls that are still in flight afterwards raise an error."""
     transaction: Transaction[V] = Transaction(run.calls, run)
     began_s = time.monotonic()
-    running = RunningFunction(run, run.attempts, current_caller)
+    running = RunningFunction(transaction, run, run.attempts, current_caller)
     try:
         result = arguments.finished(returned_by(function, transaction), transaction)
         run.check_writes_finished()
