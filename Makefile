@@ -46,7 +46,7 @@ format: build ## format all sources
 	$(VENV)/bin/ruff check --fix .
 	cargo fmt --manifest-path native/Cargo.toml
 
-docs: build ## generate the reference pages, the Helm values schema and the list of public interfaces
+docs: build ## generate the reference pages and the Helm values schema
 	$(PYTHON) scripts/gen_config_docs.py
 	$(PYTHON) scripts/gen_command_docs.py
 	$(PYTHON) scripts/gen_api_docs.py
@@ -57,7 +57,6 @@ docs: build ## generate the reference pages, the Helm values schema and the list
 	$(PYTHON) scripts/gen_native_limits.py
 	$(PYTHON) scripts/gen_native_schema.py
 	cp deploy/prometheus/flotta.yml deploy/helm/flotta/alerts.yml
-	$(PYTHON) scripts/gen_public_surface.py
 
 clean: ## stop the cluster and delete all build output
 	@if [ -x $(PYTHON) ] && [ -d data/pids ]; then $(CLUSTER) stop; fi

@@ -7,7 +7,8 @@ made, record it with its own environment, and keep the files:
 
 `test_releases.py`, `test_coordinator_releases.py` and `test_database_releases.py` replay the logs of every folder under
 `logs/`. They are never recorded again, and an existing file is left alone: if a replay differs, the replicas of two
-releases would too. The same release makes the same files again.
+releases would too. The same release makes the same files again. `test_proto_fields.py` compares proto/ with the
+fields that are recorded beside the logs.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from random import Random
 
 from tests.releases.recording import release_coordinators as coordinators
 from tests.releases.recording import release_database as database
+from tests.releases.recording import release_protos as protos
 from tests.releases.recording import release_wire as wire
 from tests.releases.recording.coordinator_scenario import record_coordinators
 from tests.releases.recording.release_log import FOLDER, SUFFIX, RecordedLog, write_log
@@ -60,6 +62,9 @@ def main() -> None:
         rounds = database.record_database()
         coordinators.write_log(path, rounds)
         print_summary(path, rounds)
+    path = folder / f"proto{protos.SUFFIX}"
+    if not path.exists():
+        protos.write_fields(path)
 
 
 def print_summary(path: Path, log: RecordedLog | coordinators.CoordinatorLog) -> None:
