@@ -117,8 +117,8 @@ class Tables:
         key = f"{WRITTEN_GROUP}-{self._random.randrange(ROWS)}"
         self._members.put(key, Member(WRITTEN_GROUP, self._random.random()))
 
-    def put(self, ttl_ms: int = 0) -> None:
-        self._rows.put(f"put-{ttl_ms}-{self._any_key()}", _row(0), ttl_ms=ttl_ms)
+    def put(self, ttl_ms: int | None = None) -> None:
+        self._rows.put(f"put-{ttl_ms or 0}-{self._any_key()}", _row(0), ttl_ms=ttl_ms)
 
     def put_deletable(self) -> None:
         self._deletable = [f"deletable-{number}" for number in range(DELETABLE_ROWS)]

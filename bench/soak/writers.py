@@ -48,7 +48,7 @@ class Writer:
 
     def __init__(self, address: str, numbers: Sequence[int], ttl_s: float) -> None:
         self._keys = deque(KEY_FORMAT % number for number in numbers)
-        self._ttl_ms = round(ttl_s * 1000)
+        self._ttl_ms = round(ttl_s * 1000) or None
         self._ledger = Ledger(ttl_s)
         self._usual = AsyncClient(address)
         self._without_ids = AsyncClient(address, idempotent_writes=False)

@@ -22,6 +22,7 @@ from flotta.any_of import AnyOf
 from flotta.changes import Change
 from flotta.errors import (
     AlreadyExistsError,
+    BatchError,
     CompactedError,
     DecodeError,
     DuplicateError,
@@ -129,6 +130,7 @@ __all__ = [
     "AsyncTransaction",
     "AsyncTransactionIndex",
     "AsyncWatch",
+    "BatchError",
     "Call",
     "Change",
     "Client",

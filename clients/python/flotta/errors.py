@@ -101,6 +101,20 @@ class RewriteError(FlottaError):
         self.failures = failures or {}
 
 
+class BatchError(FlottaError):
+    """Some requests of `batch` or `call_many` have failed. `results` has the result or the error of each request, in
+    the order given, and `failures` maps the positions of the failed ones to their errors. `effect` covers all requests.
+    """
+
+    def __init__(self, message: str, *, results: list[Any] | None = None) -> None:
+        super().__init__(message)
+        self.results = results or []
+
+    @property
+    def failures(self) -> dict[int, FlottaError]:
+        return {position: result for position, result in enumerate(self.results) if isinstance(result, FlottaError)}
+
+
 class PermissionDeniedError(FlottaError):
     """The token is wrong or missing, or its credential does not allow this."""
 

@@ -255,7 +255,7 @@ class Get(AnyRequest):
 
     key: Data
     consistency: Consistency = Consistency.STRONG
-    max_staleness_ms: Duration = 0
+    max_staleness_ms: Duration | None = None
     head_only: bool = False
 
 
@@ -265,7 +265,7 @@ class Put(AnyRequest):
 
     key: Data
     value: Any
-    ttl_ms: Duration | None = 0
+    ttl_ms: Duration | None = None
     if_version: int | None = None
     if_absent: bool = False
     request_id: str = ""

@@ -266,7 +266,7 @@ def test_update_keeps_the_ttl_and_needs_a_default_to_create(client, name):
     first = counts.get("n")
     assert counts.update("n", lambda old: old + 1) == 2 and counts.increment("n") == 3
     assert counts.get("n").expire_time_ms == first.expire_time_ms
-    counts.update("n", int, ttl_ms=0)
+    counts.update("n", int, persist=True)
     assert counts.get("n").expire_time_ms == 0
 
 

@@ -164,7 +164,7 @@ async def exit_in_task() -> None:
     sys.exit(2)
 
 
-@tasks.handler(concurrency=2, run_ms_max=int(os.environ.get("WORKER_TASK_MS", "0")), lease_ms=LEASE_MS)
+@tasks.handler(concurrency=2, run_ms_max=int(os.environ.get("WORKER_TASK_MS", "0")) or None, lease_ms=LEASE_MS)
 async def run_in_task(job: AsyncJob[Work]) -> None:
     async def increment(t: AsyncTransaction[bytes]) -> None:
         await t.increment(job.value.name)

@@ -206,7 +206,7 @@ class AsyncClient(AsyncTable[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None]: ...
 
@@ -219,7 +219,7 @@ class AsyncClient(AsyncTable[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None]: ...
 
@@ -233,7 +233,7 @@ class AsyncClient(AsyncTable[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None]: ...
 
@@ -248,7 +248,7 @@ class AsyncClient(AsyncTable[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None]: ...
 
@@ -264,7 +264,7 @@ class AsyncClient(AsyncTable[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[
         Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None, Entry[T6] | None
@@ -275,7 +275,7 @@ class AsyncClient(AsyncTable[bytes]):
         self,
         *gets: tuple[TableOrName, Data],
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[Any] | None, ...]: ...
 
@@ -284,7 +284,7 @@ class AsyncClient(AsyncTable[bytes]):
         self,
         *gets: tuple[TableOrName, Data],
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> tuple[Entry[Any] | None, ...]:
         """Read keys of any tables in one round trip. Each argument is a table and a key:

@@ -12,6 +12,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._async.observed_methods import many_rows, observed, one_row
 from flotta._core import arguments
+from flotta._core.error_fields import raise_failures
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.requests.retries import nothing_written
 from flotta._core.tracing import add_trace
@@ -19,7 +20,7 @@ from flotta._core.transactions.running_functions import check_write, note_read
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import note_keys
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
-from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put, V
+from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
 from flotta.transport.pipeline import CALL_BYTES_MAX
 
 _DATA_TYPES = (bytes, str, bytearray, memoryview)  # `isinstance` takes several times as long for the union `Data`
@@ -41,7 +42,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: Literal[False] = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[V] | None: ...
@@ -52,7 +53,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[bytes] | None: ...
@@ -63,7 +64,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[V | None] | None: ...
@@ -73,14 +74,14 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[Any] | None:
         """Return the entry for `key`, or None if the key does not exist.
 
         `consistency`: a STRONG read sees every write acknowledged before it. An EVENTUAL read can be served by any
-        replica and may be stale; `max_staleness_ms` bounds the staleness (0 means no bound). With `head_only`, the
+        replica and may be stale; `max_staleness_ms` bounds the staleness (None means no bound). With `head_only`, the
         entry's value is empty.
         """
         request = get_request(key, consistency, max_staleness_ms, head_only)
@@ -101,7 +102,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         value: V,
         *,
-        ttl_ms: Duration | None = 0,
+        ttl_ms: Duration | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -114,7 +115,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         value: Data,
         *,
-        ttl_ms: Duration | None = 0,
+        ttl_ms: Duration | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -127,7 +128,7 @@ class AsyncKeyCalls(Generic[V]):
         key: Data,
         value: V | Data,
         *,
-        ttl_ms: Duration | None = 0,
+        ttl_ms: Duration | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -135,9 +136,9 @@ class AsyncKeyCalls(Generic[V]):
     ) -> int:
         """Store `value` under `key` and return the new version.
 
-        The key expires after `ttl_ms`; 0 means never. With `if_absent`, the write raises AlreadyExistsError if the key
-        exists. With `if_version`, it raises VersionMismatchError unless the key has that version; 0 means that the key
-        must not exist.
+        The key expires after `ttl_ms`; None means never. With `if_absent`, the write raises AlreadyExistsError if the
+        key exists. With `if_version`, it raises VersionMismatchError unless the key has that version; 0 means that the
+        key must not exist.
 
         `request_id` is your own idempotency key. If another process sends the same write with the same id within ten
         minutes, it gets the same result and the write is applied only once.
@@ -173,7 +174,7 @@ class AsyncKeyCalls(Generic[V]):
         keys: Iterable[Data],
         *,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given. The keys are not read atomically. They are sent
@@ -211,14 +212,31 @@ class AsyncKeyCalls(Generic[V]):
                     return entry
         raise UnavailableError("nothing was done: other clients kept changing the key until the timeout")
 
+    @overload
+    async def batch(
+        self,
+        operations: Iterable[AnyRequest],
+        *,
+        return_errors: Literal[False] = False,
+        timeout_ms: Duration | None = None,
+    ) -> list[Entry[V] | int | None]: ...
+
+    @overload
+    async def batch(
+        self, operations: Iterable[AnyRequest], *, return_errors: bool, timeout_ms: Duration | None = None
+    ) -> list[Entry[V] | int | FlottaError | None]: ...
+
     @observed("batch", rows=many_rows)
     async def batch(
-        self, operations: Iterable[AnyRequest], *, timeout_ms: Duration | None = None
-    ) -> list[Entry[V] | int | FlottaError | None]:
+        self, operations: Iterable[AnyRequest], *, return_errors: bool = False, timeout_ms: Duration | None = None
+    ) -> list[Any]:
         """Send many requests at once. Returns one result per request, in the order given.
 
-        Each result is what `get`, `put` or `delete` would return, or the error it would raise. A batch is not atomic:
-        each request succeeds or fails independently, and other clients may see some of its writes before the rest.
+        Each result is what `get`, `put` or `delete` would return. A batch is not atomic: each request succeeds or fails
+        independently, and other clients may see some of its writes before the rest.
+
+        If any request fails, the call raises BatchError, which has all results. With `return_errors`, it returns them,
+        with the error of each failed request in its place. An error that affects the whole batch is always raised.
 
         Requests for the same key run in order. If one has an unknown outcome or fails with a retryable error, later
         requests for that key are not started, so it is safe to retry all unfinished requests in the same order. For
@@ -227,15 +245,19 @@ class AsyncKeyCalls(Generic[V]):
 
         By default a gateway accepts 1000 requests and 16.5 MiB per batch. A larger batch raises InvalidArgumentError or
         PayloadTooLargeError and has no effect. The response holds about 17 MiB of values; a `Get` whose value does not
-        fit has PayloadTooLargeError as its result.
+        fit fails with PayloadTooLargeError.
         """
         operations = arguments.several(operations)
+        arguments.flag("return_errors", return_errors)
         note_keys(getattr(operation, "key", None) for operation in operations)
         if written := [operation.key for operation in operations if isinstance(operation, Put | Delete)]:
             check_write("batch", self._calls, written)
             if is_check_due(self._calls) and any(isinstance(operation, Put) for operation in operations):
                 timeout_ms = await check_class(self._calls, timeout_ms)
-        return await self._calls.batch(operations, timeout_ms)
+        results = await self._calls.batch(operations, timeout_ms)
+        if not return_errors:
+            raise_failures("operations", results, lambda position: not isinstance(operations[position], Get))
+        return results
 
 
 class AsyncSession(AsyncKeyCalls[V]):
@@ -261,7 +283,7 @@ class AsyncSession(AsyncKeyCalls[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.EVENTUAL,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: Literal[False] = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[V] | None: ...
@@ -272,7 +294,7 @@ class AsyncSession(AsyncKeyCalls[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.EVENTUAL,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[bytes] | None: ...
@@ -283,7 +305,7 @@ class AsyncSession(AsyncKeyCalls[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.EVENTUAL,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[V | None] | None: ...
@@ -293,7 +315,7 @@ class AsyncSession(AsyncKeyCalls[V]):
         key: Data,
         *,
         consistency: Consistency = Consistency.EVENTUAL,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[Any] | None:

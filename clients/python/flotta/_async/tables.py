@@ -15,8 +15,8 @@ from flotta._async.observed_methods import observed, on_named_index, one_row
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._async.typed_scans import filtered
-from flotta._core.arguments import callback, check_deleted_range, data, flag
-from flotta._core.error_fields import in_steps
+from flotta._core.arguments import callback, check_deleted_range, data, flag, touched_ttl_ms
+from flotta._core.error_fields import in_steps, raise_failures
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.transactions.running_functions import check_write
@@ -61,7 +61,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -80,7 +80,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -99,7 +99,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -117,7 +117,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -158,7 +158,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         end: Data = b"",
         limit: int | None = 0,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> int:
         """The number of keys in a range, which is given as for `scan`, up to `limit`. That includes the rows of queues.
@@ -334,6 +334,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: bytes,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> bytes: ...
 
@@ -345,6 +346,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> bytes | None: ...
 
@@ -356,6 +358,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: V,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> V: ...
 
@@ -367,6 +370,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: V | None = None,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> V | None: ...
 
@@ -378,20 +382,21 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: Any = None,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Any:
         """Atomically replace the value of `key` with `function(value)`. Returns the new value.
 
         `function` must be a plain (not async) function. It is called again if the key is changed concurrently. If the
         key does not exist, the function receives a copy of `default`; without a default, nothing is written and None is
-        returned. The key keeps its expiry time, unless `ttl_ms` sets a new TTL.
+        returned. The key keeps its expiry time, unless `ttl_ms` sets a new TTL or `persist` removes it.
 
         Stored JSON fields that the table's type does not know are kept, also in nested objects.
         """
         from flotta._async.transactions import transact
 
         check_write("update", self._calls)
-        updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
+        updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, persist, timeout_ms)
         return updated
 
     @overload
@@ -482,23 +487,32 @@ class AsyncTable(AsyncKeyCalls[V]):
         return await transactions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
 
     @observed("call_many")
-    async def call_many(self, calls: Iterable[Call], *, timeout_ms: Duration | None = None) -> list[Any]:
+    async def call_many(
+        self, calls: Iterable[Call], *, return_errors: bool = False, timeout_ms: Duration | None = None
+    ) -> list[Any]:
         """Make many calls in one request, which is cheaper for the cluster. Returns, in order, what `call` would return
-        for each, or the error it would raise. An error that affects all the calls is raised instead, such as
-        UnavailableError when no gateway responds.
+        for each.
+
+        Each call succeeds or fails independently. If any fails, this raises BatchError, which has all results. With
+        `return_errors`, it returns them, with the error of each failed call in its place. An error that affects all the
+        calls is always raised, such as UnavailableError when no gateway responds.
 
         By default a gateway accepts 1000 calls and 16.5 MiB per request.
         """
         from flotta._async.commits import transactions
 
-        return await transactions.invoke_many(self._calls, calls, timeout_ms)
+        flag("return_errors", return_errors)
+        results = await transactions.invoke_many(self._calls, calls, timeout_ms)
+        if not return_errors:
+            raise_failures("calls", results, lambda _: True)
+        return results
 
     @overload
     async def put_many(
         self,
         entries: Mapping[Any, V],
         *,
-        ttl_ms: Duration | None = 0,
+        ttl_ms: Duration | None = None,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -509,7 +523,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         self: AsyncTable[bytes],
         entries: Mapping[Any, Data],
         *,
-        ttl_ms: Duration | None = 0,
+        ttl_ms: Duration | None = None,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -520,18 +534,19 @@ class AsyncTable(AsyncKeyCalls[V]):
         self,
         entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
         *,
-        ttl_ms: Duration | None = 0,
+        ttl_ms: Duration | None = None,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
     ) -> None:
         """Store many values atomically. With `if_absent`, raises AlreadyExistsError instead if any of the keys exists.
 
-        A call is limited to 16 MiB and 10,000 values (5,000 with `if_absent`). Across shards it is atomic up to 4 MiB
-        and 64 shards. Above that, or where transactions across shards are not available, such as on a mirror, these
-        guarantees apply per shard: after an error, the values for other shards may have been stored.
+        A call is limited to 16 MiB and 10,000 values (5,000 with `if_absent`). Across shards, the limits are 4 MiB and
+        64 shards. Above those, or where transactions across shards are not available, such as on a mirror, the call
+        raises InvalidArgumentError and writes nothing.
 
-        `atomic=False` always writes each shard separately. It locks nothing, so calls with common keys do not queue.
+        `atomic=False` writes each shard separately, without the limits across shards: after an error, the values for
+        other shards may have been stored. It locks nothing, so calls with common keys do not queue.
         """
         from flotta._async.commits import bulk_puts
 
@@ -543,12 +558,12 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     @observed("increment", rows=one_row)
     async def increment(
-        self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0, timeout_ms: Duration | None = None
+        self, key: Data, by: int = 1, *, ttl_ms: Duration | None = None, timeout_ms: Duration | None = None
     ) -> int:
         """Add `by` to the integer stored under `key` and return the new value. A missing key counts as 0.
 
         The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this
-        call creates the key, it expires after `ttl_ms`; 0 means never.
+        call creates the key, it expires after `ttl_ms`; None means never.
         """
         from flotta._async.commits import transactions
 
@@ -557,11 +572,19 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     @observed("touch", rows=int)
     async def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
-        """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
+        """Set `key` to expire `ttl_ms` from now. Returns False if the key does not exist."""
         from flotta._async.commits import transactions
 
         check_write("touch", self._calls, (key,))
-        return await transactions.touch(self._calls, key, ttl_ms, timeout_ms)
+        return await transactions.touch(self._calls, key, touched_ttl_ms(ttl_ms), timeout_ms)
+
+    @observed("persist", rows=int)
+    async def persist(self, key: Data, *, timeout_ms: Duration | None = None) -> bool:
+        """Remove the TTL of `key`, so that it never expires. Returns False if the key does not exist."""
+        from flotta._async.commits import transactions
+
+        check_write("persist", self._calls, (key,))
+        return await transactions.touch(self._calls, key, 0, timeout_ms)
 
     @overload
     async def delete_range(

@@ -32,6 +32,8 @@ R = TypeVar("R")
 UINT64_MAX = (1 << 64) - 1
 UINT32_MAX = (1 << 32) - 1
 TIMEOUT_MS_MAX = 30 * 24 * 3_600_000  # a longer time, such as `math.inf`, counts as a month
+EXPIRY_TIMES_MS = range(1_600_000_000_000, 3_000_000_000_000)
+"""As points in time, the years 2020 to 2065. TTLs of 50 and of 100 years lie outside."""
 _BYTES = (bytes, bytearray, memoryview)
 
 
@@ -290,8 +292,8 @@ def new_value(function: Callable[[Any], R | None], old: object) -> R:
 
 
 def duration_ms(name: str, given: Duration, most: int = UINT64_MAX) -> int:
-    """A duration in whole milliseconds. A timedelta is rounded up, and a timedelta of 0 is refused, because the number
-    0 has a meaning of its own, such as "never"."""
+    """A duration in whole milliseconds. A timedelta is rounded up, and a timedelta of 0 is refused, because to
+    Primatomic's client the number 0 means "never"."""
     if type(given) is int and given == 0:  # nearly always, so it comes first
         return 0
     if not isinstance(given, timedelta):
@@ -302,14 +304,59 @@ def duration_ms(name: str, given: Duration, most: int = UINT64_MAX) -> int:
     return _whole(name, ms, most=most)
 
 
-def ttl_ms(given: Duration | None) -> int:
-    """The optional TTL of a key; 0 and None mean no expiry."""
-    return 0 if given is None else duration_ms("ttl_ms", given, TTL_MS_MAX)
+def limit_ms(name: str, given: Duration | None, purpose_of_none: str, most: int = UINT64_MAX) -> int:
+    """An optional time limit, as requests have it: 0 for none. The caller's 0 is refused, because a time that has run
+    out must not become unlimited."""
+    if given is None:
+        return 0
+    ms = duration_ms(name, given, most)
+    if not ms:
+        raise InvalidArgumentError(f"{name} is 0; it must be more than 0, or None {purpose_of_none}")
+    return ms
 
 
-def required_ttl_ms(given: Duration) -> int:
-    """For `touch`, where a None from a missing setting would remove the key's expiry."""
-    return duration_ms("ttl_ms", given, TTL_MS_MAX)
+def max_staleness_ms(given: Duration | None) -> int:
+    return limit_ms("max_staleness_ms", given, "for no bound. For no staleness, use Consistency.STRONG", UINT32_MAX)
+
+
+def run_ms_max(given: Duration | None) -> int:
+    return limit_ms("run_ms_max", given, "for no limit")
+
+
+def ttl_ms(given: Duration | None, purpose_of_none: str = "for no expiry") -> int:
+    """The optional TTL of a key, as requests have it: 0 for none."""
+    if given is None:
+        return 0
+    ms = limit_ms("ttl_ms", given, purpose_of_none, TTL_MS_MAX)
+    if ms in EXPIRY_TIMES_MS and not isinstance(given, timedelta):
+        raise InvalidArgumentError(
+            f"ttl_ms is {ms}, which is a point in time; it must be the time from now. To keep a key's expiry time, "
+            "use update. For a TTL of over 50 years, pass a timedelta"
+        )
+    return ms
+
+
+def touched_ttl_ms(given: Duration) -> int:
+    """The TTL of `touch`. A None from a missing setting must not remove the key's expiry."""
+    if given is None or (isinstance(given, Real) and not given):
+        raise InvalidArgumentError(f"ttl_ms is {given}; it must be more than 0. To remove a TTL, call persist(key)")
+    return ttl_ms(given)
+
+
+def updated_ttl_ms(given: Duration | None, persist: bool) -> int | None:
+    """The TTL of `update`: 0 removes the key's expiry, and None keeps it."""
+    if flag("persist", persist):
+        if given is not None:
+            raise InvalidArgumentError("ttl_ms sets a TTL, and persist=True removes it; pass only one of them")
+        return 0
+    return None if given is None else ttl_ms(given, "to keep the expiry time. To remove it, pass persist=True")
+
+
+def as_ttl(ms: int) -> Duration | None:
+    """The argument `ttl_ms` for a number that is known to be a TTL, and in which 0 means no expiry."""
+    if ms in EXPIRY_TIMES_MS:
+        return timedelta(milliseconds=ms)
+    return ms or None
 
 
 def delay_ms(name: str, given: Duration, most: int) -> int:

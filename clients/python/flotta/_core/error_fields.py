@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from flotta_cluster.error_info import Effect, ErrorInfo
 
-from flotta.errors import FlottaError, PayloadTooLargeError
+from flotta.errors import BatchError, FlottaError, PayloadTooLargeError
 
 E = TypeVar("E", bound=FlottaError)
 
@@ -33,6 +33,24 @@ def with_effect(error: E, others: Effect) -> E:
     if others is not Effect.NONE and error.effect in (Effect.NONE, Effect.PARTIAL):
         error.effect = others
     return error
+
+
+def raise_failures(name: str, results: list[Any], is_write: Callable[[int], bool]) -> None:
+    """Raise BatchError if any result is an error. `name` is the argument that lists the requests, and `is_write` takes
+    a position in it."""
+    failed = [position for position, result in enumerate(results) if isinstance(result, FlottaError)]
+    if not failed:
+        return
+    first = results[failed[0]]
+    error = BatchError(
+        f"{len(failed)} of {len(results)} {name} failed; {name}[{failed[0]}]: {type(first).__name__}: {first}. "
+        "To get errors as results, pass return_errors=True",
+        results=results,
+    )
+    for position, result in enumerate(results):
+        if is_write(position):
+            with_effect(error, result.effect if isinstance(result, FlottaError) else Effect.PARTIAL)
+    raise error from first
 
 
 @contextmanager

@@ -102,7 +102,7 @@ def put_request(
     if version is not None:
         version = arguments.version(version)
     options = _write_options(put, version, own_id, ids)
-    if ttl_ms is not None and (type(ttl_ms) is not int or ttl_ms):
+    if ttl_ms is not None:
         options.ttl_ms = arguments.ttl_ms(ttl_ms)
     if if_absent or version == 0:
         options.if_not_exists = True
@@ -113,7 +113,7 @@ def put_request(
 def get_request(
     key: Data,
     consistency: Consistency = Consistency.STRONG,
-    max_staleness_ms: Duration = 0,
+    max_staleness_ms: Duration | None = None,
     head_only: bool = False,
 ) -> pb.GetRequest:
     is_eventual = consistency is _EVENTUAL
@@ -121,7 +121,7 @@ def get_request(
     request.key = arguments.data("key", key)
     if head_only:
         request.head_only = True
-    if not (is_eventual or consistency is _STRONG) or type(max_staleness_ms) is not int or max_staleness_ms:
+    if not (is_eventual or consistency is _STRONG) or max_staleness_ms is not None:
         set_reading(request.options, consistency, max_staleness_ms)
     add_trace(request)
     return request
@@ -154,10 +154,10 @@ def requests_of(operations: Iterable[Operation], ids: WriteIds | None) -> list[R
     return requests
 
 
-def set_reading(options: pb.ReadOptions, consistency: Consistency, max_staleness_ms: Duration) -> None:
+def set_reading(options: pb.ReadOptions, consistency: Consistency, max_staleness_ms: Duration | None) -> None:
     is_weak = arguments.consistency(consistency) is _EVENTUAL
     options.consistency = pb.EVENTUAL if is_weak else pb.STRONG
-    if staleness_ms := arguments.duration_ms("max_staleness_ms", max_staleness_ms, arguments.UINT32_MAX):
+    if staleness_ms := arguments.max_staleness_ms(max_staleness_ms):
         options.max_staleness_ms = staleness_ms
 
 
@@ -242,7 +242,7 @@ def scan_request(
     *,
     reverse: bool = False,
     consistency: Consistency = Consistency.STRONG,
-    max_staleness_ms: Duration = 0,
+    max_staleness_ms: Duration | None = None,
 ) -> ScanRequest:
     low = arguments.data("start", start)
     high = arguments.data("end", end)
@@ -258,7 +258,7 @@ def scan_request(
     if reverse:
         request.reverse = True
     add_trace(request)
-    if consistency is not _STRONG or type(max_staleness_ms) is not int or max_staleness_ms:
+    if consistency is not _STRONG or max_staleness_ms is not None:
         set_reading(request.options, consistency, max_staleness_ms)
     return request
 

@@ -174,7 +174,7 @@ class Calls:
         timeout_ms: Callable[[], Duration | None],
         consistency: Consistency = Consistency.STRONG,
         *,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         head_only: bool = False,
     ) -> list[Entry[Any] | None]:
         """The entries of any number of keys, in several batches. The first error is raised."""

@@ -207,7 +207,7 @@ class Client(Table[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None]: ...
 
@@ -220,7 +220,7 @@ class Client(Table[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None]: ...
 
@@ -234,7 +234,7 @@ class Client(Table[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None]: ...
 
@@ -249,7 +249,7 @@ class Client(Table[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None]: ...
 
@@ -265,7 +265,7 @@ class Client(Table[bytes]):
         /,
         *,
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[
         Entry[T1] | None, Entry[T2] | None, Entry[T3] | None, Entry[T4] | None, Entry[T5] | None, Entry[T6] | None
@@ -276,7 +276,7 @@ class Client(Table[bytes]):
         self,
         *gets: tuple[TableOrName, Data],
         consistency: Consistency = ...,
-        max_staleness_ms: Duration = ...,
+        max_staleness_ms: Duration | None = ...,
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[Any] | None, ...]: ...
 
@@ -285,7 +285,7 @@ class Client(Table[bytes]):
         self,
         *gets: tuple[TableOrName, Data],
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> tuple[Entry[Any] | None, ...]:
         """Read keys of any tables in one round trip. Each argument is a table and a key:

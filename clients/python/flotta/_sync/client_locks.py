@@ -94,6 +94,7 @@ class ClientLocks(primatomic.Client):
     ) -> LockBlock:
         if fault := lock_name_fault(arguments.name("name", name)):
             raise InvalidArgumentError(f"name {fault}")
+        arguments.limit_ms("ttl_ms", ttl_ms, "for the default")  # Primatomic's client takes 0 for that
         try:
             context = self.lock(LOCK_NAMESPACE, name, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=on_lost)
         except PrimatomicError as failure:

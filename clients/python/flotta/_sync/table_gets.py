@@ -96,7 +96,7 @@ def get_all(
     gets: Sequence[TableGet],
     attempts: Attempts,
     consistency: Consistency = Consistency.STRONG,
-    max_staleness_ms: Duration = 0,
+    max_staleness_ms: Duration | None = None,
 ) -> list[Entry[Any] | None]:
     """The entry of each get. The first error is raised."""
     template = get_request(b"", consistency, max_staleness_ms).SerializeToString()

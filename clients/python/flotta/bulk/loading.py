@@ -202,7 +202,8 @@ class Loading:
             try:
                 if not 0 <= self._now_ms() - reached.sent_ms < REMEMBERED_MS:
                     part = self._pending_writes([row for row, _ in part], reached)
-                results = self._table.batch([put for _, put in part], timeout_ms=self._attempt_ms) if part else []
+                puts = [put for _, put in part]
+                results = self._table.batch(puts, return_errors=True, timeout_ms=self._attempt_ms) if puts else []
             except errors.InvalidArgumentError as error:
                 if len(part) > 1:  # more than this gateway accepts at once
                     part_rows = len(part) // 2
@@ -245,7 +246,7 @@ class Loading:
 
     def _read(self, gets: Sequence[Get]) -> list[Entry | None]:
         entries: list[Entry | None] = []
-        for result in self._table.batch(gets, timeout_ms=self._attempt_ms):
+        for result in self._table.batch(gets, return_errors=True, timeout_ms=self._attempt_ms):
             if isinstance(result, errors.FlottaError):
                 raise result
             entries.append(result if isinstance(result, Entry) else None)

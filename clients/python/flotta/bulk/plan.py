@@ -13,9 +13,10 @@ from dataclasses import dataclass, field, replace
 
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 
+from flotta._core.arguments import as_ttl
 from flotta.bulk.fields import BadInput
 from flotta.bulk.rows import Row
-from flotta.models import Entry, Put
+from flotta.models import Duration, Entry, Put
 
 LOAD_BATCH_ROWS_MAX = 1_000
 BYTES_MAX = 4 << 20  # of a batch with several rows
@@ -147,6 +148,6 @@ def late_put_of(row: Row, entry: Entry | None, reached: LoadCheckpoint, now_ms: 
     )
 
 
-def _ttl_ms(row: Row, sent_ms: int, now_ms: int) -> int:
+def _ttl_ms(row: Row, sent_ms: int, now_ms: int) -> Duration | None:
     ends_ms = row.ends_ms(sent_ms)
-    return min(ends_ms - now_ms, TTL_MS_MAX) if ends_ms else 0
+    return as_ttl(min(ends_ms - now_ms, TTL_MS_MAX)) if ends_ms else None

@@ -16,6 +16,7 @@ from flotta_cluster.hashing import has_tags
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 
+from flotta._core.arguments import as_ttl
 from flotta.models import Delete, Entry, Put
 
 EXPIRY_SLACK_MS: Final = 60_000
@@ -133,7 +134,7 @@ def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:
     key, target, if_version = revert
     if target is None or 0 < target.expire_time_ms <= now_ms:
         return Delete(key, if_version) if if_version else None
-    ttl_ms = min(target.expire_time_ms - now_ms, TTL_MS_MAX) if target.expire_time_ms else 0
+    ttl_ms = as_ttl(min(target.expire_time_ms - now_ms, TTL_MS_MAX)) if target.expire_time_ms else None
     return Put(key, target.value, ttl_ms, if_version)
 
 

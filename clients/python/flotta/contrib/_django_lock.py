@@ -20,6 +20,7 @@ from flotta import (
     OutcomeUnknownError,
     Transaction,
 )
+from flotta._core.arguments import as_ttl
 from flotta.contrib._tables import SharedTable
 
 logger = logging.getLogger("flotta.contrib.django")
@@ -117,7 +118,7 @@ class CacheLock:
                 granted_s = (entry.expire_time_ms - entry.create_time_ms) / 1000
                 held_s = time.monotonic() - self._owner.acquired_s
                 seconds += max(0, granted_s - held_s)
-            t.put(self._key, token, ttl_ms=math.ceil(seconds * 1000))
+            t.put(self._key, token, ttl_ms=as_ttl(math.ceil(seconds * 1000)))
 
         self._table.run(lambda table: table.transact(renew))
         return True
@@ -132,7 +133,7 @@ class CacheLock:
     def _try_acquire(self) -> bool:
         self._delete_abandoned()
         token = pickle.dumps(uuid.uuid4().hex)  # a pickle, so that `cache.get` can read the row
-        ttl_ms = math.ceil((self.timeout or 0) * 1000)
+        ttl_ms = as_ttl(math.ceil((self.timeout or 0) * 1000))
         try:
             self._table.run(lambda table: table.put(self._key, token, ttl_ms=ttl_ms, if_absent=True))
         except AlreadyExistsError:

@@ -16,6 +16,7 @@ from cachelib import BaseCache
 from cachelib.serializers import RedisSerializer
 
 from flotta import AlreadyExistsError, Entry, Table
+from flotta._core.arguments import as_ttl
 from flotta.contrib._chunks import chunk_rows
 from flotta.contrib._tables import TTL_S_MAX, fit_key, shared_table
 
@@ -116,11 +117,11 @@ class FlottaCache(BaseCache):
     def _decode(self, entry: Entry[bytes] | None) -> Any:
         return None if entry is None else self.serializer.loads(entry.value)
 
-    def _ttl_ms(self, timeout: int | timedelta | None) -> int:
+    def _ttl_ms(self, timeout: int | timedelta | None) -> int | timedelta | None:
         seconds = self.default_timeout if timeout is None else _seconds(timeout)
         if seconds == -1:  # like 0, it means "never" to cachelib's Redis backend
-            return 0
-        return min(seconds, TTL_S_MAX) * 1000
+            return None
+        return as_ttl(min(seconds, TTL_S_MAX) * 1000)
 
 
 def _seconds(timeout: float | timedelta) -> int:

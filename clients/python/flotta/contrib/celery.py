@@ -25,7 +25,9 @@ from celery.result import GroupResult, allow_join_result, result_from_tuple
 from celery.utils.time import get_exponential_backoff_interval
 
 import flotta
+from flotta._core.arguments import as_ttl
 from flotta.contrib._tables import OUTAGE_ERRORS, SharedTable, fit_key, shared_table, warn_of_unknown_options
+from flotta.models import Duration
 
 logger = logging.getLogger(__name__)
 TIMEOUT_MS = 10_000  # outlasts a fail-over: a result that is not stored leaves its caller waiting
@@ -44,8 +46,15 @@ def _masked(url: str) -> str:
     return re.sub(r"://.*@", "://**@", url, flags=re.DOTALL)
 
 
-def _ttl_ms(seconds: float | None) -> int:
-    return math.ceil((seconds or 0) * 1000)
+def _ttl_ms(seconds: float | None) -> Duration | None:
+    return as_ttl(math.ceil((seconds or 0) * 1000))
+
+
+def _set_ttl(commit: flotta.Conditional[bytes], key: str, ttl_ms: Duration | None) -> None:
+    if ttl_ms is None:
+        commit.persist(key)
+    else:
+        commit.touch(key, ttl_ms=ttl_ms)
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -167,7 +176,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                     watched = None
                     time.sleep(wait_s)
 
-    def _chord(self, group_id: str) -> tuple[str, int]:
+    def _chord(self, group_id: str) -> tuple[str, Duration | None]:
         """The prefix of a chord's rows, whose tag keeps them in one shard, and their TTL."""
         tag = hashlib.sha256(self.get_key_for_chord(group_id)).hexdigest()[:32]
         return f"celery-chord-{{{tag}}}-", _ttl_ms(getattr(self, "chord_expires", self.expires))
@@ -189,7 +198,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         chord, ttl_ms = self._chord(group_id)
         added, marker = chord + "added", f"{chord}added-{os.urandom(16).hex()}"  # with the marker, a retry counts once
         commit = self._table.table.conditional().if_absent(marker).put(marker, b"", ttl_ms=ttl_ms)
-        commit.increment(added).touch(added, ttl_ms=ttl_ms)
+        _set_ttl(commit.increment(added), added, ttl_ms)
         self._retry(lambda _: commit.commit())
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
@@ -202,7 +211,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         commit = self._table.table.conditional().if_absent(part).put(part, value, ttl_ms=ttl_ms)
         commit.increment(chord + "returned")
         for name in ("header", "size", "added", "returned"):
-            commit.touch(chord + name, ttl_ms=ttl_ms)
+            _set_ttl(commit, chord + name, ttl_ms)
         commit.get(chord + "size").get(chord + "added").get(chord + "returned")
         # A redelivered part may still have to complete the chord, if its first worker died after this commit.
         commit.otherwise().get(chord + "size").get(chord + "added").get(chord + "returned")

@@ -27,6 +27,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table, Transaction
+from flotta._core.arguments import as_ttl
 from flotta.contrib._chunks import KEYS_PER_WRITE, chunk_rows
 from flotta.contrib._django_lock import CacheLock
 from flotta.contrib._globs import Glob
@@ -82,7 +83,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         else:
             name = self._key(key, version)
             data = _encode(value)
-            self._run(lambda table: table.put(name, data, ttl_ms=ttl_ms))
+            self._run(lambda table: table.put(name, data, ttl_ms=as_ttl(ttl_ms)))
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl_ms := self._ttl_ms(timeout)) is None:
@@ -90,7 +91,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         name = self._key(key, version)
         data = _encode(value)
         try:
-            return self._run(lambda table: table.put(name, data, ttl_ms=ttl_ms, if_absent=True)) is not None
+            return self._run(lambda table: table.put(name, data, ttl_ms=as_ttl(ttl_ms), if_absent=True)) is not None
         except AlreadyExistsError:
             return False
 
@@ -98,7 +99,9 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             return self.delete(key, version)
         name = self._key(key, version)
-        return bool(self._run(lambda table: table.touch(name, ttl_ms=ttl_ms)))
+        if (ttl := as_ttl(ttl_ms)) is None:
+            return bool(self._run(lambda table: table.persist(name)))
+        return bool(self._run(lambda table: table.touch(name, ttl_ms=ttl)))
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         name = self._key(key, version)
@@ -139,7 +142,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
             nonlocal stored
             for chunk in chunk_rows(rows[stored:]):
                 # Workers that refill the same keys would queue for each other's locks, and time out.
-                table.put_many(dict(chunk), ttl_ms=ttl_ms, atomic=False)
+                table.put_many(dict(chunk), ttl_ms=as_ttl(ttl_ms), atomic=False)
                 stored += len(chunk)
 
         self._run(store)
@@ -265,7 +268,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             return self.delete(key)
         name = self._key(key, None)
-        replace = self._table.table.conditional().if_exists(name).put(name, _encode(value), ttl_ms=ttl_ms)
+        replace = self._table.table.conditional().if_exists(name).put(name, _encode(value), ttl_ms=as_ttl(ttl_ms))
         return self._table.run(lambda _: replace.commit()).succeeded
 
     def _key(self, key: Any, version: int | None) -> bytes:
@@ -280,7 +283,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         return name.removesuffix(sample).encode()
 
     def _ttl_ms(self, timeout: Any) -> int | None:
-        """None if the value expires at once. Django writes that as 0, which to Flotta means never."""
+        """The TTL for `as_ttl`, so 0 means never. None if the value expires at once, which Django writes as 0."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         if seconds is None:
             return 0

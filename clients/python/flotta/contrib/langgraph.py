@@ -40,15 +40,16 @@ Writes = Sequence[tuple[str, Any]]
 class Saver(BaseCheckpointSaver[int]):
     """Stores checkpoints in the table that the path of `url` names. It serves blocking and asyncio graphs.
 
-    A checkpoint expires `ttl_ms` after it was stored; 0 means never.
+    A checkpoint expires `ttl_ms` after it was stored; None or 0 means never.
     """
 
     def __init__(
         self, url: str, *, serde: SerializerProtocol | None = None, ttl_ms: float | timedelta | None = 0
     ) -> None:
         super().__init__(serde=serde)
-        self._ttl_ms = arguments.ttl_ms(ttl_ms)
-        self._writes_ttl_ms = self._ttl_ms and self._ttl_ms + WRITES_MARGIN_MS
+        checked_ms = 0 if ttl_ms == 0 else arguments.ttl_ms(ttl_ms)
+        self._ttl_ms = arguments.as_ttl(checked_ms)
+        self._writes_ttl_ms = arguments.as_ttl(checked_ms + WRITES_MARGIN_MS) if checked_ms else None
         self._table = shared_table(url, timeout_ms=10_000)  # a run should outlast a failover
 
     def put(

@@ -16,6 +16,7 @@ from limits.aio import storage as aio
 from limits.storage.base import TimestampedSlidingWindow
 
 import flotta
+from flotta._core.arguments import as_ttl
 from flotta.contrib._tables import fit_key, shared_table, warn_of_unknown_options
 
 TIMEOUT_MS = 500  # a limiter is on the path of every request
@@ -90,7 +91,7 @@ class Storage(
         self._long_ms = max(table.timeout_ms, LONG_TIMEOUT_MS)
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))
+        return self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=as_ttl(expiry * 1000)))
 
     def get(self, key: str) -> int:
         return _count(self._run(lambda table: table.get(_counter_key(key))))
@@ -116,7 +117,7 @@ class Storage(
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         def acquire(t: flotta.Transaction[bytes]) -> bool:
             if value := _with_hit(t.get(_hits_key(key)), limit, expiry, amount):
-                t.put(_hits_key(key), value, ttl_ms=expiry * 1000)
+                t.put(_hits_key(key), value, ttl_ms=as_ttl(expiry * 1000))
             return bool(value)
 
         if not _with_hit(self._run(lambda table: table.get(_hits_key(key))), limit, expiry, amount):
@@ -132,7 +133,7 @@ class Storage(
         allowance = _allowance(rows, limit, expiry, now)
         if _count(rows[1]) + amount > allowance:
             return False
-        if self._run(lambda table: table.increment(keys[1], amount, ttl_ms=expiry * 2000)) <= allowance:
+        if self._run(lambda table: table.increment(keys[1], amount, ttl_ms=as_ttl(expiry * 2000))) <= allowance:
             return True
         # Others took the rest meanwhile, and a refused hit must not weigh on the next window.
         self._run(lambda table: table.conditional().if_exists(keys[1]).increment(keys[1], -amount).commit())
@@ -160,7 +161,7 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
         self._long_ms = max(table.timeout_ms, LONG_TIMEOUT_MS)
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return await self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))
+        return await self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=as_ttl(expiry * 1000)))
 
     async def get(self, key: str) -> int:
         return _count(await self._run(lambda table: table.get(_counter_key(key))))
@@ -188,7 +189,7 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
     async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         async def acquire(t: flotta.AsyncTransaction[bytes]) -> bool:
             if value := _with_hit(await t.get(_hits_key(key)), limit, expiry, amount):
-                t.put(_hits_key(key), value, ttl_ms=expiry * 1000)
+                t.put(_hits_key(key), value, ttl_ms=as_ttl(expiry * 1000))
             return bool(value)
 
         if not _with_hit(await self._run(lambda table: table.get(_hits_key(key))), limit, expiry, amount):
@@ -204,7 +205,7 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
         allowance = _allowance(rows, limit, expiry, now)
         if _count(rows[1]) + amount > allowance:
             return False
-        if await self._run(lambda table: table.increment(keys[1], amount, ttl_ms=expiry * 2000)) <= allowance:
+        if await self._run(lambda table: table.increment(keys[1], amount, ttl_ms=as_ttl(expiry * 2000))) <= allowance:
             return True
         await self._run(lambda table: table.conditional().if_exists(keys[1]).increment(keys[1], -amount).commit())
         return False

@@ -43,7 +43,7 @@ def unconditional(revert, now_ms):
 
 def without_ttl(revert, now_ms):
     request = request_for(revert, now_ms)
-    return replace(request, ttl_ms=0) if isinstance(request, Put) else request
+    return replace(request, ttl_ms=None) if isinstance(request, Put) else request
 
 
 def revives_expired_rows(revert, now_ms):

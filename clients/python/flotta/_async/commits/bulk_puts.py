@@ -1,4 +1,4 @@
-"""`put_many`: one transaction if the cluster can run it, and otherwise one for each shard.
+"""`put_many`: one transaction, or with `atomic=False` one for each shard.
 
 Invariant: keys are divided only by a layout that the cluster has reported during the same call. A remembered one may be
 from before a merge, and would then put the keys of one shard into several transactions.
@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any
 
-from flotta_cluster.error_info import Effect, ErrorReason
+from flotta_cluster.error_info import Effect, ErrorInfo, ErrorReason
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, key_hash, table_key_hash, table_of
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.requests.txn_checks import STEPS_MAX
@@ -24,15 +24,16 @@ from flotta._async.commits.transactions import COMMIT, answer_to, until_known
 from flotta._async.indexes.class_checks import check_class
 from flotta._async.primitives import run_all
 from flotta._core import arguments
-from flotta._core.error_fields import as_partial
+from flotta._core.error_fields import as_partial, with_info
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
+from flotta._core.transactions.txn_routing import is_refused_as_spread
 from flotta.errors import (
     AlreadyExistsError,
-    DuplicateError,
     FlottaError,
     InvalidArgumentError,
+    PayloadTooLargeError,
     PreconditionFailedError,
     UnavailableError,
 )
@@ -41,7 +42,13 @@ from flotta.models import Duration
 SHARDS_AT_ONCE = 16
 ATOMIC_BYTES_MAX = 4 << 20  # of a transaction across shards
 # The reasons of refusals that do not concern the entries.
-_NOT_ACROSS_SHARDS = (ErrorReason.SEVERAL_SHARDS, ErrorReason.TOO_MANY_SHARDS, ErrorReason.CROSS_SHARD_DISABLED)
+_NOT_ACROSS_SHARDS = (
+    ErrorReason.SEVERAL_SHARDS,
+    ErrorReason.TOO_MANY_SHARDS,
+    ErrorReason.CROSS_SHARD_DISABLED,
+    ErrorReason.IS_MIRROR,
+)
+_ADVICE = "Nothing was written. To write each shard separately, pass atomic=False"
 _EXISTS = "if_absent was set, and at least one of the keys exists"
 
 
@@ -54,6 +61,7 @@ async def put_many(
     timeout_ms: Duration | None,
 ) -> None:
     ttl = arguments.ttl_ms(ttl_ms)
+    arguments.flag("atomic", atomic)
     values = arguments.entries(entries, None if calls.values is None else calls.encode)
     most = STEPS_MAX // 2 if if_absent else STEPS_MAX
     if len(values) > most:
@@ -83,8 +91,7 @@ async def put_many(
             request = pb.CommitRequest(table=calls.table, txn=txn_of(keys))
             response: pb.CommitResponse = await until_known(calls, COMMIT, request, copy.copy(attempts), writes=True)
             if response.status.code == Status.INVALID_ARGUMENT and len(by_shard := _divide(keys, response)) > 1:
-                if not atomic:  # otherwise the next call would begin across shards, which may just have been refused
-                    _remember_layout(calls, response)
+                _remember_layout(calls, response)
                 return by_shard
             raise_unless_ok(response.status)
         except FlottaError as error:
@@ -93,7 +100,10 @@ async def put_many(
             return AlreadyExistsError(_EXISTS, shard_id=response.status.shard_id)
         return []
 
-    if not values or (atomic and await _commit_whole(calls, txn_of(values), attempts)):
+    if not values:
+        return
+    if atomic:
+        await _commit_whole(calls, txn_of(values), attempts)
         return
     groups = await _first_groups(calls, values, ttl, attempts)
     has_written = False
@@ -159,20 +169,12 @@ def _remember_layout(calls: AsyncCalls, response: pb.CommitResponse) -> None:
     cross_shard.note_layout(calls.cluster, calls.table or DEFAULT_TABLE, table_id, response.shard_count)
 
 
-async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> bool:
-    """False: nothing was written, because the cluster cannot run this as one transaction."""
-    while txn.ByteSize() <= ATOMIC_BYTES_MAX:
-        try:
-            response = await cross_shard.answer_to(calls, {calls.table or DEFAULT_TABLE: txn}, copy.copy(attempts))
-        except DuplicateError:
-            raise
-        except (InvalidArgumentError, PreconditionFailedError) as error:
-            if isinstance(error, PreconditionFailedError) or error.reason in _NOT_ACROSS_SHARDS:
-                break  # such as a mirror, or an older release
-            raise
+async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> None:
+    while True:
+        response = await _answer_to_whole(calls, txn, copy.copy(attempts))
         raise_unless_ok(response.status)
         if response.succeeded:
-            return True
+            return
         keys = [compare.key for compare in txn.compares]
         with nothing_written():  # across shards, an older release also reports a locked key as a conflict
             if isinstance(response, pb.CommitResponse) or any(
@@ -181,4 +183,24 @@ async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> b
                 raise AlreadyExistsError(_EXISTS, shard_id=response.status.shard_id)
         if not await calls.cluster.rest(attempts):
             raise UnavailableError("nothing was written: other transactions kept some of the keys locked")
-    return False
+
+
+async def _answer_to_whole(
+    calls: AsyncCalls, txn: pb.Txn, attempts: Attempts
+) -> pb.CommitResponse | pb.CrossShardResponse:
+    """Raises InvalidArgumentError if the cluster cannot run `txn` as one transaction."""
+    if (size := txn.ByteSize()) > ATOMIC_BYTES_MAX:
+        response = await answer_to(calls, txn, attempts)
+        if is_refused_as_spread(txn, response):
+            problem = f"entries has {size} bytes in several shards; the limit of an atomic write is {ATOMIC_BYTES_MAX}"
+            info = ErrorInfo(ErrorReason.REQUEST_TOO_LARGE, "entries", size, ATOMIC_BYTES_MAX)
+            raise with_info(PayloadTooLargeError(f"{problem}. {_ADVICE}"), info)
+        return response
+    try:
+        return await cross_shard.answer_to(calls, {calls.table or DEFAULT_TABLE: txn}, attempts)
+    except (InvalidArgumentError, PreconditionFailedError) as error:
+        if error.reason not in _NOT_ACROSS_SHARDS:
+            raise
+        raise InvalidArgumentError(
+            f"entries cannot be written atomically: {error}. {_ADVICE}", shard_id=error.shard_id, reason=error.reason
+        ) from error

@@ -105,14 +105,14 @@ class AsyncConditional(Generic[V]):
         return self._add(lambda result: result.count, get=pb.GetStep(**_range(prefix, start, end), count_only=True))
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = 0, previous: bool = False) -> Self: ...
+    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = None, previous: bool = False) -> Self: ...
 
     @overload
     def put(
-        self: AsyncConditional[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = 0, previous: bool = False
+        self: AsyncConditional[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = None, previous: bool = False
     ) -> AsyncConditional[bytes]: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = 0, previous: bool = False) -> Self:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = None, previous: bool = False) -> Self:
         """Result: None; with `previous`, the entry that was replaced, or None."""
         data = self._calls.encode(key, value)
         ttl = arguments.ttl_ms(ttl_ms)
@@ -135,9 +135,13 @@ class AsyncConditional(Generic[V]):
         return self._add(lambda result: result.number, add=step)
 
     def touch(self, key: Data, *, ttl_ms: Duration) -> Self:
-        """Set the key's TTL; 0 removes it. Result: whether the key exists."""
-        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
+        """Set the key's TTL. Result: whether the key exists."""
+        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.touched_ttl_ms(ttl_ms))
         return self._add(lambda result: bool(result.count), touch=step)
+
+    def persist(self, key: Data) -> Self:
+        """Remove the key's TTL. Result: whether the key exists."""
+        return self._add(lambda result: bool(result.count), touch=pb.TouchStep(key=arguments.one_key(key)))
 
     @observed("conditional.commit")
     async def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:

@@ -120,8 +120,9 @@ async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration | No
     return response.results[-1].number
 
 
-async def touch(calls: AsyncCalls, key: Data, ttl_ms: Duration, timeout_ms: Duration | None) -> bool:
-    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
+async def touch(calls: AsyncCalls, key: Data, ttl_ms: int, timeout_ms: Duration | None) -> bool:
+    """Set a key's TTL; 0 removes it."""
+    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=ttl_ms)
     response = await commit(calls, pb.Txn(success=[pb.Step(touch=step)]), calls.attempts(timeout_ms))
     return bool(response.results[0].count)
 

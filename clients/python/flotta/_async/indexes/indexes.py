@@ -104,7 +104,7 @@ class AsyncIndex(Generic[V]):
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -123,7 +123,7 @@ class AsyncIndex(Generic[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -142,7 +142,7 @@ class AsyncIndex(Generic[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -160,7 +160,7 @@ class AsyncIndex(Generic[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -202,7 +202,7 @@ class AsyncIndex(Generic[V]):
         prefix: str | None = None,
         limit: int | None = 0,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> int:
         """The number of entries that `scan` would return. With `limit`, counting stops there.
@@ -222,7 +222,7 @@ class AsyncIndex(Generic[V]):
         self,
         *values: object,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> Entry[V] | None:
         """Return the entry with these values in all fields, or None. Raises DuplicateError if there are several.

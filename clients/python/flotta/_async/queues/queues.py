@@ -85,7 +85,7 @@ class AsyncQueue(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         timeout_ms: Duration | None = None,
     ) -> str | None: ...
@@ -98,7 +98,7 @@ class AsyncQueue(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         timeout_ms: Duration | None = None,
     ) -> str | None: ...
@@ -111,7 +111,7 @@ class AsyncQueue(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         timeout_ms: Duration | None = None,
     ) -> str | None:
@@ -173,7 +173,7 @@ class AsyncQueue(Generic[V]):
             raise InvalidArgumentError(
                 f"values has {len(listed)} items; the limit is {jobs_max}", reason=ErrorReason.TOO_MANY_ITEMS
             )
-        job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", 0)
+        job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", None)
         if job_ids:
             check_write("queue.put_many", self._calls)
             await self._add(txn, group, timeout_ms)
@@ -184,13 +184,13 @@ class AsyncQueue(Generic[V]):
         *,
         lease_ms: Duration = 30_000,
         prefetch: int = 1,
-        run_ms_max: Duration = 0,
+        run_ms_max: Duration | None = None,
         idle_ms: Duration | None = None,
     ) -> AsyncConsumer[V]:
         """Return a consumer. Use it as `async for job in queue.consume()`.
 
         Its lease is renewed in the background. If renewals stop for `lease_ms`, other consumers get its jobs. A job
-        that runs longer than `run_ms_max` is retried, although its code is not interrupted; 0 means no limit.
+        that runs longer than `run_ms_max` is retried, although its code is not interrupted; None means no limit.
 
         The loop takes up to `prefetch` jobs per request, and `with job` acknowledges quick ones together. It ends after
         `idle_ms` without a job: 0 ends it when none is ready, and None never does.
@@ -241,14 +241,14 @@ class AsyncQueue(Generic[V]):
         await change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), rate=rate, running=running)
 
     def handler(
-        self, *, concurrency: int = 1, lease_ms: Duration = 30_000, run_ms_max: Duration = 0
+        self, *, concurrency: int = 1, lease_ms: Duration = 30_000, run_ms_max: Duration | None = None
     ) -> Callable[[Callable[[AsyncJob[V]], _R]], Callable[[AsyncJob[V]], _R]]:
         """Return a decorator that makes a function this queue's handler in `flotta worker`, and leaves it unchanged.
 
         The function gets a job. If it returns, the job is acknowledged; if it raises, the job is retried with backoff.
         Each process of the worker runs up to `concurrency` jobs at once: coroutines in tasks, and others in threads.
 
-        A job that runs longer than `run_ms_max` is killed and retried; 0 means no limit. If the whole worker dies,
+        A job that runs longer than `run_ms_max` is killed and retried; None means no limit. If the whole worker dies,
         others get its jobs after `lease_ms`.
 
         An asynchronous client needs a coroutine function as the handler. With a blocking client, the job's methods
@@ -440,7 +440,7 @@ class AsyncQueue(Generic[V]):
         return AsyncJobMarkers(self._calls, self.name, timeout_ms)
 
     def _enqueue_txn(
-        self, values: Iterable[object], delay_ms: Duration, priority: int, dedup: Data, dedup_ms: Duration
+        self, values: Iterable[object], delay_ms: Duration, priority: int, dedup: Data, dedup_ms: Duration | None
     ) -> tuple[list[str], Txn]:
         shared = self._calls.cluster.job_queues
         now_ms = (self._calls.ids or WriteIds()).now_ms()
@@ -577,7 +577,7 @@ def spec_of(queue: AsyncQueue[V]) -> QueueSpec:
 
 
 def new_job(
-    queue: AsyncQueue[V], value: object, delay_ms: Duration, priority: int, dedup: Data, dedup_ms: Duration
+    queue: AsyncQueue[V], value: object, delay_ms: Duration, priority: int, dedup: Data, dedup_ms: Duration | None
 ) -> tuple[str, Txn]:
     """The job's id, and the transaction that would add it without a group."""
     (job_id,), txn = queue._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)

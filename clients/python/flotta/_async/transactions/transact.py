@@ -117,11 +117,12 @@ async def update(
     function: Callable[[Any], Any],
     default: Any,
     ttl_ms: Duration | None,
+    persist: bool,
     timeout_ms: Duration | None,
 ) -> Any:
     """Read, change and write one key atomically, and keep its TTL."""
 
     async def change(t: AsyncTransaction[Any]) -> Any:
-        return await t._update(key, function, default, ttl_ms)
+        return await t._update(key, function, default, ttl_ms, persist)
 
     return await transact(calls, change, timeout_ms)

@@ -339,14 +339,19 @@ class AsyncTransaction(Generic[V]):
         return AsyncTransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None: ...
+    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = None, if_absent: bool = False) -> None: ...
 
     @overload
     def put(
-        self: AsyncTransaction[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False
+        self: AsyncTransaction[bytes],
+        key: Data,
+        value: Data,
+        *,
+        ttl_ms: Duration | None = None,
+        if_absent: bool = False,
     ) -> None: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = None, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
         with KeyErrors(self._table, key) as name:
@@ -366,7 +371,7 @@ class AsyncTransaction(Generic[V]):
 
     @tracked
     @observed("t.increment", rows=one_row)
-    async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0) -> int:
+    async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = None) -> int:
         """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time."""
         with KeyErrors(self._table, key) as name:
@@ -391,6 +396,7 @@ class AsyncTransaction(Generic[V]):
         *,
         default: bytes,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> bytes: ...
 
     @overload
@@ -401,30 +407,51 @@ class AsyncTransaction(Generic[V]):
         *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> bytes | None: ...
 
     @overload
     async def update(
-        self, key: Data, function: Callable[[V], V], *, default: V, ttl_ms: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[V], V],
+        *,
+        default: V,
+        ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> V: ...
 
     @overload
     async def update(
-        self, key: Data, function: Callable[[V], V], *, default: V | None = None, ttl_ms: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[V], V],
+        *,
+        default: V | None = None,
+        ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> V | None: ...
 
     @tracked
     @observed("t.update", rows=one_row)
     async def update(
-        self, key: Data, function: Callable[[Any], Any], *, default: Any = None, ttl_ms: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[Any], Any],
+        *,
+        default: Any = None,
+        ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> Any:
         """Like `AsyncTable.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
         and the stored fields that the table's type does not know."""
-        return await self._update(key, function, default, ttl_ms)
+        return await self._update(key, function, default, ttl_ms, persist)
 
-    async def _update(self, key: Data, function: Callable[[Any], Any], default: Any, ttl_ms: Duration | None) -> Any:
+    async def _update(
+        self, key: Data, function: Callable[[Any], Any], default: Any, ttl_ms: Duration | None, persist: bool
+    ) -> Any:
         with KeyErrors(self._table, key) as name:
-            ttl = None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
+            ttl = arguments.updated_ttl_ms(ttl_ms, persist)
             arguments.callback("function", function, "that takes the value and returns a new one")
         while True:
             own = self._written.get(name)
@@ -457,7 +484,7 @@ class AsyncTransaction(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         any_client: bool = False,
     ) -> str: ...
@@ -471,7 +498,7 @@ class AsyncTransaction(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         any_client: bool = False,
     ) -> str: ...
@@ -484,7 +511,7 @@ class AsyncTransaction(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         any_client: bool = False,
     ) -> str:

@@ -50,11 +50,13 @@ class JobHandler(Registration):
 REGISTERED: list[JobHandler] = []
 
 
-def handler_decorator(queue: Any, concurrency: int, lease_ms: Duration, run_ms_max: Duration) -> Callable[[F], F]:
+def handler_decorator(
+    queue: Any, concurrency: int, lease_ms: Duration, run_ms_max: Duration | None
+) -> Callable[[F], F]:
     concurrency = arguments.within("concurrency", concurrency, 1, CONCURRENCY_MAX)
     checked_lease_ms = arguments.duration_ms("lease_ms", lease_ms)
     arguments.within("lease_ms", checked_lease_ms, LEASE_MS_MIN, LEASE_MS_MAX)
-    checked_run_ms_max = arguments.duration_ms("run_ms_max", run_ms_max)
+    checked_run_ms_max = arguments.run_ms_max(run_ms_max)
 
     def register(function: F) -> F:
         _check_function(function)

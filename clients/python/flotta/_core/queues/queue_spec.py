@@ -97,7 +97,7 @@ class QueueSpec:
         delay_ms: Duration,
         priority: int,
         dedup: Data,
-        dedup_ms: Duration,
+        dedup_ms: Duration | None,
         traceparent: str = "",
     ) -> tuple[list[str], Txn]:
         marker = Marker()
@@ -112,7 +112,8 @@ class QueueSpec:
                 f"dedup is {len(marker.dedup)} bytes long; the limit is {layout.DEDUP_BYTES_MAX}",
                 reason=ErrorReason.TOO_LONG,
             )
-        if (ttl_ms := arguments.duration_ms("dedup_ms", dedup_ms, layout.DELAY_MS_MAX)) and not marker.dedup:
+        ttl_ms = arguments.limit_ms("dedup_ms", dedup_ms, "to keep the key until the job is taken", layout.DELAY_MS_MAX)
+        if ttl_ms and not marker.dedup:
             raise InvalidArgumentError("dedup_ms needs a dedup key")
         unique = secrets.token_hex(7)
         bodies = {layout.new_job_id(priority, *next_position(), unique): self.encode(v) for v in values}

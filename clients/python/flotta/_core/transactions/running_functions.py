@@ -39,6 +39,7 @@ _RIGHT_CALLS: Final = {
     "batch": "t.put and t.delete",
     "increment": "t.increment",
     "touch": "t.update with ttl_ms",
+    "persist": "t.update with persist=True",
     "update": "t.update",
     "rewrite": "t.scan and t.update",
     "transact": "the same t in the inner function",

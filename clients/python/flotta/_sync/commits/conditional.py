@@ -104,14 +104,14 @@ class Conditional(Generic[V]):
         return self._add(lambda result: result.count, get=pb.GetStep(**_range(prefix, start, end), count_only=True))
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = 0, previous: bool = False) -> Self: ...
+    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = None, previous: bool = False) -> Self: ...
 
     @overload
     def put(
-        self: Conditional[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = 0, previous: bool = False
+        self: Conditional[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = None, previous: bool = False
     ) -> Conditional[bytes]: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = 0, previous: bool = False) -> Self:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = None, previous: bool = False) -> Self:
         """Result: None; with `previous`, the entry that was replaced, or None."""
         data = self._calls.encode(key, value)
         ttl = arguments.ttl_ms(ttl_ms)
@@ -134,9 +134,13 @@ class Conditional(Generic[V]):
         return self._add(lambda result: result.number, add=step)
 
     def touch(self, key: Data, *, ttl_ms: Duration) -> Self:
-        """Set the key's TTL; 0 removes it. Result: whether the key exists."""
-        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
+        """Set the key's TTL. Result: whether the key exists."""
+        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.touched_ttl_ms(ttl_ms))
         return self._add(lambda result: bool(result.count), touch=step)
+
+    def persist(self, key: Data) -> Self:
+        """Remove the key's TTL. Result: whether the key exists."""
+        return self._add(lambda result: bool(result.count), touch=pb.TouchStep(key=arguments.one_key(key)))
 
     @observed("conditional.commit")
     def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:

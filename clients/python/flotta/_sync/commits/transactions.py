@@ -121,8 +121,9 @@ def increment(calls: Calls, key: Data, by: int, ttl_ms: Duration | None, timeout
     return response.results[-1].number
 
 
-def touch(calls: Calls, key: Data, ttl_ms: Duration, timeout_ms: Duration | None) -> bool:
-    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.required_ttl_ms(ttl_ms))
+def touch(calls: Calls, key: Data, ttl_ms: int, timeout_ms: Duration | None) -> bool:
+    """Set a key's TTL; 0 removes it."""
+    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=ttl_ms)
     response = commit(calls, pb.Txn(success=[pb.Step(touch=step)]), calls.attempts(timeout_ms))
     return bool(response.results[0].count)
 

@@ -105,7 +105,7 @@ class Index(Generic[V]):
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -124,7 +124,7 @@ class Index(Generic[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -143,7 +143,7 @@ class Index(Generic[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -161,7 +161,7 @@ class Index(Generic[V]):
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
         token: bytes | str | None = b"",
         on_decode_error: Callable[[DecodeError], object] | None = None,
@@ -203,7 +203,7 @@ class Index(Generic[V]):
         prefix: str | None = None,
         limit: int | None = 0,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> int:
         """The number of entries that `scan` would return. With `limit`, counting stops there.
@@ -223,7 +223,7 @@ class Index(Generic[V]):
         self,
         *values: object,
         consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration = 0,
+        max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> Entry[V] | None:
         """Return the entry with these values in all fields, or None. Raises DuplicateError if there are several.

@@ -59,13 +59,13 @@ class Consumer(Generic[V]):
         queue: QueueSpec,
         lease_ms: Duration,
         prefetch: int,
-        run_ms_max: Duration,
+        run_ms_max: Duration | None,
         idle_ms: Duration | None,
     ) -> None:
         lease_ms = arguments.within("lease_ms", arguments.duration_ms("lease_ms", lease_ms), LEASE_MS_MIN, LEASE_MS_MAX)
         self.running_max = 0
         self._queue = queue
-        self._keeper = JobKeeper(calls, queue, lease_ms, arguments.duration_ms("run_ms_max", run_ms_max))
+        self._keeper = JobKeeper(calls, queue, lease_ms, arguments.run_ms_max(run_ms_max))
         self._prefetch = arguments.within("prefetch", prefetch, 1, TAKE_JOBS_MAX)
         self._idle_s = _seconds("idle_ms", idle_ms)
         self._owner: object = None

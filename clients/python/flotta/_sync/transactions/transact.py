@@ -118,11 +118,12 @@ def update(
     function: Callable[[Any], Any],
     default: Any,
     ttl_ms: Duration | None,
+    persist: bool,
     timeout_ms: Duration | None,
 ) -> Any:
     """Read, change and write one key atomically, and keep its TTL."""
 
     def change(t: Transaction[Any]) -> Any:
-        return t._update(key, function, default, ttl_ms)
+        return t._update(key, function, default, ttl_ms, persist)
 
     return transact(calls, change, timeout_ms)

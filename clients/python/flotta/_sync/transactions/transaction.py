@@ -338,14 +338,19 @@ class Transaction(Generic[V]):
         return TransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None: ...
+    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = None, if_absent: bool = False) -> None: ...
 
     @overload
     def put(
-        self: Transaction[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False
+        self: Transaction[bytes],
+        key: Data,
+        value: Data,
+        *,
+        ttl_ms: Duration | None = None,
+        if_absent: bool = False,
     ) -> None: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = 0, if_absent: bool = False) -> None:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = None, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
         with KeyErrors(self._table, key) as name:
@@ -365,7 +370,7 @@ class Transaction(Generic[V]):
 
     @tracked
     @observed("t.increment", rows=one_row)
-    def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = 0) -> int:
+    def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = None) -> int:
         """Like `Table.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time."""
         with KeyErrors(self._table, key) as name:
@@ -390,6 +395,7 @@ class Transaction(Generic[V]):
         *,
         default: bytes,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> bytes: ...
 
     @overload
@@ -400,28 +406,51 @@ class Transaction(Generic[V]):
         *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> bytes | None: ...
 
     @overload
-    def update(self, key: Data, function: Callable[[V], V], *, default: V, ttl_ms: Duration | None = None) -> V: ...
+    def update(
+        self,
+        key: Data,
+        function: Callable[[V], V],
+        *,
+        default: V,
+        ttl_ms: Duration | None = None,
+        persist: bool = False,
+    ) -> V: ...
 
     @overload
     def update(
-        self, key: Data, function: Callable[[V], V], *, default: V | None = None, ttl_ms: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[V], V],
+        *,
+        default: V | None = None,
+        ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> V | None: ...
 
     @tracked
     @observed("t.update", rows=one_row)
     def update(
-        self, key: Data, function: Callable[[Any], Any], *, default: Any = None, ttl_ms: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[Any], Any],
+        *,
+        default: Any = None,
+        ttl_ms: Duration | None = None,
+        persist: bool = False,
     ) -> Any:
         """Like `Table.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
         and the stored fields that the table's type does not know."""
-        return self._update(key, function, default, ttl_ms)
+        return self._update(key, function, default, ttl_ms, persist)
 
-    def _update(self, key: Data, function: Callable[[Any], Any], default: Any, ttl_ms: Duration | None) -> Any:
+    def _update(
+        self, key: Data, function: Callable[[Any], Any], default: Any, ttl_ms: Duration | None, persist: bool
+    ) -> Any:
         with KeyErrors(self._table, key) as name:
-            ttl = None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
+            ttl = arguments.updated_ttl_ms(ttl_ms, persist)
             arguments.callback("function", function, "that takes the value and returns a new one")
         while True:
             own = self._written.get(name)
@@ -454,7 +483,7 @@ class Transaction(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         any_client: bool = False,
     ) -> str: ...
@@ -468,7 +497,7 @@ class Transaction(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         any_client: bool = False,
     ) -> str: ...
@@ -481,7 +510,7 @@ class Transaction(Generic[V]):
         delay_ms: Duration = 0,
         priority: int = 0,
         dedup: Data = "",
-        dedup_ms: Duration = 0,
+        dedup_ms: Duration | None = None,
         group: str = "",
         any_client: bool = False,
     ) -> str:

@@ -109,7 +109,7 @@ class TxnJobs:
         delay_ms: Duration,
         priority: int,
         dedup: Data,
-        dedup_ms: Duration,
+        dedup_ms: Duration | None,
     ) -> str:
         if not isinstance(queue, Queue) or calls_of(queue).connections is not self._calls.connections:
             raise InvalidArgumentError("queue must be a result of this client's queue()")

@@ -63,7 +63,7 @@ class BackgroundConsumer:
 
     def __init__(self, handler: HandlerSpec, client: SupervisorClient, post: Post) -> None:
         calls = Calls(client.connections, handler.timeout_ms, WriteIds(), table=handler.table)
-        self._consumer = _HoldingConsumer(calls, handler.queue, handler.lease_ms, 1, 0, None)
+        self._consumer = _HoldingConsumer(calls, handler.queue, handler.lease_ms, 1, None, None)
         self.keeper = self._consumer.keeper
         self.has_token_function = client.has_token_function
         self.has_rate = False  # as of the last take that returned a suspect

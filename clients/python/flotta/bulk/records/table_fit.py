@@ -132,7 +132,7 @@ class TableComparison:
         compared = 0
         existing = 0
         while gets := [Get(key, head_only=True) for key in islice(keys, LOAD_BATCH_ROWS_MAX)]:
-            for result in self._table.batch(gets):
+            for result in self._table.batch(gets, return_errors=True):
                 if isinstance(result, FlottaError):
                     raise result
                 existing += result is not None

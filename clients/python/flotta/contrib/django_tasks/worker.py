@@ -22,6 +22,7 @@ from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
+from flotta._core.arguments import as_ttl
 from flotta._interruptions import is_signal_exit
 from flotta._observers.running_calls import note_error
 from flotta._workers.frameworks import JobHandler
@@ -65,7 +66,7 @@ class TaskWorker:
         self._backend = backend
         self._table = backend.shared.table
         self.id = worker_id()
-        self._unfinished_ttl_ms = max(backend.result_ttl_ms, UNFINISHED_TTL_MS_MIN)
+        self._unfinished_ttl_ms = as_ttl(max(backend.result_ttl_ms, UNFINISHED_TTL_MS_MIN))
 
     def run(self, queue_name: str, job: Job[bytes]) -> None:
         record = json.loads(job.value)
@@ -143,7 +144,7 @@ class TaskWorker:
         record = record | {"finished_at": time.time()}
 
         def finish(t: Transaction[bytes]) -> None:
-            t.put(record_key(task.queue_name, job.id), json.dumps(record), ttl_ms=backend.result_ttl_ms)
+            t.put(record_key(task.queue_name, job.id), json.dumps(record), ttl_ms=as_ttl(backend.result_ttl_ms))
             t.ack(job)
 
         # Giving up would run the task again, so wait for as long as the job stays ours. On a full disk, it does.
