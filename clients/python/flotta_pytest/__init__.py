@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from flotta import Client
 
     from flotta_pytest._cleanup import Cleaner
+    from flotta_pytest._guard import GuardPlugin
 
 START_S = 120.0
 STOP_S = 30.0
@@ -49,7 +50,8 @@ _REDIRECT = pytest.StashKey[partial[None]]()  # present during a test that uses 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--flotta-url", help="an empty, running server for Flotta's fixtures, which delete all its data")
-    parser.addini(_GUARD, "fail a test that calls any Flotta cluster but that of the fixtures", "bool", False)
+    text = "forbid calls to other Flotta clusters: true in all tests, false in none; by default, with Flotta's fixtures"
+    parser.addini(_GUARD, text, "bool", None)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -59,10 +61,12 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if config.getini(_GUARD) and not config.pluginmanager.has_plugin(_GUARD):
+    if config.getini(_GUARD) is True and not config.pluginmanager.has_plugin(_GUARD):
         from flotta_pytest._guard import GuardPlugin
 
-        config.pluginmanager.register(GuardPlugin(config), _GUARD)
+        guard = GuardPlugin(config)
+        guard.enable_for_run()
+        config.pluginmanager.register(guard, _GUARD)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -90,19 +94,32 @@ def _flotta_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def flotta_url(pytestconfig: pytest.Config, _flotta_folder: Path) -> Iterator[str]:
+def _flotta_guard(pytestconfig: pytest.Config) -> GuardPlugin:
+    from flotta_pytest._guard import GuardPlugin
+
+    guard: GuardPlugin | None = pytestconfig.pluginmanager.get_plugin(_GUARD)
+    if guard is None:
+        guard = GuardPlugin(pytestconfig)
+        pytestconfig.pluginmanager.register(guard, _GUARD)
+    return guard
+
+
+@pytest.fixture(scope="session")
+def flotta_url(pytestconfig: pytest.Config, _flotta_folder: Path, _flotta_guard: GuardPlugin) -> Iterator[str]:
     """The URL of the session's server: that of `--flotta-url`, or else a `flotta dev` cluster on free ports."""
     url = pytestconfig.getoption("flotta_url")
     if url and getattr(pytestconfig, "workerinput", {}).get("workercount", 1) > 1:
         pytest.fail("--flotta-url allows only one pytest-xdist worker, since each empties the server", pytrace=False)
-    yield from _borrow_server(url) if url else _run_server(_flotta_folder)
+    allow = _flotta_guard.allow
+    yield from _borrow_server(url, allow) if url else _run_server(_flotta_folder, allow)
 
 
 @pytest.fixture
 def _flotta_redirect(
-    flotta_url: str, _flotta_folder: Path, pytestconfig: pytest.Config
+    flotta_url: str, _flotta_folder: Path, _flotta_guard: GuardPlugin, pytestconfig: pytest.Config
 ) -> Iterator[pytest.MonkeyPatch]:
-    pytestconfig.stash[_REDIRECT] = redirect = partial(_redirect_clients, flotta_url, _flotta_folder)
+    guard = None if pytestconfig.getini(_GUARD) is False else _flotta_guard
+    pytestconfig.stash[_REDIRECT] = redirect = partial(_redirect_clients, flotta_url, _flotta_folder, guard)
     try:
         with pytest.MonkeyPatch.context() as patch:  # not the `monkeypatch` fixture, which a test may undo
             redirect(patch)
@@ -133,7 +150,7 @@ def flotta_client(
     flotta_schema: Any,
 ) -> Iterator[Client]:
     """A client for a cluster that contains only the empty table `default`, and what `flotta_schema` creates. During the
-    test, all clients without an explicit address use that cluster."""
+    test, all clients without an explicit address use that cluster, and calls to any other cluster fail the test."""
     from flotta import Client
 
     from flotta_pytest._factory import renew_salt
@@ -146,12 +163,14 @@ def flotta_client(
         yield client
 
 
-def _redirect_clients(url: str, folder: Path, patch: pytest.MonkeyPatch) -> None:
+def _redirect_clients(url: str, folder: Path, guard: GuardPlugin | None, patch: pytest.MonkeyPatch) -> None:
     from flotta.urls import parse_url
 
     from flotta_pytest._factory import redirect_to
 
     redirect_to(patch, url)
+    if guard is not None:
+        guard.enable(patch)
     for name in _OTHER_CLUSTERS:
         patch.delenv(name, raising=False)
     patch.setenv("FLOTTA_URL", url)
@@ -163,9 +182,9 @@ def _redirect_clients(url: str, folder: Path, patch: pytest.MonkeyPatch) -> None
     patch.setenv("FLOTTA_DATA", str(folder / "data"))
 
 
-def _borrow_server(url: str) -> Iterator[str]:
+def _borrow_server(url: str, allow: Callable[[Iterable[str]], None]) -> Iterator[str]:
     from flotta import Client, FlottaError
-    from flotta._core.fixtures import cluster_guard, isolation
+    from flotta._core.fixtures import isolation
     from flotta.urls import client_url
 
     from flotta_pytest._cleanup import delete_all_data
@@ -173,7 +192,7 @@ def _borrow_server(url: str) -> Iterator[str]:
     with ExitStack() as stack:
         try:
             client = stack.enter_context(Client(url, token=client_url(url).token or "", timeout_ms=TIMEOUT_MS))
-            cluster_guard.allow(isolation.addresses_in(url).split(","))
+            allow(isolation.addresses_in(url).split(","))
             has_data = any(table.name != "default" for table in client.tables()) or list(client.scan(limit=1))
         except FlottaError as error:  # a traceback would reveal the token
             raise pytest.fail.Exception(f"--flotta-url: {error}", pytrace=False) from None
@@ -183,10 +202,8 @@ def _borrow_server(url: str) -> Iterator[str]:
         delete_all_data(client)
 
 
-def _run_server(folder: Path) -> Iterator[str]:
+def _run_server(folder: Path, allow: Callable[[Iterable[str]], None]) -> Iterator[str]:
     from importlib.util import find_spec
-
-    from flotta._core.fixtures import cluster_guard
 
     if platform.system() == "Windows":
         pytest.fail("Flotta's fixtures need --flotta-url on Windows: run a server in WSL or a container", pytrace=False)
@@ -204,7 +221,7 @@ def _run_server(folder: Path) -> Iterator[str]:
         server = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log)
     try:
         addresses = _wait_for_addresses(server, data, log_path)
-        cluster_guard.allow([addresses["gateway"], addresses["coordinators"], addresses["admin"]])
+        allow([addresses["gateway"], addresses["coordinators"], addresses["admin"]])
         yield f"flotta://{addresses['gateway']}"
     finally:
         try:

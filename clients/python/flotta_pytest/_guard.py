@@ -1,10 +1,11 @@
-"""Turns `cluster_guard` on for a run, and fails the step of the run during which it has refused a call."""
+"""Turns `cluster_guard` on for a test or a run, and fails the step of the run during which it has refused a call."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from contextlib import ExitStack
+from io import FileIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -19,14 +20,23 @@ class GuardPlugin:
     """The pytest plugin that fails a test whose call `cluster_guard` has refused."""
 
     def __init__(self, config: pytest.Config) -> None:
-        stack = ExitStack()
+        self._stack = stack = ExitStack()
         config.add_cleanup(stack.close)
-        folder = stack.enter_context(TemporaryDirectory(prefix="flotta-guard-"))
-        Path(folder, cluster_guard.ALLOWED_FILE).touch()
-        refused = Path(folder, cluster_guard.REFUSED_FILE)
-        self._refused = stack.enter_context(refused.open("a+", encoding="utf-8"))  # now: a test may mock `open`
-        patch = stack.enter_context(pytest.MonkeyPatch.context())
-        enable_guard(patch, folder)
+        self._folder = stack.enter_context(TemporaryDirectory(prefix="flotta-guard-"))
+        # The files are opened here, because a test may mock `open`.
+        self._allowed = stack.enter_context(FileIO(Path(self._folder, cluster_guard.ALLOWED_FILE), "a"))
+        refused = Path(self._folder, cluster_guard.REFUSED_FILE)
+        self._refused = stack.enter_context(refused.open("a+", encoding="utf-8"))
+
+    def allow(self, addresses: Iterable[str]) -> None:
+        self._allowed.write("".join(f"{address}\n" for address in addresses).encode())
+
+    def enable(self, patch: pytest.MonkeyPatch) -> None:
+        """Refuse other addresses until the patch is undone."""
+        enable_guard(patch, self._folder)
+
+    def enable_for_run(self) -> None:
+        self.enable(self._stack.enter_context(pytest.MonkeyPatch.context()))
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # the outermost wrapper, so that it overrules xfail
     def pytest_runtest_makereport(self) -> Generator[None, Any, None]:

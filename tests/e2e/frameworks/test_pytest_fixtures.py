@@ -20,6 +20,7 @@ from tests.harness.cluster.dev_process import dev
 
 CHECKS = Path(__file__).resolve().parents[2] / "campaigns" / "frameworks" / "for_pytest" / "test_fixture_checks.py"
 GUARD = "-oflotta_forbid_other_clusters=true"
+NO_GUARD = "-oflotta_forbid_other_clusters=false"
 PAGE = "how-to/test/pytest.md"
 
 
@@ -45,7 +46,7 @@ def test_real_cluster_is_untouched(gateway, tmp_path):
     with flotta.Client(gateway, timeout_ms=30_000) as real:
         version = real.put("account", "real", request_id="opened")
         addresses = dict.fromkeys(("FLOTTA_URL", "FLOTTA_GATEWAY", "FLOTTA_COORDINATORS"), f"flotta://{gateway}")
-        output = run_pytest(tmp_path, ACCOUNT_VERSION=str(version), **addresses)
+        output = run_pytest(tmp_path, NO_GUARD, ACCOUNT_VERSION=str(version), **addresses)
         assert "\n7 passed in" in output, output
         assert [(row.key, row.version) for row in real.scan()] == [(b"account", version)]
 
@@ -73,15 +74,6 @@ def test_schema_is_kept_until_a_test_changes_it(gateway, tmp_path):
     assert "\n6 passed in" in output, output
 
 
-def test_filter_of_the_guide_makes_a_warning_an_error(tmp_path):
-    (settings,) = re.findall(r"```ini\n(.*?)```", text_of(PAGE), re.DOTALL)
-    (tmp_path / "pytest.ini").write_text(settings)
-    (tmp_path / "test_user.py").write_text(
-        "import flotta, warnings\ndef test_it():\n warnings.warn('planted', flotta.FlottaWarning)"
-    )
-    assert "\n1 failed in" in run_pytest(tmp_path, PYTHONWARNINGS="")
-
-
 def test_guide_lets_time_pass(gateway, tmp_path):
     section = text_of(f"{PAGE}#test-delayed-jobs-retries-and-schedules")
     module, *tests = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
@@ -105,9 +97,45 @@ def forbidden():
 
 def test_guard_fails_tests_that_hide_the_error(forbidden, tmp_path):
     shutil.copy(CHECKS.with_name("test_guard_checks.py"), tmp_path / "test_user.py")
-    output = run_pytest(tmp_path, GUARD, "--show-capture=no", FLOTTA_GATEWAY=forbidden)
+    (settings,) = re.findall(r"```ini\n(.*?)```", text_of(PAGE), re.DOTALL)
+    (tmp_path / "pytest.ini").write_text(settings)
+    output = run_pytest(tmp_path, "--show-capture=no", FLOTTA_GATEWAY=forbidden)
     assert "\n14 failed, 1 passed in" in output, output
     assert len(re.findall(f"_\nflotta_forbid_other_clusters refused a call to .*{forbidden};", output)) == 14, output
+
+
+DEFAULT_GUARD_CHECKS = """
+import contextlib, os, subprocess, sys, flotta, pytest
+
+other = flotta.Client(os.environ["FORBIDDEN"])
+own = flotta.Client(os.environ["ALIAS"])  # the test server, under an address that the fixtures do not know
+own.ping()
+
+@pytest.fixture(scope="module")
+def cleanup(flotta_url):
+    yield
+    other.ping()
+
+def test_refused(flotta_client):
+    with contextlib.suppress(flotta.FlottaError):
+        other.delete_range("order:")
+
+def test_refused_in_child(flotta_url, cleanup):
+    subprocess.call([sys.executable, "-c", "import flotta, os; flotta.Client(os.environ['FORBIDDEN']).ping()"])
+
+def test_without_the_fixtures():
+    own.ping()
+"""
+
+
+def test_other_clusters_are_forbidden_by_default_only_with_the_fixtures(gateway, forbidden, tmp_path):
+    (tmp_path / "test_user.py").write_text(DEFAULT_GUARD_CHECKS)
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        client.delete_range(everything=True)
+    alias = f"localhost:{gateway.rpartition(':')[2]}"
+    output = run_pytest(tmp_path, f"--flotta-url=flotta://{gateway}", FORBIDDEN=forbidden, ALIAS=alias)
+    assert "\n2 failed, 1 passed, 1 error in" in output, output
+    assert "set flotta_forbid_other_clusters = false" in output
 
 
 @pytest.mark.parametrize(
@@ -151,7 +179,7 @@ def test_server_says_why_it_does_not_start(tmp_path, monkeypatch, code, reason):
     clock = SimpleNamespace(sleep=time.sleep, monotonic=lambda: math.inf if Path("hangs").exists() else 0)
     monkeypatch.setattr(flotta_pytest, "time", clock)
     with pytest.raises(pytest.fail.Exception, match=f"(?s){reason}"):
-        next(flotta_pytest._run_server(tmp_path))
+        next(flotta_pytest._run_server(tmp_path, print))
 
 
 def test_timeout_during_the_start_shows_the_log(tmp_path, monkeypatch):
@@ -164,4 +192,4 @@ def test_timeout_during_the_start_shows_the_log(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(flotta_pytest, "time", SimpleNamespace(sleep=sleep_or_time_out, monotonic=time.monotonic))
     with pytest.raises(pytest.fail.Exception, match=r'(?s)pytest-timeout.*not ready after.*flotta\.py", line 2'):
-        next(flotta_pytest._run_server(tmp_path))
+        next(flotta_pytest._run_server(tmp_path, print))

@@ -210,4 +210,4 @@ def test_import_error_names_its_cause(monkeypatch):
 def test_fixtures_on_windows_ask_for_a_url(monkeypatch, tmp_path):
     monkeypatch.setattr("platform.system", lambda: "Windows")
     with pytest.raises(pytest.fail.Exception, match="need --flotta-url on Windows"):
-        next(flotta_pytest._run_server(tmp_path))
+        next(flotta_pytest._run_server(tmp_path, print))
