@@ -5,15 +5,12 @@ from __future__ import annotations
 import base64
 import builtins
 import enum
-import warnings
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta, tzinfo
 from typing import Any, Generic, Literal, Protocol
 
 from typing_extensions import TypeVar
-
-from flotta._warning_types import FlottaWarning, WarningCode
 
 Data = str | bytes | bytearray | memoryview
 """Keys and values; a `str` is encoded as UTF-8."""
@@ -81,32 +78,18 @@ class Entry(Generic[V]):
     """The revision of the shard at the time of the read."""
 
 
-class _AlwaysTrue:
-    """A base class that makes a page true even if it is empty, unlike a list, since more pages may follow."""
-
-    __slots__ = ()
-    entries: tuple[Entry[Any], ...]
-
-    def _has_neighbour(self) -> bool:
-        """A loop that follows the links may meet an empty page, and rightly tests it only to tell it from None."""
-        return False
-
-    def __bool__(self) -> bool:
-        if not self.entries and not self._has_neighbour():
-            message = "a page is always true, even if it is empty. Test `page.entries`, or `page is None`, instead"
-            warnings.warn(FlottaWarning(message, code=WarningCode.ALWAYS_TRUE), stacklevel=2)
-        return True
-
-
 @dataclass(frozen=True, slots=True)
-class Page(_AlwaysTrue, Generic[V]):
-    """One page of a scan's entries, in key order. An empty page is true, so testing it gives a FlottaWarning."""
+class Page(Generic[V]):
+    """One page of a scan's entries, in key order. It is false if it is empty and no page follows."""
 
     entries: tuple[Entry[V], ...]
     token: bytes
     """Where the next page starts; empty on the last page."""
     revisions: Mapping[str, int] = field(default_factory=dict, compare=False)
     """The revision at which each shard was read for this page."""
+
+    def __bool__(self) -> bool:
+        return bool(self.entries or self.token)
 
     @property
     def token_text(self) -> str:
@@ -115,9 +98,9 @@ class Page(_AlwaysTrue, Generic[V]):
 
 
 @dataclass(frozen=True, slots=True)
-class CursorPage(_AlwaysTrue, Generic[V]):
-    """A page that links to its neighbours, returned by a scan's `page`. Cursors are URL-safe text. An empty page is
-    true, so testing one that has neither `next` nor `previous` gives a FlottaWarning."""
+class CursorPage(Generic[V]):
+    """A page that links to its neighbours, returned by a scan's `page`. Cursors are URL-safe text. A page is false
+    if it is empty and has neither `next` nor `previous`."""
 
     entries: tuple[Entry[V], ...]
     """In the order of the scan, also before a cursor."""
@@ -128,8 +111,8 @@ class CursorPage(_AlwaysTrue, Generic[V]):
     next: str | None
     """Pass this as `after` to get the next page; None on the last page."""
 
-    def _has_neighbour(self) -> bool:
-        return bool(self.previous or self.next)
+    def __bool__(self) -> bool:
+        return bool(self.entries or self.previous or self.next)
 
 
 @dataclass(frozen=True, slots=True)

@@ -88,7 +88,7 @@ NARROWING: dict[str, Any] = {
 """For an optional argument that selects something, a value that selects less than all. Blanks are compared with it."""
 
 NEUTRAL = """
-    before look_ahead where
+    before where
     address admin after any_client arguments at atomic attempts_max backoff_ms backoff_ms_max by by_alias bytes_ ca_file
     catch_up catch_up_ms cert_file client_ca_file columns concurrency config consistency coordinator coordinators
     decimal_mark dedup dedup_ms default delay delay_ms directory encoding endpoint error everything exist_ok file

@@ -114,7 +114,7 @@ def test_command_prints_a_warning_of_the_sdk_as_one_line(address, tmp_path):
     assert errors == 'warning: the name of a table is empty, which may select the table "default". Name the table\n'
 
 
-def test_scan_is_true_with_a_warning_and_first_is_none(client, products):
+def test_scan_has_no_truth_value_and_first_is_none(client, products):
     with products.snapshot() as view:
         empty = [
             products.scan("none"),
@@ -124,19 +124,17 @@ def test_scan_is_true_with_a_warning_and_first_is_none(client, products):
             client.queue("empty").scan(),
         ]
         for scan in empty:
-            with pytest.warns(FlottaWarning, match=r"first\(\)"):
-                assert scan
+            with pytest.raises(TypeError, match=r"first\(\)"):
+                bool(scan)
             assert scan.first() is None
     entries = list(products.scan())
     assert products.scan().first() == entries[0]
     assert products.scan(reverse=True, offset=1).first() == entries[-2]
 
 
-def test_empty_page_is_true_with_a_warning(products):
-    for page in (products.scan("none").page(20), next(products.scan("none").pages())):
-        with pytest.warns(FlottaWarning, match=r"page.entries.*\[always-true\]") as caught:
-            assert page
-        assert [warning.filename for warning in caught] == [__file__]
+def test_empty_page_without_neighbours_is_false(products):
+    assert not products.scan("none").page(20)
+    assert not next(products.scan("none").pages())
     assert products.scan().page(1) and next(products.scan().pages())
 
 

@@ -45,8 +45,8 @@ class Query:
     bounds: dict
     sql: str
 
-    def scan(self, source, **options):
-        return (source.index(self.index) if self.index else source).scan(*self.values, **self.bounds, **options)
+    def scan(self, source):
+        return (source.index(self.index) if self.index else source).scan(*self.values, **self.bounds)
 
     def expected(self, model):
         return [key for (key,) in model.execute(f"SELECT posts.key FROM posts {self.sql} posts.key")]
@@ -137,11 +137,17 @@ def walk(scan, expected, random, where, steps):
         if side == "after":
             low = place
             high = min(place + size, len(expected))
-            assert page.previous and (page.next is None) == (high == len(expected))
+            has_more = high < len(expected)
+            assert page.previous
+            onward = page.next
         else:
             low = max(place - size, 0)
             high = place
-            assert page.next and (page.previous is None) == (low == 0)
+            has_more = low > 0
+            assert page.next
+            onward = page.previous
+        may_link_to_rejected_rows = where is not None and len(page.entries) == size
+        assert bool(onward) == has_more or (onward and may_link_to_rejected_rows)
         assert keys(page) == expected[low:high]
 
 
@@ -285,7 +291,9 @@ def test_filter_needs_few_requests_and_stops_at_the_limit(client):
         client.scan("n").page(20)
         assert ask.call_count == 1
         page = client.scan("n").page(2, where=lambda entry: entry.value)
-        assert (keys(page), page.next, ask.call_count) == ([b"n150", b"n300"], None, 7)
+        assert (keys(page), ask.call_count) == ([b"n150", b"n300"], 7)
+    last = client.scan("n").page(2, after=page.next, where=lambda entry: entry.value)
+    assert (keys(last), last.next) == ([], None)
     scan = client.scan("n", limit=100)
     pages = [scan.page(2, where=lambda entry: entry.value)]
     while pages[-1].next:
@@ -294,8 +302,8 @@ def test_filter_needs_few_requests_and_stops_at_the_limit(client):
 
 
 @pytest.mark.parametrize("size", [1, 2, 7])
-@pytest.mark.parametrize(("times_max", "options"), [(1, {}), (1, {"look_ahead": False}), (2, {"look_ahead": False})])
-def test_filter_that_remembers_rows_loses_none(table, size, times_max, options):
+@pytest.mark.parametrize("times_max", [1, 2])
+def test_filter_that_remembers_rows_loses_none(table, size, times_max):
     scan = table.index("tags").scan()
     asked = []
 
@@ -306,12 +314,11 @@ def test_filter_that_remembers_rows_loses_none(table, size, times_max, options):
     expected = [entry.key for entry in scan if is_within_quota(entry)]
     rows = asked.copy()
     asked.clear()
-    pages = [scan.page(size, where=is_within_quota, **options)]
+    pages = [scan.page(size, where=is_within_quota)]
     while pages[-1].next:
-        pages.append(scan.page(size, after=pages[-1].next, where=is_within_quota, **options))
+        pages.append(scan.page(size, after=pages[-1].next, where=is_within_quota))
     assert [key for page in pages for key in keys(page)] == expected != rows
-    if options:
-        assert asked == rows
+    assert asked == rows
 
 
 def test_undecodable_row_fails_only_its_page_or_is_skipped(client):

@@ -17,7 +17,6 @@ from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._core import arguments
-from flotta._core.caller_warnings import warn
 from flotta._core.messages import PAGE_ROWS_MAX, checked_offset, raise_unless_read
 from flotta._core.paging.cursor_pages import PageBuilder, PageRules
 from flotta._core.paging.cursors import CURSORS, CursorCodec
@@ -33,8 +32,7 @@ from flotta._sync.observed_methods import (
     observed,
     on_table,
 )
-from flotta._warning_types import WarningCode
-from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
+from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service
 
@@ -138,20 +136,14 @@ class LazyResult:
     """A result that is read only when the caller iterates over it, so its truth value cannot depend on its items."""
 
     def __bool__(self) -> bool:
-        warn(
-            FlottaWarning(
-                "a scan is always true, even if nothing matches. Test `scan.first()` instead",
-                code=WarningCode.ALWAYS_TRUE,
-            )
-        )
-        return True
+        raise TypeError("a scan has no truth value, because it has not read anything yet; test `scan.first()`")
 
 
 class Scan(LazyResult, Generic[V]):
     """A scan, returned by `Client.scan`. Iterate over it for entries, or over `pages()` for pages. Each iteration
     restarts the scan.
 
-    A scan is true even if nothing matches, so testing it with `if` gives a FlottaWarning. Test `first()` instead.
+    A scan has no truth value, so testing it with `if` raises TypeError. Test `first()` instead.
     """
 
     def __init__(
@@ -214,18 +206,14 @@ class Scan(LazyResult, Generic[V]):
         after: str | None = None,
         before: str | None = None,
         where: Callable[[Entry[V]], object] | None = None,
-        look_ahead: bool = True,
     ) -> CursorPage[V]:
         """Return up to `size` entries with their cursors: the first ones, or those just `after` or `before` a cursor.
         An empty cursor counts as None. One that is corrupt or from another scan raises InvalidArgumentError.
 
         With `where`, the page has only the entries for which that function returns true, and reads on until it is
         full. The scan's `limit` caps the rows that one call examines; a page that reaches it may be short or empty
-        although others follow.
-
-        A full page then looks for a further match, so that it does not link to an empty page. It does not if `where`
-        rejects the page's last entry when asked again, as a function that skips repeated keys does. With
-        `look_ahead=False`, `where` is called exactly once for each row of the page, and for none beyond it.
+        although others follow. The function is called once for each row that the page examines, and for none beyond
+        it, so the last page may be empty.
 
         The scan must have no `offset` or `token`. Its `page_size` and `timeout_ms` apply to each request.
 
@@ -244,7 +232,6 @@ class Scan(LazyResult, Generic[V]):
             values=self._pager.decoder(self._request.keys_only),
             on_decode_error=self._on_decode_error,
             where=where,
-            look_ahead=arguments.flag("look_ahead", look_ahead),
         )
         if rules.size > PAGE_ROWS_MAX:
             raise InvalidArgumentError(

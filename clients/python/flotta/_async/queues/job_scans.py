@@ -11,7 +11,7 @@ from flotta.models import JobInfo, V
 
 class AsyncJobScan(LazyResult, Generic[V]):
     """The jobs of one state, returned by `AsyncQueue.scan`. Each iteration restarts the scan. As with `AsyncScan`,
-    testing it with `if` gives a FlottaWarning."""
+    testing it with `if` raises TypeError."""
 
     def __init__(self, read_pages: Callable[[], AsyncIterator[list[JobInfo[V]]]], queue: str, state: str) -> None:
         self._read_pages = read_pages

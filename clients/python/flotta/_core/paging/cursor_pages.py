@@ -1,8 +1,7 @@
 """Fills a `CursorPage` from the replies to one or more requests (keyset pagination). Pure.
 
-A page before a cursor is read in the opposite direction, and then reversed. A full page reads on to the next matching
-row, so that the last page has no link to an empty one. The following page asks `where` about those rows again, so a
-filter that remembers rows must not see them.
+A page before a cursor is read in the opposite direction, and then reversed. A full page links to a following one if
+any row remains. It does not ask `where` about that row, because a filter that counts rows must see each only once.
 
 Invariant: a page has all matching rows between its `previous` and its `next`.
 """
@@ -12,7 +11,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any
 
 from flotta_proto.flotta.kv_pb2 import ScanRequest
@@ -36,7 +34,6 @@ class PageRules:
     values: Values | None
     on_decode_error: Callable[[DecodeError], object] | None
     where: Callable[[Entry[Any]], object] | None
-    look_ahead: bool
 
     def select(self, row: Row, guarantee: Guarantee) -> Entry[Any] | None:
         """The row's entry, unless the page skips it."""
@@ -45,19 +42,6 @@ class PageRules:
             return None
         (entry,) = entries_in(rows, guarantee)
         return entry if self._matches(entry) else None
-
-    def may_look_beyond(self, last: Entry[Any]) -> bool:
-        """Whether `where` may see rows beyond a full page. One that skips repeats rejects an entry the second time."""
-        return self.where is not None and self.look_ahead and self._matches(last)
-
-    def rejects(self, row: Row, guarantee: Guarantee) -> bool:
-        """Whether `where` rejects a row beyond the page. One that cannot be decoded is left for its page to report."""
-        try:
-            rows = [row] if self.values is None else decode_rows([row], self.values, None)
-        except DecodeError:
-            return False
-        (entry,) = entries_in(rows, guarantee)
-        return not self._matches(entry)
 
     def _matches(self, entry: Entry[Any]) -> bool:
         if self.where is None:
@@ -133,21 +117,14 @@ class PageBuilder:
     def _consume(self, cursor: Cursor, row: Row, guarantee: Guarantee) -> bool:
         """False if the row is left to the following page."""
         rules = self._rules
-        if rules.rows_max and self._examined == rules.rows_max:
+        if len(self._entries) == rules.size or (rules.rows_max and self._examined == rules.rows_max):
             return False
         self._examined += 1
-        if len(self._entries) == rules.size:
-            return self._looks_ahead and rules.rejects(row, guarantee)
         self._end = cursor
         if (entry := rules.select(row, guarantee)) is not None:
             self._entries.append(entry)
             self._cursors.append(self._codec.encode(cursor))
         return True
-
-    @cached_property
-    def _looks_ahead(self) -> bool:
-        """Only once the page is full."""
-        return self._rules.may_look_beyond(self._entries[-1])
 
     def _next_limit(self) -> int:
         """Requests grow with the skipped rows, so that a selective filter needs few of them."""

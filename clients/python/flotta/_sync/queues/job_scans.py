@@ -12,7 +12,7 @@ from flotta.models import JobInfo, V
 
 class JobScan(LazyResult, Generic[V]):
     """The jobs of one state, returned by `Queue.scan`. Each iteration restarts the scan. As with `Scan`,
-    testing it with `if` gives a FlottaWarning."""
+    testing it with `if` raises TypeError."""
 
     def __init__(self, read_pages: Callable[[], Iterator[list[JobInfo[V]]]], queue: str, state: str) -> None:
         self._read_pages = read_pages
