@@ -1,5 +1,6 @@
 """Decorators for code that a worker runs besides its handlers. Each takes a `def` or an `async def`, and leaves it
-unchanged. Hooks apply to all queues."""
+unchanged. Hooks apply to all queues. What a start, stop or dead hook returns is treated as a handler's result is: an
+awaitable is awaited, and a generator is an error."""
 
 from __future__ import annotations
 

@@ -294,12 +294,9 @@ def test_undecodable_job_is_dead_after_its_attempts(client):
 
 
 @pytest.mark.parametrize("option", ["backoff_ms", "backoff_ms_max"])
-def test_producer_with_only_a_backoff_is_warned_once(client, option):
+def test_backoff_keeps_the_default_attempts(client, option):
     queue = client.queue(next(NAMES), **{option: 60_000})
-    with pytest.warns(UserWarning, match="only 5 attempts instead of 25"):
-        queue.put("first")
-    queue.put("second")
-    assert [job.attempts_max for job in queue.peek()] == [5, 5]
+    assert queue.get(queue.put("first")).attempts_max == 25
 
 
 def test_deduplication_ends_with_the_take_or_its_ttl(queue):

@@ -8,8 +8,8 @@ from tests.harness.cluster.dev_process import dev
 from tests.harness.queues.worker_site import worker_site
 
 HOSTILE = "\x1b[2J%s\nforged\u2028line"
-DONE = ("pass", "count", "enqueue", "children", "succeed")
-DEAD = ("bury", "exit", "coroutine", "fail", "undecodable")
+DONE = ("pass", "count", "enqueue", "children", "succeed", "coroutine")
+DEAD = ("bury", "exit", "generator", "fail", "undecodable")
 OUTCOMES = dict.fromkeys(DONE, "done") | dict.fromkeys(DEAD, "dead") | {"retry": "retried", "snooze": "released"}
 
 
@@ -24,7 +24,7 @@ def site(tmp_path_factory):
 @pytest.fixture(scope="module", autouse=True)
 def ids(site):
     """The ids of the jobs by name, after the worker has run them."""
-    ids = {action: site.put(action, action) for action in (*DONE, "snooze", "bury", "exit", "coroutine")}
+    ids = {action: site.put(action, action) for action in (*DONE, "snooze", "bury", "exit", "generator")}
     for name in "abc":  # more than there are threads
         site.put("context", name)
     ids["retry"] = site.put("retry", "retry", attempts_max=2)
@@ -36,7 +36,7 @@ def ids(site):
     return ids
 
 
-@pytest.mark.parametrize("name", ["count", "task-count", "follow-up", "children"])
+@pytest.mark.parametrize("name", ["count", "task-count", "follow-up", "children", "coroutine"])
 def test_writes_of_a_job_happen_once(site, name):
     assert site.count(name) == 1
 
@@ -60,7 +60,7 @@ def test_dead_job_keeps_its_error(site, ids, queue, name, error):
     assert site.dead(queue)[ids[name]] == error
 
 
-@pytest.mark.parametrize(("name", "hint"), [("undecodable", "Work"), ("coroutine", "returned an awaitable")])
+@pytest.mark.parametrize(("name", "hint"), [("undecodable", "Work"), ("generator", "returned a generator")])
 def test_job_that_cannot_run_says_why(site, ids, name, hint):
     assert hint in site.dead()[ids[name]]
 

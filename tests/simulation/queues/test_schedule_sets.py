@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
-from flotta import FlottaWarning, Schedule, UpgradeRequiredError
+from flotta import InvalidArgumentError, Schedule, UpgradeRequiredError
 from flotta._async.queues.schedules import replace_schedules
 from flotta._core.queues.schedule_spec import new_declaration
 from flotta_storage.queues.older_nodes import promotion_obstacle
@@ -96,13 +96,14 @@ def test_nicknames_and_zone_objects_are_stored_in_plain_form(site):
     assert not site.run(site.mail.schedule("b", "0 0 * * 0", "")), "both calls have the same defaults"
 
 
-def test_step_beyond_its_field_warns_and_keeps_its_ticks(site):
-    async def deploy():
-        await site.mail.schedule("poll", "*/90 * * * *", "")
-
-    with pytest.warns(FlottaWarning, match="the minute has only 60 values, so the step 90") as caught:
-        site.run(deploy())
-    assert caught[0].filename == __file__
+def test_step_beyond_its_field_is_refused_but_a_stored_one_ticks(site):
+    declared = new_declaration(site.mail._spec, Schedule("poll", HOURLY, ""))
+    declared.row.cron = "*/90 * * * *"
+    site.run(replace_schedules(site.mail._calls, ["mail"], [declared], None))
+    with pytest.raises(InvalidArgumentError, match="the minute has only 60 values, so the step 90"):
+        site.run(site.mail.schedule("poll", "*/90 * * * *", ""))
+    with pytest.raises(InvalidArgumentError, match="schedule 'other': cron is"):
+        site.run(site.mail.set_schedules([Schedule("other", "0 */36 * * *", "")]))
     site.set_time(hour(1))
     assert site.ticks() == [hour(1)]
 

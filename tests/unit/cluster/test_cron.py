@@ -1,5 +1,6 @@
 """The ticks of cron expressions, above all when the clocks change. Expected times are in UTC."""
 
+import re
 import subprocess
 import sys
 import zoneinfo
@@ -8,7 +9,7 @@ from importlib.resources import files
 from zoneinfo import ZoneInfo
 
 import pytest
-from flotta_cluster.queues.cron import CronRule, ScheduleError, load_zone, long_step_warning
+from flotta_cluster.queues.cron import CronRule, ScheduleError, check_steps, load_zone
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -144,9 +145,20 @@ def test_zone_files_of_the_system_are_ignored(tmp_path):
         ("0 0 * * MON/14", "day of week"),
     ],
 )
-def test_step_beyond_its_field_has_a_warning(cron, field):
-    assert f"the {field} has only" in long_step_warning(cron)
+def test_step_beyond_its_field_is_refused(cron, field):
+    with pytest.raises(ScheduleError, match=f"the {field} has only"):
+        check_steps(cron)
 
 
-def test_step_of_a_whole_field_has_no_warning():
-    assert not long_step_warning("*/60 */60 */24 */31 */12 */7")
+def test_step_of_a_whole_field_is_accepted():
+    check_steps("*/60 */60 */24 */31 */12 */7")
+
+
+def test_suggested_schedules_tick_every_90_minutes():
+    with pytest.raises(ScheduleError) as refusal:
+        check_steps("*/90 * * * *")
+    rules = [CronRule(cron, "UTC") for cron in re.findall(r"'(\d.*?)'", str(refusal.value))]
+    ticks = [0]
+    for _ in range(40):
+        ticks.append(min(rule.first_after(ticks[-1]) for rule in rules))
+    assert ticks == [number * 90 * 60_000 for number in range(41)]

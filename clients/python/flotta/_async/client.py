@@ -368,7 +368,7 @@ class AsyncClient(AsyncTable[bytes]):
 
         Jobs added through this handle are dead after `attempts_max` attempts. Its consumers retry a failed job after
         about `backoff_ms` (1 s), which doubles with each attempt up to `backoff_ms_max` (10 minutes). By default a job
-        has 25 attempts, which last about two hours. If you set only the backoff, it has 5.
+        has 25 attempts, which last about two hours.
         """
         from flotta._async.queues.queues import AsyncQueue
         from flotta._core.queues.queue_spec import QueueSpec

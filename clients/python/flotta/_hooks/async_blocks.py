@@ -14,7 +14,8 @@ from contextvars import Context, copy_context
 from typing import Any
 
 RunOnLoop = Callable[[Coroutine[Any, Any, None]], object]
-"""Runs a coroutine to its end, always on the same event loop. It is called only for asynchronous hooks."""
+"""Runs a coroutine to its end, always on the same event loop. It is called only for asynchronous hooks, and for
+awaitables that a synchronous function returns."""
 
 
 def call_inside(manager: AbstractAsyncContextManager[object], body: Callable[[], None], run: RunOnLoop) -> None:

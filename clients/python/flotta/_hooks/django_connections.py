@@ -5,16 +5,19 @@ The request signals are not sent, because their other receivers expect a request
 
 from __future__ import annotations
 
+import inspect
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from flotta._hooks.async_blocks import RunOnLoop
 from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks
 from flotta.models import JobInfo
 
 _LOG = logging.getLogger("flotta.worker")
+T = TypeVar("T")
 _NO_ENGINES = (None, "", "django.db.backends.dummy")
 
 
@@ -25,6 +28,7 @@ def call_as_request(handler: Callable[[Any], object], job: object, run: RunOnLoo
     """
     if _is_django_loaded():
         _call_or_log(_refresh_databases)
+        handler = partial(_call_with_own_connections, handler)
     try:
         call_with_hooks(handler, job, run)
     finally:
@@ -64,18 +68,23 @@ def _refresh_connections() -> None:
         _call_or_log(_refresh_databases, _close_caches)
 
 
-async def _await_with_own_connections(work: Coroutine[Any, Any, None]) -> None:
+def _call_with_own_connections(handler: Callable[[Any], object], job: object) -> object:
+    """A coroutine that the handler returns does not run in this thread, so it cannot use the thread's connections."""
+    result = handler(job)
+    return _await_with_own_connections(result) if inspect.iscoroutine(result) else result
+
+
+async def _await_with_own_connections(work: Coroutine[Any, Any, T]) -> T:
     """The work runs its queries in a new thread, so it closes no connection that another job uses. The thread ends
     with the work, so its connections cannot be kept."""
     if not _is_django_loaded():
-        await work
-        return
+        return await work
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
     from django.db import connections
 
     async with ThreadSensitiveContext():
         try:
-            await work
+            return await work
         finally:
             await sync_to_async(_call_or_log)(connections.close_all, _close_caches)
 

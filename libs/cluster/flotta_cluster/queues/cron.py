@@ -106,16 +106,17 @@ def normalize_cron(cron: str) -> str:
     return _NICKNAMES.get(cron.lower(), cron)
 
 
-def long_step_warning(cron: str) -> str:
-    """For a valid expression with a step that exceeds its field, such as `*/90` minutes; otherwise empty."""
+def check_steps(cron: str) -> None:
+    """ScheduleError if a step of a valid expression exceeds its field, such as `*/90` minutes.
+
+    Only declarations are checked. `CronRule` accepts such a step, so that a stored schedule keeps ticking."""
     for field, (name, size) in zip(reversed(cron.split()), reversed(_FIELD_SIZES.items()), strict=False):
         for step in map(int, re.findall(r"/(\d+)", field)):
             if step > size:
-                return (
-                    f"cron is {cron!r}: the {name} has only {size} values, so the step {step} matches just the first "
-                    f"one, and is not an interval of {step}"
+                raise ScheduleError(
+                    f"cron is {cron!r}: the {name} has only {size} values, so the step {step} is not an interval. Use "
+                    "a larger field, or several schedules: '0 */3 * * *' and '30 1-23/3 * * *' tick every 90 minutes"
                 )
-    return ""
 
 
 def _is_fixed_time(fields: list[str]) -> bool:

@@ -6,10 +6,11 @@ import functools
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
-from flotta import AsyncJob, FlottaWarning, InvalidArgumentError, hooks
+from flotta import InvalidArgumentError, hooks
 from flotta._hooks.calls import await_with_hooks, call_with_hooks, run_dead_hooks, run_start_hooks, run_stop_hooks
 
 from tests.harness.queues.registrations import no_registrations
@@ -163,49 +164,83 @@ async def generate_async(*_):
     yield
 
 
-@pytest.mark.parametrize("hidden", [generate, generate_async, lambda job: asyncio.sleep(0)])
-def test_job_fails_if_a_decorator_hides_code_that_has_not_run(call, events, hidden):
-    with pytest.raises(InvalidArgumentError, match="the handler returned a"):
-        call(hidden)
+LAZY = [generate, generate_async, lambda *_: (letter for letter in "job"), lambda *_: map(print, "job")]
+
+
+async def returning(result):
+    await asyncio.sleep(0)
+    return result
+
+
+@pytest.mark.parametrize("lazy", [*LAZY, lambda: returning(generate())])
+def test_job_fails_if_its_handler_returns_code_that_has_not_run(call, events, lazy):
+    with pytest.raises(InvalidArgumentError, match=r"the handler returned a (generator|map), whose code has not run"):
+        call(lambda job: lazy())
     assert events == [f"{name} InvalidArgumentError" for name in "cba"]
 
 
-def test_handler_that_has_run_may_return_a_generator(call, events):
+def test_handler_may_return_a_generator_that_has_ended(call, events):
     def exhaust(job):
         steps = generate()
         list(steps)
         return steps
 
     call(exhaust)
-    call(lambda job: (letter for letter in job))
-    assert events == ["c", "b", "a"] * 2
-
-
-def test_generator_that_was_not_given_the_job_only_warns(call, events):
-    with pytest.warns(FlottaWarning, match="returned a generator"):
-        call(lambda job: generate())
     assert events == ["c", "b", "a"]
 
 
-async def test_returned_acknowledgement_may_lack_its_await():
-    async def acknowledge(job):
-        return job.ack()
+def test_returned_coroutine_runs_inside_the_hooks(call, events):
+    async def work():
+        events.append("work")
 
-    await await_with_hooks(acknowledge, object.__new__(AsyncJob))
-
-
-async def test_returned_task_warns():
-    async def start(job):
-        return asyncio.gather(asyncio.sleep(0))
-
-    with pytest.warns(FlottaWarning, match="running task"):
-        await await_with_hooks(start, "job")
+    call(lambda job: returning(work()))
+    assert events == ["work", "c", "b", "a"]
 
 
-@pytest.mark.parametrize("hidden", [generate, generate_async])
-def test_hook_that_hides_a_generator_warns(run, hidden):
-    hooks.on_start(lambda: hidden())
-    with pytest.warns(FlottaWarning, match="returned a generator"):
+def test_returned_future_of_a_thread_fails_the_job(call, events):
+    with ThreadPoolExecutor(1) as pool, pytest.raises(KeyError):
+        call(lambda job: pool.submit({}.__getitem__, job))
+    assert events == ["c KeyError", "b KeyError", "a KeyError"]
+
+
+def test_exit_of_a_returned_coroutine_is_the_handlers_own(call, events):
+    async def leave(code):
+        sys.exit(code)
+
+    call(lambda job: leave(0))
+    with pytest.raises(SystemExit):
+        call(lambda job: leave(1))
+    assert events == ["c", "b", "a", "c SystemExit", "b SystemExit", "a SystemExit"]
+
+
+def test_handler_may_return_an_awaitable_that_returns_itself(call, events):
+    class Row:
+        def __await__(self):
+            events.append("awaited")
+            return returning(self).__await__()
+
+    call(lambda job: Row())
+    assert events == ["awaited", "c", "b", "a"]
+
+
+@pytest.mark.parametrize("start", [asyncio.create_task, asyncio.gather])
+async def test_returned_task_fails_the_job(start):
+    async def fail(job):
+        await asyncio.sleep(0)
+        raise KeyError(job)
+
+    async def handler(job):
+        return start(fail(job))
+
+    with pytest.raises(KeyError):
+        await await_with_hooks(handler, "job")
+
+
+@pytest.mark.parametrize("lazy", LAZY)
+@pytest.mark.parametrize("wrap", [lambda result: result, returning])
+def test_hook_that_returns_code_that_has_not_run_fails(run, lazy, wrap):
+    hooks.on_start(lambda: wrap(lazy()))
+    with pytest.raises(InvalidArgumentError, match=r"hook .*lambda> returned a"):
         run_start_hooks(run)
 
 
@@ -374,6 +409,14 @@ async def main():
 
 asyncio.run(main())
 
+hidden = []
+
+async def query_behind_decorator():
+    hidden.append(await sync_to_async(query)("kept"))
+
+call_as_request(lambda job: query_behind_decorator(), 1, asyncio.run)
+print(hidden[0].connection)
+
 @hooks.on_dead
 def lose_connection(queue, job):
     query("default").connection.close()
@@ -389,4 +432,4 @@ for _ in range(2):
 
 def test_django_connections_last_as_in_requests(tmp_path):
     done = subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, capture_output=True, text=True, timeout=100)
-    assert (done.stdout, done.stderr) == ("None True []\n[None, None]\n", "")
+    assert (done.stdout, done.stderr) == ("None True []\n[None, None]\nNone\n", "")

@@ -44,7 +44,6 @@ from flotta._core.queues.schedule_spec import (
     new_declaration,
     new_declarations,
     schedule_key,
-    warn_of_long_steps,
 )
 from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
@@ -252,12 +251,11 @@ class AsyncQueue(Generic[V]):
         others get its jobs after `lease_ms`.
 
         An asynchronous client needs a coroutine function as the handler. With a blocking client, the job's methods
-        block too. If a call of `transact` or of your own coroutine is not awaited, the job is acknowledged without that
-        work; mypy reports it. `return job.ack()` need not be awaited.
+        block too.
 
-        A job fails if its handler returns a generator or a coroutine that has not run, as a decorator can cause. A
-        running task, or a generator that did not get the job as an argument, only gives a warning. A result that a
-        decorator discards goes unnoticed.
+        If the handler returns a coroutine, task, future or other awaitable, the job ends when that has ended, and fails
+        if it fails. If it returns an unfinished generator or a `map`, the job fails. The worker cannot see work that
+        the handler neither awaits nor returns; mypy reports such a coroutine.
 
         If a handler calls `sys.exit(0)`, its job is done. If a signal handler exits in the middle of a job, that job is
         not done.
@@ -407,7 +405,6 @@ class AsyncQueue(Generic[V]):
         """
         schedule = Schedule(name, cron, value, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=overlap)
         declared = new_declaration(self._spec, schedule)
-        warn_of_long_steps([declared])
         return await declare_schedule(self._calls, declared, timeout_ms)
 
     @observed("queue.set_schedules", on_queue)
@@ -423,7 +420,6 @@ class AsyncQueue(Generic[V]):
         new one starts now.
         """
         declarations = new_declarations((self._spec, schedule) for schedule in checked_set(schedules, Schedule))
-        warn_of_long_steps(declarations)
         return await replace_schedules(self._calls, [self.name], declarations, timeout_ms)
 
     @observed("queue.schedules", on_queue)

@@ -15,13 +15,10 @@ from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
-from flotta._core.caller_warnings import warn
 from flotta._core.values import values_of
-from flotta._warning_types import WarningCode
-from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
+from flotta.errors import InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration
 
-ATTEMPTS_WITH_OWN_BACKOFF = 5  # programs that set only the backoff have tuned it to this number
 BACKOFF_MS = 1_000
 BACKOFF_MS_MAX = 600_000
 
@@ -55,29 +52,15 @@ class QueueSpec:
             raise InvalidArgumentError(f"name {fault}")
         self.keys = layout.QueueKeys(self.name)
         self._values = values_of(values, by_alias)
-        has_own_backoff = backoff_ms is not None or backoff_ms_max is not None
-        self._is_warning_due = has_own_backoff and attempts_max is None
         if attempts_max is None:
-            attempts_max = ATTEMPTS_WITH_OWN_BACKOFF if has_own_backoff else layout.ATTEMPTS_DEFAULT
+            attempts_max = layout.ATTEMPTS_DEFAULT
         if backoff_ms is None:
             backoff_ms = BACKOFF_MS
         if backoff_ms_max is None:
             backoff_ms_max = BACKOFF_MS_MAX
-        self._attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
+        self.attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
         self._backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
         self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
-
-    @property
-    def attempts_max(self) -> int:
-        """For new jobs. The warning waits until here, because a consumer is right to set only the backoff."""
-        if self._is_warning_due:
-            message = (
-                f"jobs of queue {self.name!r} get only {self._attempts_max} attempts instead of "
-                f"{layout.ATTEMPTS_DEFAULT}, because client.queue() has a backoff but no attempts_max; pass that too"
-            )
-            warn(FlottaWarning(message, code=WarningCode.BACKOFF_WITHOUT_ATTEMPTS))
-            self._is_warning_due = False
-        return self._attempts_max
 
     def without_type(self) -> QueueSpec:
         """A copy of this spec whose values stay bytes."""

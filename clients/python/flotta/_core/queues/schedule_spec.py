@@ -11,15 +11,13 @@ from typing import Any, Final, NamedTuple, TypeVar
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.features import Feature
 from flotta_cluster.queue_rows import PRIORITY_MAX, queue_name_fault
-from flotta_cluster.queues.cron import CronRule, ScheduleError, long_step_warning, normalize_cron
+from flotta_cluster.queues.cron import CronRule, ScheduleError, check_steps, normalize_cron
 from flotta_cluster.queues.schedules import CATCH_UP_MS_MAX, SCHEDULE_BODY_BYTES_MAX, StoredSchedule
 from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 
 from flotta._core import arguments
-from flotta._core.caller_warnings import warn
 from flotta._core.queues.queue_spec import QueueSpec
-from flotta._warning_types import WarningCode
-from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError, PayloadTooLargeError
+from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Entry, Schedule, ScheduleInfo
 
 SET_SCHEDULES_MAX: Final = 1_000
@@ -58,6 +56,7 @@ def new_declaration(spec: QueueSpec, schedule: Schedule[Any]) -> ScheduleDeclara
     zone = _zone_name(schedule.zone)
     try:
         CronRule(cron, zone).first_after(int(time.time() * 1000))
+        check_steps(cron)
     except ScheduleError as error:
         raise InvalidArgumentError(str(error)) from None
     row = ScheduleRow(
@@ -99,12 +98,6 @@ def new_declarations(schedules: Iterable[tuple[QueueSpec, Schedule[Any]]]) -> li
             raise InvalidArgumentError(f"schedules has the name {schedule.name!r} twice")
         by_name[schedule.name] = declared
     return list(by_name.values())
-
-
-def warn_of_long_steps(declarations: Iterable[ScheduleDeclaration]) -> None:
-    for declared in declarations:
-        if warning := long_step_warning(declared.row.cron):
-            warn(FlottaWarning(warning, code=WarningCode.LONG_CRON_STEP))
 
 
 def plan_changes(declarations: Sequence[ScheduleDeclaration], replaced: Iterable[Entry]) -> ScheduleChanges:

@@ -16,7 +16,7 @@ from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 from google.protobuf.message import DecodeError
 
 from flotta import Entry, FlottaWarning, Queue, Schedule, WarningCode
-from flotta._core.queues.schedule_spec import checked_set, new_declaration, new_declarations, warn_of_long_steps
+from flotta._core.queues.schedule_spec import checked_set, new_declaration, new_declarations
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, replace_schedules
 from flotta.contrib._tables import SharedTable
@@ -60,7 +60,6 @@ class BackendSchedules:
         handle, schedule = self._translate(task_schedule)
         name = schedule.name
         declared = new_declaration(handle._spec, schedule)
-        warn_of_long_steps([declared])
         others = {QueueKeys(queue).schedule(name): queue for queue in self._all_queues() if queue != declared.queue}
         moved: dict[bytes, str] = {}
         for row in self._read(others):
@@ -81,7 +80,6 @@ class BackendSchedules:
         """Schedules that call no task belong to other programs, and stay."""
         translated = map(self._translate, checked_set(schedules, TaskSchedule))
         declarations = new_declarations((handle._spec, schedule) for handle, schedule in translated)
-        warn_of_long_steps(declarations)
         queues = sorted({*self._all_queues(), *(declared.queue for declared in declarations)})
         return replace_schedules(self._calls, queues, declarations, None, lambda row: _call_in(row.value) is not None)
 
