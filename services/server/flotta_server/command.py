@@ -114,6 +114,7 @@ HoldUpgrade = Annotated[
 Moved = Annotated[bool, Option("--moved", help="Preview: this is a copy of the cluster's only machine, now at --host.")]
 Unsafe = Annotated[bool, Option("--unsafe", help="Preview: with --moved, accept a copy that may lack writes.")]
 Zone = Annotated[str | None, Option(metavar="NAME", help="Preview: this machine's rack or availability zone.")]
+NoZone = Annotated[bool, Option("--no-zone", help="Preview: forget --zone, and leave it to settings.toml.")]
 LogLevel = Annotated[
     Literal["debug", "info", "warning", "error"] | None,
     Option(metavar="LEVEL", help="Preview: debug, info, warning or error, for all services of this run."),
@@ -143,6 +144,7 @@ def server(
     moved: Moved = False,
     unsafe: Unsafe = False,
     zone: Zone = None,
+    no_zone: NoZone = False,
     log_level: LogLevel = None,
     log_format: LogFormat = None,
 ) -> None:
@@ -174,7 +176,7 @@ def server(
         hold_upgrade=hold_upgrade,
         moved=moved,
         unsafe=unsafe,
-        zone=zone,
+        zone="" if no_zone else zone,
         log_level=log_level,
         log_format=log_format,
     )
@@ -191,7 +193,7 @@ def _refuse_flags_before_command(context: typer.Context) -> None:
 def _certificate_files(cert: str | None, key: str | None, ca: str | None) -> CertificateFiles | None:
     if cert is None and key is None and ca is None:
         return None
-    if None in (cert, key, ca):
+    if cert is None or key is None or ca is None:
         fail("--tls-cert, --tls-key and --tls-ca must be given together", Exit.USAGE)
     from flotta_server.records import CertificateFiles
 
@@ -284,8 +286,10 @@ def rotate(
         rotation = Rotation(DataDirectory(_path(data, "--data")), timeout_ms)
         match step:
             case "create":
+                assert secrets is not None
                 message = rotation.create(_path(secrets, "--secrets"))
             case "trust":
+                assert secrets is not None
                 message = asyncio.run(rotation.trust(_path(secrets, "--secrets")))
             case "switch":
                 message = asyncio.run(rotation.switch())
@@ -307,10 +311,8 @@ def _run_within(timeout_ms: int, work: Awaitable[T]) -> T:
         return asyncio.run(run())
 
 
-def _path(text: str | None, flag: str) -> Path:
+def _path(text: str, flag: str) -> Path:
     """The absolute path. It keeps symbolic links, which tools that renew certificates redirect."""
-    if not text:
-        fail(f"{flag} is empty", Exit.USAGE)
     try:
         return expanded(text).absolute()
     except ValueError as error:

@@ -122,7 +122,7 @@ async def test_options_can_be_set_by_cli_api_and_console(tmp_path):
             assert f"leader zone {zone}" in (await flotta(cluster, "table", "show", "x", *gateway)).stdout
             with pytest.raises(PreconditionFailedError, match="no storage node is in zone"):
                 await client.set_table_options("x", leader_zone="misspelled")
-            await flotta(cluster, "table", "set", "x", "--leader-zone=", *gateway)
+            await flotta(cluster, "table", "set", "x", "--no-leader-zone", *gateway)
             await web.patch("/admin/tables/y", json={"leader_zone": "", "grow": True})
             await client.set_table_options("z", leader_zone="")
             assert await options() == [("", False), ("", True), ("", True)]

@@ -223,7 +223,6 @@ async def test_copies_must_come_from_the_live_table_in_order(cluster, monkeypatc
     for flags in ((), ("--prefix", "b")):
         notes = (await undo(cluster, "orders", "--dry-run", *flags)).stderr
         assert re.fullmatch(r"flotta: before is as of \d.*, and after as of \d.*\n", notes)
-    assert "--prefix is empty" in (await undo(cluster, "orders", "--dry-run", "--prefix", "")).stderr
     assert "has the prefix 'z'" in (await undo(cluster, "orders", "--prefix", "z")).stderr
     for table, before in (("twin", "before"), ("orders", "older-release")):
         assert "because of --trust-copies" in (await undo(cluster, table, "--trust-copies", before=before)).stderr

@@ -14,7 +14,7 @@ from typer import Option
 
 from flotta.command_line.endpoints import Flags
 from flotta.command_line.help_pages import CommandWithHelp, GroupWithHelp, page
-from flotta.command_line.support import Exit, fail, start_command
+from flotta.command_line.support import ROOT_FLAGS, Exit, fail
 
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoint
@@ -131,7 +131,7 @@ def _root(
     Examples:
         flotta --config production.toml status
     """
-    start_command(Flags(config=config, tls=TlsFiles(tls_cert, tls_key, None, tls_ca, tls_server_name)))
+    ROOT_FLAGS.set(Flags(config=config, tls=TlsFiles(tls_cert, tls_key, None, tls_ca, tls_server_name)))
 
 
 def _unusable(entry: EntryPoint, reason: ImportError) -> Callable[[], None]:

@@ -16,7 +16,6 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
-from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -92,7 +91,6 @@ class Endpoints:
     admin: str = ADMIN_DEFAULT
     admin_from: str = FROM_DEFAULT
     find_token: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
-    blanks: tuple[str, ...] = ()  # a warning for each empty flag or variable that would have chosen a needed address
     find_key: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
     is_on_machine: bool = False  # the addresses are those of this machine's `flotta server`
 
@@ -142,8 +140,6 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     path = directory / ENDPOINT_FILE
     written = local.addresses if _leads_to_cluster(local) else {}
 
-    blanks: list[str] = []
-
     def first(name: str, flag: str | None, default: str) -> tuple[str, str]:
         """The first text that there is, and its source; empty if there is none."""
         variable = f"FLOTTA_{name.upper()}"
@@ -151,17 +147,11 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
             (flag, f"--{name}"),
             (url.hosts if name == "gateway" else "", urls.URL_VARIABLE),
             (environ.get(variable), variable),
-            (None, files.CONFIG_VARIABLE),  # this and FLOTTA_DATA only select the source after them
             (config.get(name), str(config.path)),
-            (None, DATA_VARIABLE),
             (written.get(name), str(path)),
             ("" if is_named else default, FROM_DEFAULT),
         )
         chosen = next(((text, source) for text, source in candidates if text), ("", DATA_VARIABLE))
-        if name in needs:
-            skipped = (source for _, source in takewhile(lambda candidate: not candidate[0], candidates))
-            empty = (source for source in skipped if _is_blank(source, name, flags, environ))
-            blanks.extend(f"{source} is empty, so the address comes from {chosen[1]}" for source in empty)
         if not chosen[0] and name in needs:
             missing = local.missing or f"it has no {name} address"
             raise EndpointError(no_cluster(directory, missing, f"--{name} or {variable}"))
@@ -196,7 +186,6 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         admin_from,
         # Cached, because a file may be a pipe that can be read only once.
         cache(find_token),
-        tuple(blanks),
         cache(lambda: _admin_key(flags, environ, config, local_dir)),
         is_on_machine=is_server and gateway_from == coordinators_from == str(path),
     )
@@ -254,15 +243,6 @@ def directory_behind(source: str) -> Path | None:
     if source == FROM_DEFAULT:
         return SERVER_DATA_DIR
     return Path(source).parent if Path(source).name == ENDPOINT_FILE else None
-
-
-def _is_blank(source: str, name: str, flags: Flags, environ: Mapping[str, str]) -> bool:
-    """Whether the user gave an empty value to this source of the address `name`."""
-    if source == f"--{name}":
-        return bool(getattr(flags, name) == "")
-    if (source == urls.URL_VARIABLE and name != "gateway") or (source == files.CONFIG_VARIABLE and flags.config):
-        return False
-    return environ.get(source) == ""
 
 
 def _url_in(environ: Mapping[str, str]) -> urls.Url:

@@ -1,8 +1,8 @@
 """Parses simple calls of `flotta put`, `get` and `del` without the parser of the other commands, whose import takes
 longer than a get.
 
-Options are derived from the arguments of the functions in `key_commands`. Invariant: calls with unknown or missing
-arguments, calls for help and unusual spellings are left to the other parser before anything is done.
+Options are derived from the arguments of the functions in `key_commands`. Invariant: calls with unknown, missing, empty
+or repeated arguments, calls for help and unusual spellings are left to the other parser before anything is done.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta.command_line.commands.rows import key_commands
 from flotta.command_line.endpoints import Flags
-from flotta.command_line.support import start_command
+from flotta.command_line.support import ROOT_FLAGS
 
 COMMANDS: dict[str, Callable[..., None]] = {
     "put": key_commands.put,
@@ -34,7 +34,7 @@ def run(verb: str, words: Sequence[str]) -> bool:
     parsed = arguments(command, words)
     if parsed is None:
         return False
-    start_command(Flags(tls=_tls()))
+    ROOT_FLAGS.set(Flags(tls=_tls()))
     try:
         command(**parsed)
     except KeyboardInterrupt:
@@ -52,6 +52,8 @@ def options(command: Callable[..., None]) -> dict[str, Parameter]:
 
 def arguments(command: Callable[..., None], words: Sequence[str]) -> dict[str, Any] | None:
     """The arguments for the command. None: this parser cannot handle them."""
+    if "" in words:
+        return None
     known = options(command)
     parsed = dict[str, Any]()
     values = list[str]()
@@ -65,7 +67,7 @@ def arguments(command: Callable[..., None], words: Sequence[str]) -> dict[str, A
             values.append(word)
             continue
         option = known.get(SHORT.get(word, word))
-        if option is None:
+        if option is None or option.name in parsed:
             return None
         if option.annotation == "bool":
             parsed[option.name] = True

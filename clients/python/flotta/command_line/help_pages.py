@@ -22,6 +22,7 @@ from typing import Any
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from flotta.command_line.argument_checks import check_arguments
 from flotta.command_line.support import Exit
 
 WIDTH_MIN = 40
@@ -137,7 +138,7 @@ def _heading(title: str) -> str:
 
 
 class CommandWithHelp(TyperCommand):
-    """A command whose `--help` is rendered from its docstring."""
+    """A command with checked arguments, whose `--help` is rendered from its docstring."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(page(ctx))
@@ -146,9 +147,14 @@ class CommandWithHelp(TyperCommand):
         """Shell completion shows this. The default would cut the summary off at `limit`."""
         return description(self).summary
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        check_arguments(ctx, args)
+        parsed: list[str] = super().parse_args(ctx, args)
+        return parsed
+
 
 class GroupWithHelp(TyperGroup):
-    """A command group whose `--help` is rendered from its docstring."""
+    """A command group with checked arguments, whose `--help` is rendered from its docstring."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(page(ctx, brief=ctx.parent is None))
@@ -161,5 +167,6 @@ class GroupWithHelp(TyperGroup):
         if not args and not self.invoke_without_command and not ctx.resilient_parsing:
             typer.echo(ctx.get_help())
             raise typer.Exit(Exit.USAGE)
+        check_arguments(ctx, args)
         parsed: list[str] = super().parse_args(ctx, args)
         return parsed

@@ -15,7 +15,7 @@ from collections.abc import Coroutine, Iterator
 from contextvars import ContextVar
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, BinaryIO, NoReturn, TypeVar
+from typing import Any, BinaryIO, NoReturn, TypedDict, TypeVar
 
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
@@ -28,8 +28,6 @@ from flotta.command_line.config import EndpointError
 T = TypeVar("T")
 ROOT_FLAGS: ContextVar[endpoints.Flags] = ContextVar("flotta_root_flags", default=endpoints.NO_FLAGS)
 """The options before the command."""
-_WARNED: ContextVar[frozenset[str]] = ContextVar("flotta_warned", default=frozenset())
-"""The warnings about addresses that the command has printed. It may look for them several times."""
 READ_HINT = "a read got no answer; try again, or increase --timeout"
 WRITE_HINT = "a write may have happened: read the key before retrying"
 NOTHING_DONE = "nothing was done; "
@@ -176,11 +174,6 @@ def start_hint(source: str, what: str) -> str:
     return endpoints.local_server_hint(source) or general
 
 
-def start_command(flags: endpoints.Flags) -> None:
-    ROOT_FLAGS.set(flags)
-    _WARNED.set(frozenset())
-
-
 def find(*, sends_token: bool = True, **flags: Any) -> endpoints.Endpoints:
     """The addresses for a command. `flags` are the options that the command has, None if they were not given. Ends the
     command if an address for one of them is missing, or if it `sends_token` to a gateway and that cannot be read."""
@@ -190,18 +183,28 @@ def find(*, sends_token: bool = True, **flags: Any) -> endpoints.Endpoints:
             where.find_token()
     except EndpointError as error:
         fail(str(error), Exit.USAGE, CONFIG_HINT)
-    for text in where.blanks:
-        if text not in _WARNED.get():
-            print_warning(text)
-            _WARNED.set(_WARNED.get() | {text})
     return where
 
 
-def key_bytes(key: str) -> bytes:
-    """The bytes of a key as it was typed, whatever the encoding of the terminal."""
-    if not key:
-        fail("KEY is empty; a key has 1 to 1024 bytes", Exit.USAGE, "pass a key, in quotes if it has spaces")
-    return os.fsencode(key)
+class KeyRange(TypedDict, total=False):
+    """The arguments of an SDK call that select its rows."""
+
+    prefix: bytes
+    start: bytes
+    end: bytes
+
+
+def key_range(prefix: str | None, start: str | None = None, end: str | None = None) -> KeyRange:
+    """The range flags that were given, as they were typed, whatever the encoding of the terminal. The SDK checks
+    them."""
+    given = KeyRange()
+    if prefix is not None:
+        given["prefix"] = os.fsencode(prefix)
+    if start is not None:
+        given["start"] = os.fsencode(start)
+    if end is not None:
+        given["end"] = os.fsencode(end)
+    return given
 
 
 def value_bytes(value: str | None, file: Path | None) -> bytes:

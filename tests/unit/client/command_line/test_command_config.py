@@ -162,22 +162,10 @@ def test_local_cluster_key_is_found_but_never_sent_elsewhere(environ: dict[str, 
     assert endpoints.find(Flags(admin="http://far:8089"), environ).admin_key == ""
 
 
-def test_blank_that_would_have_chosen_the_cluster_is_reported(environ: dict[str, str], tmp_path: Path) -> None:
-    path = write(tmp_path / "flotta" / "config.toml", 'gateway = "a:1"\nadmin = "http://a:2"\n')
-
-    def blanks(flags: Flags = NO_FLAGS, need: str = "gateway", **variables: str) -> tuple[str, ...]:
-        return endpoints.find(flags, environ | variables, needs=(need,)).blanks
-
-    assert endpoints.find(Flags(gateway=""), environ).gateway == ("a:1",)
-    assert blanks(Flags(gateway="")) == (f"--gateway is empty, so the address comes from {path}",)
-    for variable in ("FLOTTA_CONFIG", "FLOTTA_GATEWAY", "FLOTTA_URL"):
-        assert blanks(**{variable: ""}) == (f"{variable} is empty, so the address comes from {path}",)
-        assert blanks(Flags(gateway="b:1"), **{variable: ""}) == ()
-    assert blanks() == blanks(FLOTTA_ADMIN="") == blanks(FLOTTA_DATA="") == ()
-    assert blanks(Flags(config=path), FLOTTA_CONFIG="") == blanks(need="admin", FLOTTA_URL="") == ()
-    assert blanks(need="coordinators", FLOTTA_DATA="") == (
-        "FLOTTA_DATA is empty, so the address comes from the default",
-    )
+@pytest.mark.parametrize("variable", ["FLOTTA_CONFIG", "FLOTTA_GATEWAY", "FLOTTA_URL", "FLOTTA_DATA"])
+def test_empty_variable_counts_as_unset(environ: dict[str, str], tmp_path: Path, variable: str) -> None:
+    write(tmp_path / "flotta" / "config.toml", 'gateway = "a:1"\n')
+    assert endpoints.find(NO_FLAGS, environ | {variable: ""}, needs=("gateway",)).gateway == ("a:1",)
 
 
 def test_unusable_token_is_an_error_for_the_admin_service_only_without_a_key(

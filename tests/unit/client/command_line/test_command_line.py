@@ -175,7 +175,6 @@ async def test_oversized_value_is_rejected_from_any_source(
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("put", "", "v"), "KEY is empty"),
         (("put", "k", "v", "--file", "x"), "not both"),
         (("put", "k", "--file", "/no/such/file"), "/no/such/file: No such file"),
         (("put", "k", "v", "--ttl", "soon"), "'soon' is not a duration"),

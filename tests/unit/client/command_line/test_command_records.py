@@ -200,7 +200,7 @@ def test_control_characters_in_names_do_not_reach_the_terminal(shell: Shell) -> 
         (["--key", "id", "--zone", "Oslo"], "--zone 'Oslo' is unknown"),
         (["--key", "id", "--columns", "id,a"], "line 1 has 4 cells, but --columns has 2"),
         (["--key", "id", "--first-row", "5"], "only to a key with $row"),
-        (["--key", ""], "has an empty name"),
+        (["--key", "id,"], "has an empty name"),
         (["--key", "id", "--type", "zip=text"], "the types are str, int"),
         (["--key", "id", "--type", "zap=str"], "there is no column 'zap'"),
         (["--key", "id", "--separator", ";;"], "pass one character"),

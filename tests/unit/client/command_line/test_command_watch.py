@@ -112,7 +112,7 @@ async def test_a_watch_that_ends_names_its_token(watch: Run, watches: FakeWatche
     ("arguments", "words"),
     [
         (("--after", "%%%"), "--after is not a token"),
-        (("--after", ""), "--after is empty"),
+        (("--after", ""), "it is empty"),
         (("--after", "aGVsbG8="), "after is not the token of a watch"),
         (("--count", "0"), "--count"),
         (("--after", "CgJjMRIGdDEwMDAxGgQQARgD", "--present"), "present and after are mutually exclusive"),

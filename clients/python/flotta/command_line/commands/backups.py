@@ -13,7 +13,7 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, Wait, admin_command, report_started
-from flotta.command_line.support import Exit, duration_ms, fail, print_warning
+from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
 from flotta.command_line.times import iso_time, local_time
 
@@ -54,6 +54,8 @@ def backup(
         flotta backup monday --wait
         flotta backup daily/2026-12-24 --keep 7d
     """
+    if directory.rpartition("/")[2] in ("", "."):  # as in "daily/$DATE" without a date
+        fail(f"DIRECTORY {directory!r} does not end in a name", Exit.USAGE, "name the new backup, as in daily/monday")
     body: dict[str, Any] = {"directory": directory, **({"tables": tables} if tables else {})}
     if format_ != "flotta":  # earlier releases of the admin service know no such field
         body["format"] = format_
@@ -65,9 +67,6 @@ def backup(
         if keep is None:
             fail("--confirm-keep needs --keep", Exit.USAGE, "for example: --keep 30m --confirm-keep")
         body["confirm_keep"] = True
-    if directory.endswith("/"):  # as in "daily/$DATE" without a date
-        removes = "" if keep is None else ", and --keep applies to its parent directory"
-        print_warning(f"{directory} has no name after the slash, so that directory itself becomes the backup{removes}")
     report_started(service, service.ask("post", "backups", body=body), wait)
 
 

@@ -10,6 +10,7 @@ from flotta_cluster.permissions import ANONYMOUS
 from typer import Argument, Option
 
 from flotta._core.plain_text import printable
+from flotta.command_line.argument_checks import positive_limit
 from flotta.command_line.commands.operations import Service, admin_command
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, duration_ms, fail
@@ -37,7 +38,10 @@ AllTables = Annotated[
     bool, Option("--all-tables", help="Apply to every current and future table that has no permission of its own.")
 ]
 OnCluster = Annotated[bool, Option("--cluster", help="Apply to the cluster: read can view it, admin can change it.")]
-Limit = Annotated[int, Option(min=0, metavar="N", help="Max requests per second, per gateway; 0 is unlimited.")]
+
+
+def _limit_option(name: str, what: str) -> Any:
+    return Option(name, metavar="N", callback=positive_limit, help=f"Max {what} per second, per gateway.")
 
 
 @group.command()
@@ -91,13 +95,9 @@ def grant(
     table_name: TableName = None,
     all_tables: AllTables = False,
     cluster: OnCluster = False,
-    rate: Limit = 0,
-    bytes_: Annotated[
-        int, Option("--bytes", min=0, metavar="N", help="Max bytes written per second, per gateway.")
-    ] = 0,
-    keys: Annotated[
-        int, Option("--keys", min=0, metavar="N", help="Max keys requested or returned per second, per gateway.")
-    ] = 0,
+    rate: Annotated[int | None, _limit_option("--rate", "requests")] = None,
+    bytes_: Annotated[int | None, _limit_option("--bytes", "bytes written")] = None,
+    keys: Annotated[int | None, _limit_option("--keys", "keys requested or returned")] = None,
 ) -> None:
     """Grant a permission to a credential.
 
@@ -113,7 +113,7 @@ def grant(
             Exit.USAGE,
             "`flotta credential revoke` removes a permission",
         )
-    limits = {"rate": rate, "bytes": bytes_, "keys": keys}
+    limits = {"rate": rate or 0, "bytes": bytes_ or 0, "keys": keys or 0}
     body = _scope(table_name, all_tables=all_tables, cluster=cluster) | limits | {"right": right}
     _print_result(service, service.ask("post", "credentials", name, "grants", body=body))
 
@@ -201,7 +201,7 @@ def _scope(table_name: str | None, *, all_tables: bool, cluster: bool) -> dict[s
     if (named := (table_name is not None) + all_tables + cluster) != 1:
         text = "more than one scope is given" if named else "no scope is given"
         fail(text, Exit.USAGE, "specify one of --table NAME, --all-tables and --cluster")
-    if table_name:
+    if table_name is not None:
         return {"scope": "table", "table": table_name}
     return {"scope": "tables" if all_tables else "cluster", "table": ""}
 

@@ -21,6 +21,7 @@ from typer import Argument, Option
 from flotta._core.plain_text import printable
 from flotta._sync import table_admin
 from flotta._sync.calls import Calls
+from flotta.command_line.argument_checks import positive_limit
 from flotta.command_line.commands.operations import (
     Admin,
     KeyFile,
@@ -53,9 +54,7 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="NAME", help="Table name: 1 to 200 characters, no slashes.")]
-LeaderZone = Annotated[
-    str | None, Option("--leader-zone", metavar="ZONE", help="Keep leaders in this zone; empty for any zone.")
-]
+LeaderZone = Annotated[str | None, Option("--leader-zone", metavar="ZONE", help="Keep leaders in this zone.")]
 
 
 @group.command()
@@ -145,12 +144,16 @@ def set_(
     ] = None,
     value_bytes_max: Annotated[
         int | None,
-        Option("--value-bytes-max", min=0, metavar="N", help="Max value size; 0 uses the nodes' limit."),
+        Option("--value-bytes-max", metavar="N", callback=positive_limit, help="Max value size."),
     ] = None,
+    no_value_bytes_max: Annotated[
+        bool, Option("--no-value-bytes-max", help="Use the nodes' limit for the size of values.")
+    ] = False,
     grow: Annotated[
         bool | None, Option("--grow/--no-grow", help="Split automatically as it grows.", show_default=False)
     ] = None,
     leader_zone: LeaderZone = None,
+    no_leader_zone: Annotated[bool, Option("--no-leader-zone", help="Allow leaders in any zone.")] = False,
     yes: Annotated[
         bool, Option("--yes", "-y", help="Do not ask, even if the table has moved to another cluster.")
     ] = False,
@@ -165,7 +168,12 @@ def set_(
     Examples:
         flotta table set orders --read-only
     """
-    options = {"read_only": read_only, "value_bytes_max": value_bytes_max, "grow": grow, "leader_zone": leader_zone}
+    options = {
+        "read_only": read_only,
+        "value_bytes_max": 0 if no_value_bytes_max else value_bytes_max,
+        "grow": grow,
+        "leader_zone": "" if no_leader_zone else leader_zone,
+    }
     if all(value is None for value in options.values()):
         fail("no change was specified", Exit.USAGE, "`flotta table set --help` lists the options")
     with _calls(gateway, timeout) as calls:

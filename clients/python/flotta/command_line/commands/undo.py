@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -26,7 +25,7 @@ from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, jo
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
-from flotta.command_line.support import Exit, as_json, explained, fail, find, gateway_hint, print_warning
+from flotta.command_line.support import Exit, as_json, explained, fail, find, gateway_hint, key_range, print_warning
 from flotta.command_line.times import local_time
 from flotta.models import Delete, Put
 
@@ -79,8 +78,6 @@ def undo(
         fail("TABLE, --before and --after must be three different tables", Exit.USAGE, _RESTORE_COPIES)
     if is_of_namespace(table):
         fail(f"{table} is a namespace, and locks are never reverted", Exit.USAGE, "pass a table of your application")
-    if prefix == "":
-        print_warning("--prefix is empty, which selects the whole table; omit it if you mean that")
     where = find(gateway=gateway)
     with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
         calls = calls_of_table(client)
@@ -88,7 +85,7 @@ def undo(
         _check_tables(live, earlier, later, trust_copies=trust_copies)
         display = _Display(live, dry_run, json_)
         before_ms = None if trust_copies else earlier.options.origin.saved_ms
-        scans = [client.table(name).scan(os.fsencode(prefix or "")) for name in (before, after, table)]
+        scans = [client.table(name).scan(**key_range(prefix)) for name in (before, after, table)]
         run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
         try:
             run.run(display.with_progress(join(*scans)), dry_run=dry_run, before_ms=before_ms)

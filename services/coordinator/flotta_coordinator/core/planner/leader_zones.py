@@ -63,7 +63,8 @@ def unmet_leader_zones(draft: PlanDraft) -> Iterator[Standing]:
     for shard in _led_elsewhere(draft):
         if shard.active and not shard.dropped and shard.table not in reported and (obstacle := _obstacle(draft, shard)):
             reported.add(shard.table)
-            advice = f"fix that, or clear the option with `flotta table set {shlex.quote(shard.table)} --leader-zone=`"
+            command = f"flotta table set {shlex.quote(shard.table)} --no-leader-zone"
+            advice = f"fix that, or clear the option with `{command}`"
             yield Standing(LEADER_ZONE_UNMET, shard.table, f"{_preference(shard)}, but {obstacle}: {advice}")
 
 

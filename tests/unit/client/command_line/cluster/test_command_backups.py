@@ -82,7 +82,7 @@ def test_a_number_without_a_unit_removes_nothing(run: Run, admin: FakeAdmin) -> 
     assert not admin.asked
 
 
-@pytest.mark.parametrize("keep", ["0d", "a week", "-1d", ""])
+@pytest.mark.parametrize("keep", ["0d", "a week", "-1d"])
 def test_unparsable_retention_removes_nothing(run: Run, admin: FakeAdmin, keep: str) -> None:
     refused = run("backup", "b", f"--keep={keep}")
     assert refused.exit_code == 2 and f"--keep {keep!r} is not a duration" in refused.stderr
@@ -152,7 +152,6 @@ def test_restore_accepts_a_relative_time(run: Run, admin: FakeAdmin) -> None:
     ("until", "words"),
     [
         ("yesterday", "--until 'yesterday' is not a time"),
-        ("", "--until '' is not a time"),
         ("2026-13-24 09:30", "is not a time"),
         ("ten minutes ago", "is not a time"),
         ("10x ago", "is not a duration"),
@@ -299,10 +298,11 @@ def test_empty_token_file_fails_only_commands_that_send_the_token(run: Run, admi
         assert refused.exit_code == 2 and "token is empty" in refused.stderr
 
 
-def test_directory_without_a_last_name_warns(run: Run, admin: FakeAdmin) -> None:
+def test_directory_without_a_last_name_is_refused(run: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/backups": {"message": "it has begun", "map_version": 3, "operation": copying()}}
-    begun = run("backup", "daily/", "--keep", "7d")
-    assert begun.exit_code == 0 and "itself becomes the backup, and --keep applies to its parent" in begun.stderr
+    for directory in ("daily/", "daily/."):
+        refused = run("backup", directory, "--keep", "7d")
+        assert refused.exit_code == 2 and "does not end in a name" in refused.stderr
     assert run("backup", "daily/monday", "--keep", "7d").stderr == ""
 
 

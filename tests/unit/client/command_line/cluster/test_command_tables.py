@@ -84,6 +84,8 @@ def test_set_changes_only_the_given_options(shell: Shell) -> None:
     assert shell.run("table show orders").stdout.startswith("orders: read-only, values up to 100 bytes\n")
     document = json.loads(shell.run("table set orders --writable --json").stdout)
     assert (document["read_only"], document["value_bytes_max"]) == (False, 100)
+    assert "use --no-value-bytes-max" in shell.run("table set orders --value-bytes-max 0", code=2).stderr
+    assert json.loads(shell.run("table set orders --no-value-bytes-max --json").stdout)["value_bytes_max"] == 0
     assert "lists the options" in shell.run("table set orders", code=2).stderr
     assert "there is no table 'nothing'" in shell.run("table set nothing --read-only", code=1).stderr
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import gzip
 import json
-import os
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -28,7 +27,7 @@ from flotta.bulk.records.writing import write_records
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import End, Prefix, Start
-from flotta.command_line.support import Exit, explained, fail, find, gateway_hint
+from flotta.command_line.support import Exit, explained, fail, find, gateway_hint, key_range
 from flotta.models import Consistency, Entry, Page
 
 PIPE = Path("-")
@@ -37,9 +36,9 @@ _Target = Annotated[Path, Argument(metavar="[FILE]", help="Output file. Default:
 
 def export(
     target: _Target = PIPE,
-    prefix: Prefix = "",
-    start: Start = "",
-    end: End = "",
+    prefix: Prefix = None,
+    start: Start = None,
+    end: End = None,
     csv: Annotated[bool, Option("--csv", help="Write CSV; the default for names that end in .csv.")] = False,
     records: Annotated[bool, Option("--records", help="Write only the JSON values, as records.")] = False,
     raw: Annotated[bool, Option("--raw", help="Do not escape formulas in CSV records, or warn about them.")] = False,
@@ -71,9 +70,7 @@ def export(
     warnings: list[str] = []
     with client_of(where, timeout) as client, explained(gateway_hint(where), "the rows were not read; try again"):
         rows = client.table(table).scan(
-            os.fsencode(prefix),
-            start=os.fsencode(start),
-            end=os.fsencode(end),
+            **key_range(prefix, start, end),
             consistency=Consistency.EVENTUAL if eventual else Consistency.STRONG,
         )
         with _explained_output(target, progress), _written(target, form) as file:

@@ -10,6 +10,7 @@ the annotations, and knows `bool`, `int | None` and `Path | None`; all others ar
 from __future__ import annotations
 
 import json
+import os
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -20,7 +21,7 @@ from flotta._async.client import AsyncClient
 from flotta._core.plain_text import shown
 from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.output import write_value
-from flotta.command_line.support import Exit, as_json, duration_ms, fail, find, key_bytes, run, value_bytes
+from flotta.command_line.support import Exit, as_json, duration_ms, fail, find, run, value_bytes
 from flotta.models import Consistency, Entry
 
 if TYPE_CHECKING:
@@ -56,9 +57,9 @@ def put(
     if if_version is not None and if_absent:
         fail("--if-version and --if-absent are mutually exclusive", Exit.USAGE, "use one of them")
     where = find(gateway=gateway)
-    name = key_bytes(key)
+    name = os.fsencode(key)
     data = value_bytes(value, file)
-    ttl_ms = duration_ms(ttl, "--ttl") if ttl else 0
+    ttl_ms = None if ttl is None else duration_ms(ttl, "--ttl")
 
     async def work() -> int:
         async with _connected(AsyncClient, where, timeout) as client:
@@ -90,7 +91,7 @@ def get(
     if raw and (json_ or head):
         fail("--raw prints only the value", Exit.USAGE, "omit --json and --head")
     where = find(gateway=gateway)
-    name = key_bytes(key)
+    name = os.fsencode(key)
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
 
     async def work() -> Entry | None:
@@ -127,7 +128,7 @@ def delete(
         flotta del order:7 --table orders --if-version 12
     """
     where = find(gateway=gateway)
-    name = key_bytes(key)
+    name = os.fsencode(key)
 
     async def work() -> int | None:
         async with _connected(AsyncClient, where, timeout) as client:

@@ -15,10 +15,11 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.bulk.progress import ProgressLine
+from flotta.command_line.argument_checks import positive_limit
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import Prefix
-from flotta.command_line.support import Exit, explained, fail, find, gateway_hint, token_bytes, token_text
+from flotta.command_line.support import Exit, explained, fail, find, gateway_hint, key_range, token_bytes, token_text
 from flotta.rewrite_progress import RewriteProgress
 
 BAR_WIDTH = 20
@@ -27,11 +28,13 @@ _INCOMPLETE = "the rewrite is incomplete; run it again"
 
 def rewrite(
     name: Annotated[str, Argument(metavar="MODULE:FUNCTION", help="Takes a value, and returns the new one.")],
-    prefix: Prefix = "",
+    prefix: Prefix = None,
     raw: Annotated[bool, Option("--raw", help="Pass each value as bytes, instead of a dict.")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Count the changes, and write nothing.")] = False,
-    rate: Annotated[int, Option("--rate", metavar="N", min=0, help="Maximum rows per second; 0: no limit.")] = 0,
-    resume: Annotated[str, Option("--resume", metavar="TOKEN", help="Continue an interrupted run.")] = "",
+    rate: Annotated[
+        int | None, Option("--rate", metavar="N", callback=positive_limit, help="Maximum rows per second.")
+    ] = None,
+    resume: Annotated[str | None, Option("--resume", metavar="TOKEN", help="Continue an interrupted run.")] = None,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
@@ -47,20 +50,21 @@ def rewrite(
         flotta rewrite fixes:add_plan --table users --dry-run
         flotta rewrite fixes:add_plan --table users --rate 5000
     """
-    start = token_bytes(resume, "--resume")
+    keys = key_range(prefix)
+    if resume is not None:
+        keys["start"] = token_bytes(resume, "--resume")
     where = find(gateway=gateway)
     function = _import_function(name)
     kind: Any = bytes if raw else dict
     with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
         rows = client.table(table, kind)
-        display = _Display(rows.count(os.fsencode(prefix), start=start), dry_run)
+        display = _Display(rows.count(**keys), dry_run)
         try:
             result = rows.rewrite(
                 function,
-                os.fsencode(prefix),
-                start=start,
+                **keys,
                 dry_run=dry_run,
-                rate=rate,
+                rate=rate or 0,
                 on_progress=display.show_progress,
                 on_error=display.show_failure,
             )

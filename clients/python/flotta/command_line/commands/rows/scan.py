@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import sys
 from typing import Annotated
 
@@ -21,15 +20,16 @@ from flotta.command_line.support import (
     fail,
     find,
     gateway_hint,
+    key_range,
     token_bytes,
     token_text,
 )
 from flotta.errors import FlottaError
 from flotta.models import Consistency, Entry
 
-Prefix = Annotated[str, Option("--prefix", "-p", metavar="KEY", help="Only keys with this prefix.")]
-Start = Annotated[str, Option("--start", metavar="KEY", help="Start of the range (inclusive).")]
-End = Annotated[str, Option("--end", metavar="KEY", help="End of the range (exclusive).")]
+Prefix = Annotated[str | None, Option("--prefix", "-p", metavar="KEY", help="Only keys with this prefix.")]
+Start = Annotated[str | None, Option("--start", metavar="KEY", help="Start of the range (inclusive).")]
+End = Annotated[str | None, Option("--end", metavar="KEY", help="End of the range (exclusive).")]
 Limit = Annotated[int | None, Option("--limit", "-n", min=1, metavar="N", help="Maximum number of rows.")]
 Offset = Annotated[int, Option("--offset", min=0, metavar="N", help="Number of rows to skip.")]
 KeysOnly = Annotated[bool, Option("--keys-only", "-k", help="Print keys without values.")]
@@ -41,9 +41,9 @@ Token = Annotated[
 
 
 def scan(
-    prefix: Prefix = "",
-    start: Start = "",
-    end: End = "",
+    prefix: Prefix = None,
+    start: Start = None,
+    end: End = None,
     limit: Limit = None,
     offset: Offset = 0,
     keys_only: KeysOnly = False,
@@ -68,21 +68,17 @@ def scan(
     check_count(count, keys_only, reverse, offset, token)
     where = find(gateway=gateway)
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
-    low = os.fsencode(start)
-    high = os.fsencode(end)
-    begins = os.fsencode(prefix)
+    keys = key_range(prefix, start, end)
     reached = token_bytes(token, "--token")
     with client_of(where, timeout) as client, explained(gateway_hint(where), "the rows were not read; try again"):
         if count:
-            number = client.table(table).count(begins, start=low, end=high, limit=limit or 0, consistency=consistency)
+            number = client.table(table).count(**keys, limit=limit, consistency=consistency)
             print(json.dumps({"count": number}) if json_ else number)
             return
         rows = client.table(table).scan(
-            begins,
-            start=low,
-            end=high,
+            **keys,
             reverse=reverse,
-            limit=limit or 0,
+            limit=limit,
             offset=offset,
             keys_only=keys_only,
             consistency=consistency,

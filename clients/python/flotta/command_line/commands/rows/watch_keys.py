@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Annotated, Any, Self, TextIO
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -45,7 +46,7 @@ POLL_MS = 250  # how often a wait checks that the reader is still there
 GRACE_S = 1.0  # after a signal, the reader has this long to take the rest of a change
 ATOMIC_BYTES = getattr(select, "PIPE_BUF", 512)  # a writable pipe takes this much at once, without blocking
 
-Prefix = Annotated[str, Argument(metavar="[PREFIX]", help="Only keys with this prefix.")]
+Prefix = Annotated[str | None, Argument(metavar="[PREFIX]", help="Only keys with this prefix.")]
 After = Annotated[str | None, Option("--after", metavar="TOKEN", help="Resume a watch from the token it printed.")]
 Present = Annotated[bool, Option("--present", help="Print the existing rows first.")]
 Count = Annotated[
@@ -54,7 +55,7 @@ Count = Annotated[
 
 
 def watch(
-    prefix: Prefix = "",
+    prefix: Prefix = None,
     after: After = None,
     present: Present = False,
     count: Count = None,
@@ -80,16 +81,14 @@ def watch(
         flotta watch deploy:state --present --json
     """
     where = find(gateway=gateway)
-    if after == "":  # as from a variable that was never set; the changes since then would be missing
-        hint = "omit it to watch from now on, or start with --present"
-        fail("--after is empty; a watch has no token until it has printed all existing rows", Exit.USAGE, hint)
     token = None if after is None else token_bytes(after, "--after")
     with (
         _Signals() as signals,
         client_of(where, timeout) as client,
         explained(gateway_hint(where), "nothing was read; try again"),
     ):
-        changes = client.table(table).watch(os.fsencode(prefix), after=token, present=present)
+        watch_rows = partial(client.table(table).watch, after=token, present=present)
+        changes = watch_rows() if prefix is None else watch_rows(os.fsencode(prefix))
         printer = _Printer(changes, signals)
         try:
             printer.run(count, json_)
