@@ -38,10 +38,10 @@ FOR_DISPLAY: dict[str, str] = {
     "messages._with_argument_names": "renames fields",
     "mirror_reports.is_known": "omits a notice that quotes a problem which is shown anyway",
     "node._guard": "names a failpoint in a simulator's transcript",
+    "outside_calls._only_of_transaction": "says that only the transaction wrote nothing",
     "part_calls.not_written": "removes a doubt that does not apply",
     "process_tls._reason": "turns OpenSSL's code into words",
     "rpc_failures._with_argument_name": "renames a field",
-    "running_functions._only_of_transaction": "says that only the transaction wrote nothing",
     "settings._source_tls": "renames settings",
     "txn_files.with_file_field_names": "renames fields",
 }

@@ -148,14 +148,12 @@ def test_transaction_has_its_reruns_and_its_reads(client, monkeypatch):
     assert [span.name for span in spans if span.parent == transact.context] == ["t.increment default"] * 2
 
 
-def test_observed_call_still_warns_at_the_programs_line(client):
-    with record_calls(), pytest.warns(flotta.FlottaWarning, match="bypasses") as caught:
+def test_observed_call_is_still_refused_in_a_transaction(client):
+    with record_calls(), pytest.raises(flotta.InvalidArgumentError, match=r"Use t\.put"):
         client.transact(lambda t: client.put("bypass", ""))
-    assert caught[0].filename == __file__
 
 
-@pytest.mark.filterwarnings("error::flotta.FlottaWarning")
-def test_calls_of_an_observer_cause_no_warning_in_a_transaction(client):
+def test_calls_of_an_observer_are_allowed_in_a_transaction(client):
     def audit(call):
         client.get("audited")
         client.increment("audits")

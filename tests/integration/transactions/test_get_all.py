@@ -6,7 +6,6 @@ from flotta import (
     Client,
     Consistency,
     DecodeError,
-    FlottaWarning,
     InvalidArgumentError,
     NoTableError,
     outside_transaction,
@@ -158,12 +157,3 @@ def test_reader_that_is_always_overtaken_finishes_on_a_snapshot(client, orders, 
         return int(count.value) - order.value[0]
 
     assert client.transact(audit) == 0
-
-
-def test_read_without_the_transaction_warns(client, orders):
-    def overwrite(t):
-        client.get_all((client, "a"), (orders, "a"))
-        t.table(orders).put("a", [3])
-
-    with pytest.warns(FlottaWarning, match="table orders that its function has read without it"):
-        client.transact(overwrite)

@@ -4,7 +4,6 @@ import asyncio
 import itertools
 import json
 import threading
-import warnings
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
@@ -15,7 +14,7 @@ from flotta import (
     DecodeError,
     DuplicateError,
     IndexField,
-    IndexWarning,
+    InvalidArgumentError,
     NoIndexError,
     outside_transaction,
 )
@@ -402,28 +401,6 @@ def test_a_duplicate_from_an_outdated_query_is_a_conflict(client, bookings):
         bookings.transact(lambda t: (count_blue(t), t.table(guests).put("bob", Booking("blue", 1))))
 
 
-def test_an_unprotected_query_warns_once(address, bookings):
-    with Client(address) as own, warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        table = own.table(name_of(bookings), Booking)
-        table.transact(count_blue)
-        table.index("by_room").count("blue")
-        assert not caught
-        for _ in range(2):
-            table.transact(lambda _: table.index("by_room").count("blue"))
-    (warning,) = caught
-    assert (warning.category, warning.filename, warning.message.index) == (IndexWarning, __file__, "by_room")
-    assert "Use t.index('by_room')" in str(warning.message)
-
-
-def test_an_error_filter_stops_every_unprotected_query(address, bookings):
-    with Client(address) as own, warnings.catch_warnings(action="error", category=IndexWarning):
-        table = own.table(name_of(bookings), Booking)
-        for _ in range(2):
-            with pytest.raises(IndexWarning, match="not through it"):
-                table.transact(lambda _: table.index("by_room").count("blue"))
-
-
 @pytest.mark.filterwarnings("ignore::flotta.IndexWarning")
 @pytest.mark.parametrize(
     ("bounds", "counts"), [({}, [0, 1]), ({"start": 0}, [0])], ids=["valid field", "invalid field"]
@@ -436,7 +413,7 @@ def test_an_invalid_row_is_a_conflict_only_where_a_query_finds_it(client, bookin
     assert results_of_runs(bookings, lambda t: t.index("by_room").count("blue", **bounds), put_invalid_row) == counts
 
 
-def test_async_tasks_race_and_only_those_of_the_function_are_warned(address, bookings):
+def test_async_tasks_race_and_only_those_of_the_function_are_refused(address, bookings):
     async def book(t):
         free = await asyncio.gather(*(t.index("by_room").get("blue", day) for day in (1, 2)))
         if free == [None, None]:
@@ -450,11 +427,14 @@ def test_async_tasks_race_and_only_those_of_the_function_are_warned(address, boo
             assert (outside, await index.count("blue")) == (0, 1)
 
             async def forget_await(t):
-                t.index("by_room").count("blue").close()
+                assert t.index("by_room").count("blue")
 
-            with pytest.warns(RuntimeWarning, match=r"count\(\) was not awaited"):
+            with (
+                pytest.warns(RuntimeWarning, match="never awaited"),
+                pytest.raises(InvalidArgumentError, match=r"count\(\) was not awaited"),
+            ):
                 await table.transact(forget_await)
-            with pytest.warns(IndexWarning, match="not through it"):
+            with pytest.raises(InvalidArgumentError, match=r"Use t\.index"):
                 await table.transact(lambda _: index.count("blue"))
 
     asyncio.run(main())

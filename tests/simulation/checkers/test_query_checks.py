@@ -3,7 +3,7 @@
 import math
 
 import pytest
-from flotta import IndexWarning
+from flotta import outside_transaction
 from flotta_sim.checkers import SafetyViolation
 
 from tests.simulation.worlds.commits.queries.clients import QueryClients
@@ -36,8 +36,14 @@ def check(*operations, lost=()):
 def test_unprotected_query_books_a_room_twice(monkeypatch):
     assert not run_queries(BOOKINGS_SEED).violation
     monkeypatch.setattr(QueryClients, "_index_of", lambda _, client, t, query: client.table(query.table).index(BY_ROOM))
-    with pytest.warns(IndexWarning, match=r"t\.index"):
-        violation = run_queries(BOOKINGS_SEED).violation
+    read_inside = QueryClients._read
+
+    async def read_outside(*arguments):
+        with outside_transaction():
+            return await read_inside(*arguments)
+
+    monkeypatch.setattr(QueryClients, "_read", read_outside)
+    violation = run_queries(BOOKINGS_SEED).violation
     assert "no serial order" in violation
     assert "got 0 from Query(method='count'" in violation
 

@@ -1,9 +1,8 @@
-"""A transaction commits only after all of its writes have finished, and warns about unfinished reads."""
+"""A transaction commits only after all of its calls have finished."""
 
 import asyncio
 import inspect
 from contextlib import suppress
-from itertools import product
 from unittest import mock
 
 import pytest
@@ -38,8 +37,13 @@ class SlowShard:
         return FakeShard().answer(request)
 
 
-async def never_awaited(t, call, _tasks):
-    call(t).close()  # as the garbage collector does
+async def closed(t, call, _tasks):
+    call(t).close()
+
+
+async def cancelled_before_its_start(t, call, tasks):
+    await in_a_task(t, call, tasks)
+    tasks[0].cancel()
 
 
 async def in_a_task(t, call, tasks):
@@ -74,14 +78,8 @@ async def cancelled_and_left(t, call, tasks):
     tasks[0].cancel()
 
 
-async def garbage_collected(t, call, _tasks):
-    running = call(t)
-    running.send(None)
-    running.close()
-
-
-CANCELLATIONS = [cancelled, cancelled_by_a_sibling, cancelled_and_left]
-OMISSIONS = [never_awaited, in_a_task, in_a_task_of_a_helper]
+CANCELLATIONS = [cancelled, cancelled_by_a_sibling, cancelled_and_left, cancelled_before_its_start, closed]
+OMISSIONS = [in_a_task, in_a_task_of_a_helper]
 
 
 async def transact_with(shard, name, misuse, commits_itself):
@@ -112,23 +110,45 @@ async def test_unfinished_write_prevents_the_commit(name, misuse, commits_itself
     assert shard.writes == []
 
 
-@pytest.mark.parametrize(("name", "misuse"), [*product(READS, OMISSIONS), ("get", garbage_collected)])
+@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("misuse", OMISSIONS)
 @pytest.mark.parametrize("commits_itself", [False, True])
-async def test_unfinished_read_warns_once_and_commits(name, misuse, commits_itself):
+async def test_running_read_prevents_the_commit(name, misuse, commits_itself):
     shard = SlowShard()
-    with pytest.warns(RuntimeWarning, match=rf"call of {name}\(\) was not awaited") as caught:
+    with pytest.raises(InvalidArgumentError, match=rf"call of {name}\(\) was not awaited.*; nothing was written$"):
         await transact_with(shard, name, misuse, commits_itself)
-    assert [warning.filename for warning in caught] == [__file__]
-    assert [step.put.key for step in shard.writes] == [b"other"]
-
-
-@pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("commits_itself", [False, True])
-async def test_warning_as_an_error_prevents_the_commit(commits_itself):
-    shard = SlowShard()
-    with pytest.raises(RuntimeWarning):
-        await transact_with(shard, "get", in_a_task, commits_itself)
     assert shard.writes == []
+
+
+@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("branch", ["returns", "commits", "raises"])
+async def test_branch_that_a_read_without_await_selects_fails(name, branch):
+    shard = SlowShard()
+
+    async def function(t):
+        if READS[name](t):
+            t.put("member", "yes")
+            if branch == "commits":
+                await t.commit()
+            elif branch == "raises":
+                raise KeyError("the name is taken")
+
+    with (
+        pytest.warns(RuntimeWarning, match="never awaited"),
+        pytest.raises(InvalidArgumentError, match=rf"call of {name}\(\) was not awaited"),
+    ):
+        await shard.table.transact(function)
+    assert shard.writes == []
+
+
+@pytest.mark.parametrize("start", [in_a_task, cancelled_before_its_start])
+async def test_read_in_a_task_does_not_hide_the_functions_error(start):
+    async def fail(t, call, tasks):
+        await start(t, call, tasks)
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        await transact_with(SlowShard(), "get", fail, commits_itself=False)
 
 
 @pytest.mark.parametrize("name", READS)

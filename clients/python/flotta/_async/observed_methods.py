@@ -1,7 +1,7 @@
 """The decorator that makes a public method one call for observers, however many requests it sends.
 
-The SDK's own work uses the layers below these methods. So it is not reported, and these methods can take any call for
-the program's own when they check for slips, unless it comes through an adapter's client.
+The SDK's own work uses the layers below these methods. So it is not reported, and a transaction's function
+can be refused these methods without affecting the work of its `t`.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
+from flotta._core.transactions.outside_calls import check_call, is_always_allowed
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import RunningCall, details_of, note_keys
@@ -60,16 +61,24 @@ def many_rows(results: Iterable[object]) -> int:
 
 
 def observed(
-    operation: str, describe: Describe = on_table, *, rows: Callable[[Any], int | None] | None = None
+    operation: str,
+    describe: Describe = on_table,
+    *,
+    rows: Callable[[Any], int | None] | None = None,
+    checks_itself: bool = False,
 ) -> Callable[[F], F]:
-    """Make a method one call for observers.
+    """Make a method one call for observers, and refuse it in a transaction's function as `outside_calls` decides.
 
-    `rows` counts the rows in the method's result. A first parameter called `key` is the call's key.
+    `rows` counts the rows in the method's result. A first parameter called `key` is the call's key. `checks_itself`:
+    the method calls `outside_calls`, because the decision depends on what it reads.
     """
+    needs_check = not checks_itself and not is_always_allowed(operation)
 
     def decorate(method: F) -> F:
         @wraps(method)
         async def run(*arguments: Any, **options: Any) -> Any:
+            if needs_check:
+                check_call(operation, arguments[0]._calls.connections)
             if not is_observed():
                 return await method(*arguments, **options)
             parameter = _first_parameter(method)

@@ -5,19 +5,30 @@ A commit or an acknowledgement that ignored such a call would silently lose its 
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from functools import wraps
 from types import MethodType
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-class OpenCall(NamedTuple):
+class OpenCall:
     """A call that the program has made and not finished."""
 
-    name: str  # of its method
-    is_read: bool
+    __slots__ = ("name", "read")
+
+    def __init__(self, name: str) -> None:
+        self.name = name  # of its method
+        self.read: object = None  # the coroutine, if the call is a read of the asyncio client
+
+    def is_unstarted_read(self) -> bool:
+        return inspect.iscoroutine(self.read) and inspect.getcoroutinestate(self.read) == inspect.CORO_CREATED
+
+    def is_cancelled_read(self) -> bool:
+        """A read that is cancelled before it starts runs no code, so it cannot remove itself from the list."""
+        return inspect.iscoroutine(self.read) and inspect.getcoroutinestate(self.read) == inspect.CORO_CLOSED
 
 
 OpenCalls = dict[object, OpenCall]
@@ -42,7 +53,6 @@ class _TrackedMethod:
 
     def __init__(self, method: Callable[..., Any], *, is_read: bool) -> None:
         finishing_errors = BaseException if is_read else Exception
-        open_call = OpenCall(method.__name__, is_read)
 
         @wraps(method)  # Python's warning about a coroutine that never ran then names the method
         async def run(owner: Any, call: object, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
@@ -51,16 +61,20 @@ class _TrackedMethod:
             except GeneratorExit:  # its task was garbage-collected, so the program never learns of it
                 raise
             except finishing_errors:
-                del owner._open_calls[call]
+                owner._open_calls.pop(call, None)
                 raise
-            del owner._open_calls[call]
+            owner._open_calls.pop(call, None)
             return result
 
         @wraps(method)
         def begin(owner: Any, /, *arguments: Any, **options: Any) -> Any:
             call = object()
+            open_call = OpenCall(method.__name__)
             owner._open_calls[call] = open_call
-            return run(owner, call, arguments, options)
+            outcome = run(owner, call, arguments, options)
+            if is_read:
+                open_call.read = outcome
+            return outcome
 
         self.__wrapped__ = method
         self._begin = begin

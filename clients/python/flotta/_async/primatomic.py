@@ -10,7 +10,6 @@ import math
 import os
 import secrets
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from flotta_cluster.tables.namespaces import table_of_namespace
@@ -23,13 +22,14 @@ from google.protobuf.message import Message
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
-from flotta._async.gateways import AsyncGateways
 from flotta._async.locks import FIRST_WAIT_MS, AsyncLocks
 from flotta._core import arguments
 from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
+from flotta._core.gateway_access import GatewayAccess
 from flotta._core.primatomic_arguments import checked
 from flotta._core.requests.attempts import Attempts
+from flotta._core.transactions.outside_calls import check_call
 from flotta.errors import FlottaError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Data, Duration
@@ -74,7 +74,7 @@ class AsyncClient(AsyncLocks):
             raise InvalidArgument(str(error)) from error
         except FlottaError as error:
             raise primatomic_error(error) from error
-        self._connections = AsyncConnections(partial(AsyncGateways, gateways, files, shown), gateways, not endpoint)
+        self._connections = AsyncConnections.to_gateways(GatewayAccess(gateways, files, shown), not endpoint)
         super().__init__()
 
     async def __aenter__(self) -> Self:
@@ -210,6 +210,8 @@ class AsyncClient(AsyncLocks):
             once = WriteOptions(require_idempotency=True)
             writes = (PutRequest(ctx=RequestContext(request_id=request_id), options=once),)
         try:
+            if (methods is _KEYS or methods is _REGIONS) and method != "CreateNamespace":
+                check_call(method, self._connections)
             how: dict[str, Any] = {"metadata": metadata, "changes": changes, "safe": safe, "outlasts_overload": True}
             cluster = self._connections.here()
             return await cluster.exchange(

@@ -29,6 +29,7 @@ from flotta._core.paging.pages import ScanPosition, ScanReply, entries_of
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import COUNTS, FlowKey
 from flotta._core.tracing import add_trace
+from flotta._core.transactions.outside_calls import check_call
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
 from flotta.errors import DecodeError, InvalidArgumentError
@@ -45,6 +46,7 @@ class AsyncPager:
 
     operation = ""  # for observers; empty if the pages are steps of another call
     index = ""
+    reads_snapshot = False
 
     def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None = None, attempts: Attempts | None = None) -> None:
         self._calls = calls
@@ -247,11 +249,14 @@ class AsyncScan(LazyResult, Generic[V]):
         return self._pager._calls
 
     def _next_page(self, request: ScanRequest) -> Awaitable[ScanReply]:
-        if self._pager.operation and is_observed():
+        pager = self._pager
+        if pager.operation and not pager.reads_snapshot:
+            check_call(pager.operation, self._calls.connections)
+        if pager.operation and is_observed():
             return self._observed_page(request)
         return self._fetch_page(request)
 
-    @observed("scan", _on_scan, rows=lambda reply: len(reply.keys[reply.dropped :]))
+    @observed("scan", _on_scan, rows=lambda reply: len(reply.keys[reply.dropped :]), checks_itself=True)
     async def _observed_page(self, request: ScanRequest) -> ScanReply:
         add_trace(request)
         reply = await self._fetch_page(request)

@@ -7,7 +7,6 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.ranges import bounds_of
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import name_of_index
@@ -19,7 +18,6 @@ from flotta._core.arguments import callback, check_deleted_range, data, flag, to
 from flotta._core.error_fields import in_steps, raise_failures
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.queue_filter import queue_filter_for
-from flotta._core.transactions.running_functions import check_write
 from flotta._observers.running_calls import note_keys, note_rows
 from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
@@ -304,7 +302,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         written, and its reads are validated in the same way before the exception propagates. A TimeoutError, a
         cancellation or an exception from a signal handler propagates immediately.
 
-        Several tasks or threads may use the transaction until the function returns.
+        The function reaches data only through its argument `t`, which several tasks or threads may use until it
+        returns. A read or write through a table, index or queue raises InvalidArgumentError: see `outside_transaction`.
 
         Keys may be in any shards, and `t.table` reaches other tables.
 
@@ -321,7 +320,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.transactions import transact  # most programs have none
 
-        check_write("transact", self._calls)
         if request_id:
             request_id = self._calls.connections.scope_request_id(request_id)
         return await transact.transact(self._calls, function, timeout_ms, request_id)
@@ -395,7 +393,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.transactions import transact
 
-        check_write("update", self._calls)
         updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, persist, timeout_ms)
         return updated
 
@@ -458,8 +455,6 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         rewrite = AsyncRewrite(self._calls, function, on_error, timeout_ms)
         request = scan_request(prefix, start, end)
-        if not dry_run:
-            check_write("rewrite", self._calls, bounds=bounds_of(request.prefix, request.start, request.end))
         return await rewrite.run(request, flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> AsyncConditional[V]:
@@ -551,7 +546,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.commits import bulk_puts
 
         if isinstance(entries, Mapping):
-            check_write("put_many", self._calls, entries)
             note_keys(entries)
         await bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
         note_rows(len(entries))
@@ -567,7 +561,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.commits import transactions
 
-        check_write("increment", self._calls, (key,))
         return await transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
     @observed("touch", rows=int)
@@ -575,7 +568,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         """Set `key` to expire `ttl_ms` from now. Returns False if the key does not exist."""
         from flotta._async.commits import transactions
 
-        check_write("touch", self._calls, (key,))
         return await transactions.touch(self._calls, key, touched_ttl_ms(ttl_ms), timeout_ms)
 
     @observed("persist", rows=int)
@@ -583,7 +575,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         """Remove the TTL of `key`, so that it never expires. Returns False if the key does not exist."""
         from flotta._async.commits import transactions
 
-        check_write("persist", self._calls, (key,))
         return await transactions.touch(self._calls, key, 0, timeout_ms)
 
     @overload
@@ -648,8 +639,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.commits import transactions
 
         check_deleted_range(prefix, start, end, everything)
-        request = scan_request(prefix, start, end)
-        check_write("delete_range", self._calls, bounds=bounds_of(request.prefix, request.start, request.end))
         if not count:
             await transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
             return None

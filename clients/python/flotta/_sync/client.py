@@ -23,7 +23,7 @@ from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError,
 from flotta._core.arguments import Token, secret, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
-from flotta._core.transactions.running_functions import note_read
+from flotta._core.transactions.outside_calls import check_gets
 from flotta._core.values import values_of
 from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
@@ -280,7 +280,7 @@ class Client(Table[bytes]):
         timeout_ms: Duration | None = ...,
     ) -> tuple[Entry[Any] | None, ...]: ...
 
-    @observed("get_all", on_cluster, rows=many_rows)
+    @observed("get_all", on_cluster, rows=many_rows, checks_itself=True)
     def get_all(
         self,
         *gets: tuple[TableOrName, Data],
@@ -300,7 +300,7 @@ class Client(Table[bytes]):
         wanted = checked_gets(self._calls, gets)
         note_keys(get.key for get in wanted)
         for get in wanted:
-            note_read(get.calls, (get.key,))
+            check_gets("get_all", get.calls, (get.key,), consistency)
         return tuple(get_all(wanted, self._calls.attempts(timeout_ms), consistency, max_staleness_ms))
 
     @overload

@@ -11,7 +11,6 @@ import math
 import os
 import secrets
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from flotta_cluster.tables.namespaces import table_of_namespace
@@ -25,11 +24,12 @@ from google.protobuf.message import Message
 from flotta._core import arguments
 from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
+from flotta._core.gateway_access import GatewayAccess
 from flotta._core.primatomic_arguments import checked
 from flotta._core.requests.attempts import Attempts
+from flotta._core.transactions.outside_calls import check_call
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
-from flotta._sync.gateways import Gateways
 from flotta._sync.locks import FIRST_WAIT_MS, Locks
 from flotta.errors import FlottaError
 from flotta.local_cluster import Named, named_in
@@ -75,7 +75,7 @@ class Client(Locks):
             raise InvalidArgument(str(error)) from error
         except FlottaError as error:
             raise primatomic_error(error) from error
-        self._connections = Connections(partial(Gateways, gateways, files, shown), gateways, not endpoint)
+        self._connections = Connections.to_gateways(GatewayAccess(gateways, files, shown), not endpoint)
         super().__init__()
 
     def __enter__(self) -> Self:
@@ -211,6 +211,8 @@ class Client(Locks):
             once = WriteOptions(require_idempotency=True)
             writes = (PutRequest(ctx=RequestContext(request_id=request_id), options=once),)
         try:
+            if (methods is _KEYS or methods is _REGIONS) and method != "CreateNamespace":
+                check_call(method, self._connections)
             how: dict[str, Any] = {"metadata": metadata, "changes": changes, "safe": safe, "outlasts_overload": True}
             cluster = self._connections.here()
             return cluster.exchange(methods[method], request, attempts, writes, waits=wait_ms > FIRST_WAIT_MS, **how)

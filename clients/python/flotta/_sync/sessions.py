@@ -14,7 +14,7 @@ from flotta._core.error_fields import raise_failures
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.requests.retries import nothing_written
 from flotta._core.tracing import add_trace
-from flotta._core.transactions.running_functions import check_write, note_read
+from flotta._core.transactions.outside_calls import check_gets
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
@@ -86,12 +86,12 @@ class KeyCalls(Generic[V]):
         entry's value is empty.
         """
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        note_read(self._calls, (key,))
+        check_gets("get", self._calls, (request.key,), consistency)
         if is_observed():
             return self._observed_get(key, request, timeout_ms)
         return self._calls.get(request, timeout_ms)
 
-    @observed("get", rows=one_row)
+    @observed("get", rows=one_row, checks_itself=True)
     def _observed_get(self, key: Data, request: GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
         """Send a get that observers see. `get` itself has no decorator, whose cost would show in so cheap a call."""
         add_trace(request)
@@ -145,7 +145,6 @@ class KeyCalls(Generic[V]):
         minutes, it gets the same result and the write is applied only once.
         """
         calls = self._calls
-        check_write("put", calls, (key,))
         data = value if calls.values is None else calls.values.encode(key, value)
         if calls.values is not None and is_check_due(calls):
             timeout_ms = check_class(calls, timeout_ms)
@@ -166,10 +165,9 @@ class KeyCalls(Generic[V]):
     ) -> int | None:
         """Delete `key`. Returns the version of the deletion, or None if the key did not exist. `if_version` is as in
         `put`; None sets no condition."""
-        check_write("delete", self._calls, (key,))
         return self._calls.delete(Delete(key, if_version, request_id), timeout_ms)
 
-    @observed("get_many", rows=many_rows)
+    @observed("get_many", rows=many_rows, checks_itself=True)
     def get_many(
         self,
         keys: Iterable[Data],
@@ -183,7 +181,7 @@ class KeyCalls(Generic[V]):
         `get`, but the default is STRONG in a session too."""
         names = arguments.keys(keys)
         note_keys(names)
-        note_read(self._calls, names)
+        check_gets("get_many", self._calls, names, consistency)
         return self._calls.get_many(names, lambda: timeout_ms, consistency, max_staleness_ms=max_staleness_ms)
 
     @observed("delete_many", rows=int)
@@ -192,14 +190,12 @@ class KeyCalls(Generic[V]):
         error, some keys may have been deleted."""
         names = arguments.keys(keys)
         note_keys(names)
-        check_write("delete_many", self._calls, names)
         return self._calls.delete_many(names, timeout_ms)
 
     @observed("pop", rows=one_row)
     def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets
         the entry. A value that cannot be decoded is not deleted."""
-        check_write("pop", self._calls, (key,))
         attempts = self._calls.attempts(timeout_ms)
         calls = self._calls
         while not attempts.is_over():
@@ -251,10 +247,8 @@ class KeyCalls(Generic[V]):
         operations = arguments.several(operations)
         arguments.flag("return_errors", return_errors)
         note_keys(getattr(operation, "key", None) for operation in operations)
-        if written := [operation.key for operation in operations if isinstance(operation, Put | Delete)]:
-            check_write("batch", self._calls, written)
-            if is_check_due(self._calls) and any(isinstance(operation, Put) for operation in operations):
-                timeout_ms = check_class(self._calls, timeout_ms)
+        if is_check_due(self._calls) and any(isinstance(operation, Put) for operation in operations):
+            timeout_ms = check_class(self._calls, timeout_ms)
         results = self._calls.batch(operations, timeout_ms)
         if not return_errors:
             raise_failures("operations", results, lambda position: not isinstance(operations[position], Get))
@@ -323,7 +317,7 @@ class Session(KeyCalls[V]):
         """Read a key, as `Client.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        note_read(self._calls, (key,))
+        check_gets("get", self._calls, (request.key,), consistency)
         if is_observed():
             return self._observed_get(key, request, timeout_ms)
         return self._calls.get(request, timeout_ms)

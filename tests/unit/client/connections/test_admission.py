@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from flotta import AsyncClient, Client, Get, UnavailableError
+from flotta import AsyncClient, Client, Get, UnavailableError, outside_transaction
 from flotta._async.channels import AsyncChannels
 from flotta._async.scheduling import admission, client_state
 from flotta._core.requests import flow_window
@@ -147,7 +147,8 @@ async def test_call_within_a_function_passes_a_full_flow(client, gateway, start)
 
     async def get_later(_t):
         await is_full.wait()
-        await client.get("nested")
+        with outside_transaction():
+            await client.get("nested")
 
     await start([client.transact(get_later), *(client.get("k") for _ in range(2 * WINDOW))])
     is_full.set()

@@ -62,7 +62,7 @@ async def test_a_read_that_outlives_the_function_returns_nothing_unchecked(read)
     async def function(t):
         tasks.append(asyncio.create_task(read(t)))
 
-    with pytest.warns(RuntimeWarning, match="is still running"):
+    with pytest.raises(InvalidArgumentError, match="is still running"):
         await async_table(send).transact(function)
     (task,) = tasks
     may_answer.set()

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-import pytest
 from flotta import AlreadyExistsError, InvalidArgumentError
 from flotta_proto.flotta.txn_pb2 import CommitRequest
 
@@ -21,9 +20,6 @@ KEYS = [b"a", b"b", b"c", b"d", b"e", b"f"]
 ERRORS = (ValueError, AlreadyExistsError)
 CLIENTS = 3
 TRANSACTIONS = 5
-
-# Some functions return during one of their reads.
-pytestmark = pytest.mark.filterwarnings("ignore:.*is still running:RuntimeWarning")
 
 
 @dataclass(frozen=True)
@@ -111,6 +107,11 @@ def random_read(rng):
     return Scan(rng.choice(KEYS), rng.randrange(3), rng.random() < 0.5, rng.choice((0, 0, 1, 2)))
 
 
+def is_expected(error):
+    """Some functions return during one of their reads."""
+    return "is still running" in str(error) if isinstance(error, InvalidArgumentError) else isinstance(error, ERRORS)
+
+
 def filled_shard():
     return FakeShard(**{key.decode(): "first" for key in KEYS})
 
@@ -146,7 +147,7 @@ async def transaction_with_tasks(shard, rng):
             raise rng.choice(ERRORS)("no")
 
     (outcome,) = await asyncio.gather(async_table(send).transact(function), return_exceptions=True)
-    assert outcome is None or isinstance(outcome, ERRORS), outcome
+    assert outcome is None or is_expected(outcome), outcome
     await asyncio.gather(*(task for run in history.runs for task in run.pending))
     history.check(raised=outcome is not None)
     return len(history.runs)
@@ -179,7 +180,9 @@ def transaction_with_threads(shard, rng, pool):
 
     try:
         blocking_table(send).transact(function)
-    except ERRORS:
+    except Exception as error:
+        if not is_expected(error):
+            raise
         raised = True
     for run in history.runs:
         for future in run.pending:

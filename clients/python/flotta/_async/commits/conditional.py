@@ -15,7 +15,6 @@ from flotta._async.observed_methods import observed
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.messages import scan_request, sizes
-from flotta._core.transactions.running_functions import check_write
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V
 
@@ -149,11 +148,7 @@ class AsyncConditional(Generic[V]):
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
         commit has already been applied."""
         values = self._calls.values
-        writes = [step for step in (*self._txn.success, *self._txn.failure) if not step.HasField("get")]
-        if writes:
-            keys = (step.put.key or step.delete.key or step.add.key or step.touch.key for step in writes)
-            check_write("commit", self._calls, keys)
-        if values and any(step.HasField("put") for step in writes):
+        if values and any(step.HasField("put") for step in (*self._txn.success, *self._txn.failure)):
             timeout_ms = await check_class(self._calls, timeout_ms)
         attempts = self._calls.attempts(timeout_ms)
         if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):

@@ -31,6 +31,7 @@ from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.requests.attempts import Attempts, jitter
 from flotta._core.requests.retries import CLUSTER_FAILURES
+from flotta._core.transactions.outside_calls import check_call
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
 
@@ -110,21 +111,21 @@ class AsyncConsumer(Generic[V]):
 
     async def ack(self, jobs: Iterable[AsyncJob[V]]) -> list[AsyncJob[V]]:
         """Like `AsyncJob.ack`, for many jobs."""
-        return await self._settle(jobs, lambda _: FINISHED)
+        return await self._settle("consumer.ack", jobs, lambda _: FINISHED)
 
     async def retry(
         self, jobs: Iterable[AsyncJob[V]], *, delay_ms: Duration | None = None, error: str = ""
     ) -> list[AsyncJob[V]]:
         """Like `AsyncJob.retry`, for many jobs."""
-        return await self._settle(jobs, self._keeper.retry_with(error, delay_ms))
+        return await self._settle("consumer.retry", jobs, self._keeper.retry_with(error, delay_ms))
 
     async def release(self, jobs: Iterable[AsyncJob[V]]) -> list[AsyncJob[V]]:
         """Like `AsyncJob.release`, for many jobs."""
-        return await self._settle(jobs, self._keeper.released)
+        return await self._settle("consumer.release", jobs, self._keeper.released)
 
     async def bury(self, jobs: Iterable[AsyncJob[V]], *, error: str = "") -> list[AsyncJob[V]]:
         """Like `AsyncJob.bury`, for many jobs."""
-        return await self._settle(jobs, partial(self._keeper.buried, str(error)))
+        return await self._settle("consumer.bury", jobs, partial(self._keeper.buried, str(error)))
 
     def stop(self) -> None:
         """Take no more jobs: a loop ends after its current job. Safe in any thread and in a signal handler."""
@@ -165,7 +166,10 @@ class AsyncConsumer(Generic[V]):
         if (poll := self._poll) is not None:
             poll.done_or_stopped.set()
 
-    async def _settle(self, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[AsyncJob[V]]:
+    async def _settle(
+        self, operation: str, jobs: object, decision: Callable[[JobHold], NextMarker]
+    ) -> list[AsyncJob[V]]:
+        check_call(operation, self._keeper.calls.connections)
         listed = list(jobs) if isinstance(jobs, Iterable) else None
         if listed is None or not all(isinstance(job, AsyncJob) and job._keeper is self._keeper for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")
@@ -176,6 +180,7 @@ class AsyncConsumer(Generic[V]):
         await self._keeper.settle_or_log([job._hold for job in jobs], self._keeper.released)
 
     async def _take(self, count: int, wait_s: float) -> list[AsyncJob[V]]:
+        check_call("consumer.take", self._keeper.calls.connections)
         until_s = time.monotonic() + wait_s
         failures = 0
         while not self._is_stopped:

@@ -18,7 +18,7 @@ from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._core import arguments
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, JobHold, JobOutcome, outcome_of
-from flotta._core.transactions.running_functions import check_write
+from flotta._core.transactions.outside_calls import check_call
 from flotta._observers.observed_jobs import observe_job
 from flotta._observers.registry import is_observed
 from flotta.models import Duration, V
@@ -86,31 +86,31 @@ class AsyncJob(Generic[V]):
 
     async def ack(self) -> None:
         """Delete the job, because it is done."""
-        check_write("job.ack", self._keeper.calls)
-        await self._settle(lambda _: FINISHED)
+        await self._settle("job.ack", lambda _: FINISHED)
 
     @tracked
     async def retry(self, *, delay_ms: Duration | None = None, error: str = "") -> None:
         """Run the job again after `delay_ms`; None uses the queue's backoff. After its last attempt, it is dead."""
-        await self._settle(self._keeper.retry_with(error, delay_ms))
+        await self._settle("job.retry", self._keeper.retry_with(error, delay_ms))
 
     @tracked
     async def release(self) -> None:
         """Make the job ready again, without counting this attempt."""
-        await self._settle(self._keeper.released)
+        await self._settle("job.release", self._keeper.released)
 
     @tracked
     async def snooze(self, delay_ms: Duration) -> None:
         """Run the job again after `delay_ms`, without counting this attempt."""
         delay = arguments.delay_ms("delay_ms", delay_ms, DELAY_MS_MAX)
-        await self._settle(partial(self._keeper.snoozed, delay))
+        await self._settle("job.snooze", partial(self._keeper.snoozed, delay))
 
     @tracked
     async def bury(self, *, error: str = "") -> None:
         """Make the job dead, without further attempts."""
-        await self._settle(partial(self._keeper.buried, str(error)))
+        await self._settle("job.bury", partial(self._keeper.buried, str(error)))
 
     async def __aenter__(self) -> Self:
+        check_call("job.ack", self._keeper.calls.connections)  # which the end of the block does
         if is_observed():
             run = observe_job(self)
             run.__enter__()
@@ -168,7 +168,8 @@ class AsyncJob(Generic[V]):
         if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
             _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
 
-    async def _settle(self, decision: Callable[[JobHold], NextMarker]) -> None:
+    async def _settle(self, operation: str, decision: Callable[[JobHold], NextMarker]) -> None:
+        check_call(operation, self._keeper.calls.connections)
         await self._keeper.settle([self._hold], decision)
         if self._hold.is_lost or self._keeper.is_inherited:
             raise self._keeper.lost_error(self._hold)

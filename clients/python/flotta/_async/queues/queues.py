@@ -48,7 +48,6 @@ from flotta._core.queues.schedule_spec import (
 from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import JOBS, flow_key
-from flotta._core.transactions.running_functions import check_write
 from flotta._observers.observed_jobs import traced_send
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError, PayloadTooLargeError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, Schedule, ScheduleInfo, V
@@ -127,7 +126,6 @@ class AsyncQueue(Generic[V]):
         the end of the previous job.
         """
         group = checked_group(group, priority)
-        check_write("queue.put", self._calls)
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
         return job_id if await self._add(txn, group, timeout_ms) else None
 
@@ -174,7 +172,6 @@ class AsyncQueue(Generic[V]):
             )
         job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", None)
         if job_ids:
-            check_write("queue.put_many", self._calls)
             await self._add(txn, group, timeout_ms)
         return job_ids
 

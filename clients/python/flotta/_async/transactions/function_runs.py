@@ -1,6 +1,7 @@
 """One run of a `transact` function: its state, and its commit or the check of its reads.
 
-Invariant: the writes of a run are committed at most once, and only if all of its calls that write have finished.
+Invariant: the writes of a run are committed at most once, and only if all of its calls have finished and none was
+refused.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from flotta._async.commits import cross_shard
 from flotta._async.commits.blind_commits import commit_blind
 from flotta._async.connections import Cluster
 from flotta._async.open_calls import OpenCalls
+from flotta._async.primitives import Event
 from flotta._async.transactions.contention import AsyncContention
 from flotta._async.transactions.kept_ttls import set_estimated_ttls
-from flotta._core.caller_warnings import warn
 from flotta._core.entry_drafts import entry_in
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
@@ -32,7 +33,6 @@ from flotta._core.transactions.extended_puts import with_rewrites
 from flotta._core.transactions.kept_results import NO_RESULT, AlreadyCommitted
 from flotta._core.transactions.txn_accesses import RunAccesses, step_count
 from flotta._core.transactions.txn_fields import name_large_value
-from flotta._warning_types import WarningCode, with_code
 from flotta.errors import (
     FlottaError,
     InternalError,
@@ -113,7 +113,8 @@ class AsyncFunctionRun(RunAccesses):
 
     def reads_snapshot(self) -> bool:
         """Whether the reads of this run show one instant, and so need no validation."""
-        return self.used_contention is not None and self.used_contention.snapshot.is_consistent
+        contention = self.used_contention
+        return contention is not None and contention.snapshot.is_consistent and not self.has_outside_reads
 
     def next_run(self) -> AsyncFunctionRun:
         """After a conflict."""
@@ -140,8 +141,7 @@ class AsyncFunctionRun(RunAccesses):
         """For the function's own call of `commit`."""
         with self.lock:
             self.check_open()
-            self.check_writes_finished(own_call="commit")
-            self.warn_of_open_reads()
+            self.check_complete(own_call="commit")
             self.closed_by = "its commit"
             self.commit_state = CommitState.IN_DOUBT
 
@@ -157,24 +157,34 @@ class AsyncFunctionRun(RunAccesses):
             outcome = _OUTCOME_TEXTS[self.commit_state]
             raise InvalidArgumentError(f"a transaction was used after {self.closed_by}; {outcome}")
 
-    def check_writes_finished(self, *, own_call: str = "") -> None:
+    def check_complete(self, *, own_call: str = "") -> None:
+        """Raise InvalidArgumentError if a commit would lack a part of the function's work. A write may still follow a
+        read that is running."""
+        if self.closed_by:
+            return
+        if self.refusal:
+            raise InvalidArgumentError(self.refusal)
         if not self.open_calls:
             return
-        names = [call.name for call in list(self.open_calls.values()) if not call.is_read]
+        names = [call.name for call in list(self.open_calls.values()) if not call.is_cancelled_read()]
         if own_call:
             names.remove(own_call)
-        if names and not self.closed_by:
+        if names:
             problem = f"the transaction's call of {names[0]}() was not awaited, is still running or was cancelled"
-            raise InvalidArgumentError(f"{problem}; {_NOT_WRITTEN}")
+            raise InvalidArgumentError(f"{problem}, so await it before the commit; {_NOT_WRITTEN}")
 
-    def warn_of_open_reads(self) -> None:
-        """Such a read may be one that was never needed, or belong to a task that was going to write."""
-        if not self.open_calls or self.closed_by:
+    async def _check_reads_started(self, error: Exception) -> None:
+        """After the function has raised `error`, perhaps because it took a read without `await` for a row."""
+        is_misuse_reported = isinstance(error, InvalidArgumentError)
+        if is_misuse_reported or not self._unstarted_reads():
             return
-        if names := [call.name for call in list(self.open_calls.values()) if call.is_read]:
-            problem = f"the transaction's call of {names[0]}() was not awaited or is still running"
-            message = f"{problem}; the commit does not wait for it, or for any write that would follow it"
-            warn(RuntimeWarning(with_code(message, WarningCode.UNFINISHED_READ)))
+        await Event().wait(0)  # tasks that the function has created begin their reads
+        if names := self._unstarted_reads():
+            problem = f"the transaction's call of {names[0]}() was not awaited, so put `await` before it"
+            raise InvalidArgumentError(f"{problem}; {_NOT_WRITTEN}") from error
+
+    def _unstarted_reads(self) -> list[str]:
+        return [call.name for call in list(self.open_calls.values()) if call.is_unstarted_read()]
 
     def check_time(self) -> None:
         if self.attempts.is_over():
@@ -207,6 +217,7 @@ class AsyncFunctionRun(RunAccesses):
         that cannot be checked, the failure of the check is raised."""
         if self.commit_state is not CommitState.NOT_BEGUN:
             return self.commit_state is not CommitState.CONFLICT
+        await self._check_reads_started(error)
         try:
             txns = {} if self.reads_snapshot() else self.txns(write=False)
             return not (txns or self.request_id) or await self._check_reads(txns, error)

@@ -26,7 +26,7 @@ from flotta._core.error_fields import with_effect
 from flotta._core.requests.flow_window import TRANSACTIONS, flow_key
 from flotta._core.requests.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
-from flotta._core.transactions.running_functions import mention_bypass
+from flotta._core.transactions.outside_calls import mention_bypass
 from flotta._interruptions import is_interruption
 from flotta._observers.running_calls import note_rerun
 from flotta.errors import FlottaError, InvalidArgumentError, UnavailableError
@@ -105,6 +105,7 @@ async def transact(
         raise
     finally:
         batcher.open_commits -= 1
+        run.open_calls.clear()  # reads that never started refer to the run
         if run.used_contention is not None:
             is_committed = run.commit_state is CommitState.COMMITTED
             await run.used_contention.end(run, run.passed_on, is_committed=is_committed)

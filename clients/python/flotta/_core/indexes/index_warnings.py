@@ -46,7 +46,6 @@ class ClientIndexes:
     mismatches: set[tuple[str, str]] = field(default_factory=set)  # tables, and the warnings given about their classes
     findings: dict[tuple[object, ...], AuditFinding] = field(default_factory=dict)
     chosen_defaults: set[tuple[object, ...]] = field(default_factory=set)  # those passed to `create_index`
-    unprotected: set[tuple[str, str]] = field(default_factory=set)  # tables and indexes that have had that warning
 
     def finding(self, *subject: object) -> AuditFinding:
         if subject not in self.findings and len(self.findings) >= _ENTRIES_MAX:
@@ -101,16 +100,3 @@ def missing_field_message(index: str, owner: str, path: str, key: bytes) -> str:
         f"index {index} has rows that lack {path!r}, such as {key!r:.200}, although {owner} requires it. Queries can "
         "miss such rows until you add the field to them, as with the table's `rewrite`"
     )
-
-
-def warn_unprotected(connections: object, table: str, index: str) -> None:
-    """Warn once for each client and index about a query that runs inside a transaction without being part of it."""
-    warned = indexes_of(connections).unprotected
-    if (table, index) in warned or len(warned) >= _ENTRIES_MAX:
-        return
-    message = (
-        f"index {index} of {table} was queried inside a transaction, but not through it. The transaction can commit "
-        f"although the result has changed. Use t.index({index!r}), where t is the argument of the function"
-    )
-    warn(IndexWarning(message, index=index, code=WarningCode.UNPROTECTED_QUERY))
-    warned.add((table, index))  # last, so that a filter that raises the warning stops every such query

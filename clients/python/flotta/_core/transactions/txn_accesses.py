@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections import ChainMap
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.requests.txn_checks import SCANNED_ROWS_MAX, STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
@@ -38,9 +36,6 @@ class TableAccesses:
     """The reads and writes of one run of the function in one table."""
 
     read: dict[bytes, Entry | None] = field(default_factory=dict)
-    requested: set[bytes] = field(
-        default_factory=set
-    )  # by `get`, as opposed to the reads within `increment` and `update`
     ranges: list[pb.Compare] = field(default_factory=list)
     range_rows: dict[bytes, Entry] = field(default_factory=dict)  # stored rows that `ranges` or `queries` validate
     written: dict[bytes, pb.Step] = field(default_factory=dict)
@@ -66,13 +61,9 @@ class TableAccesses:
     def has_reads(self) -> bool:
         return bool(self.read or self.ranges or self.queries)
 
-    def is_unchecked_write(self, key: bytes) -> bool:
-        """Whether the key is written, although the function has neither asked for its row nor set a condition."""
-        if key not in self.written or key in self.range_rows or key in self.absent:
-            return False
-        if key in self.requested and key in self.read:  # otherwise it got only its own write
-            return False
-        return not any(scan.key <= key and (not scan.range_end or key < scan.range_end) for scan in self.ranges)
+    def has_only_read(self, key: bytes) -> bool:
+        """Whether the commit validates the key's stored row, and the function still sees that row."""
+        return (key in self.read or key in self.range_rows) and key not in self.written
 
     def keep_range_rows(self, entries: Iterable[Entry]) -> None:
         """Later reads of these keys need no request, and no compare of their own."""
@@ -129,11 +120,12 @@ class RunAccesses:
 
     closed_by = ""  # once this is set, the reads and writes no longer change
     was_bypassed = False  # this run or an earlier one has written without the transaction
+    has_outside_reads = False  # a table's own handle has read a key again, which only a validation makes safe
+    refusal = ""  # the message of the first call that was refused because it did not use the transaction
 
     def __init__(self) -> None:
         self.tables: dict[str, TableAccesses] = {}
         self.scanned: list[pb.CrossShardRequest.Rows] = []
-        self.outside_reads: set[Place] = set()  # through a table's own handle
         self.took_s = 0.0  # without the commit, and without waits for a permit
 
     def table(self, name: str) -> TableAccesses:
@@ -175,10 +167,6 @@ class RunAccesses:
             if self.tables[name].range_rows and write and count + len(txns) <= STEPS_MAX:
                 self.tables[name].compare_updated_row(txn)
         return txns
-
-    def read_keys(self, table: str) -> Collection[bytes]:
-        accesses = self.tables.get(table or DEFAULT_TABLE)
-        return () if accesses is None else ChainMap[bytes, Any](accesses.read, accesses.range_rows)
 
     def queries(self) -> list[pb.IndexRead]:
         return [query for table in self.tables.values() for query in table.queries]

@@ -12,7 +12,6 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.messages import scan_request, sizes
-from flotta._core.transactions.running_functions import check_write
 from flotta._sync.calls import Calls
 from flotta._sync.commits import transactions, value_conditions
 from flotta._sync.indexes.class_checks import check_class
@@ -148,11 +147,7 @@ class Conditional(Generic[V]):
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
         commit has already been applied."""
         values = self._calls.values
-        writes = [step for step in (*self._txn.success, *self._txn.failure) if not step.HasField("get")]
-        if writes:
-            keys = (step.put.key or step.delete.key or step.add.key or step.touch.key for step in writes)
-            check_write("commit", self._calls, keys)
-        if values and any(step.HasField("put") for step in writes):
+        if values and any(step.HasField("put") for step in (*self._txn.success, *self._txn.failure)):
             timeout_ms = check_class(self._calls, timeout_ms)
         attempts = self._calls.attempts(timeout_ms)
         if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):

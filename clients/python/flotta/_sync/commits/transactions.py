@@ -23,7 +23,6 @@ from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import raise_in_doubt, renewed_id
 from flotta._core.tracing import add_trace
-from flotta._core.transactions.running_functions import note_commit
 from flotta._sync.calls import Calls
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
@@ -84,8 +83,6 @@ def until_known(
     """Send a request until its outcome is known, as far as time and the rules for retries allow. `proves_nothing`
     recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those."""
     ids = calls.ids
-    if writes:
-        note_commit()
     if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None

@@ -21,11 +21,11 @@ from flotta._core.error_fields import in_steps
 from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
-from flotta._core.indexes.index_warnings import indexes_of, warn_unprotected
+from flotta._core.indexes.index_warnings import indexes_of
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
-from flotta._core.transactions.running_functions import running_function
+from flotta._core.transactions.outside_calls import check_call
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import expire_checks
 from flotta._sync.indexes.index_audits import IndexAudit, is_empty_tag_query, needs_audit
@@ -53,6 +53,7 @@ class IndexPager(Pager):
     ) -> None:
         super().__init__(calls, timeout_ms, attempts)
         self._query = query
+        self.reads_snapshot = query.HasField("snapshot")
 
     def scope(self, request: ScanRequest) -> list[bytes]:
         return super().scope(request) + cursor_scope(self._query)
@@ -81,8 +82,7 @@ class IndexPager(Pager):
 class Index(Generic[V]):
     """A secondary index, returned by a table's `index` and `create_index`. Queries raise NoIndexError if it does not
     exist, PreconditionFailedError until it is ready, and InvalidArgumentError if they depend on a row that lacks a
-    field for which the table's class has another default. They give an IndexWarning if they may miss rows, or run
-    inside `transact`, which protects only those of its own `index`."""
+    field for which the table's class has another default. They give an IndexWarning if they may miss rows."""
 
     def __init__(self, calls: Calls, name: str, snapshot: Snapshot | None = None) -> None:
         self._calls = calls
@@ -194,7 +194,7 @@ class Index(Generic[V]):
             pager.observed_as("index.scan", self.name), request, *sizes(limit, page_size), on_decode_error, offset
         )
 
-    @observed("index.count", on_index, rows=int)
+    @observed("index.count", on_index, rows=int, checks_itself=True)
     def count(
         self,
         *values: object,
@@ -213,12 +213,13 @@ class Index(Generic[V]):
         a list. It may also do so while a shard has many locked or expired rows, or a single expired row after a large
         `delete_range`.
         """
+        self._check_call("index.count")
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
         pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return pager.count(request, limit)
 
-    @observed("index.get", on_index, rows=one_row)
+    @observed("index.get", on_index, rows=one_row, checks_itself=True)
     def get(
         self,
         *values: object,
@@ -230,6 +231,7 @@ class Index(Generic[V]):
 
         Null identifies no row, so this raises InvalidArgumentError instead of returning a row for the value None.
         """
+        self._check_call("index.get")
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         query = self._query(values)
         query.all_fields = True
@@ -305,14 +307,16 @@ class Index(Generic[V]):
             Event().wait(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, POLL_S_MAX)
 
+    def _check_call(self, operation: str) -> None:
+        if self._snapshot is None:
+            check_call(operation, self._calls.connections)
+
     def _query(
         self, values: Sequence[object], start: object = None, end: object = None, prefix: str | None = None
     ) -> pb.QueryRequest:
         query = query_of(self._calls.table, self.name, values, start, end, prefix)
         if self._snapshot is not None:
             query.snapshot.CopyFrom(self._snapshot)
-        if running_function() is not None:
-            warn_unprotected(self._calls.connections, self._calls.table, self.name)
         return query
 
     def _create(

@@ -26,6 +26,7 @@ from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.requests.attempts import Attempts, jitter
 from flotta._core.requests.retries import CLUSTER_FAILURES
+from flotta._core.transactions.outside_calls import check_call
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._sync.queues.job_keeper import JobKeeper
@@ -111,19 +112,19 @@ class Consumer(Generic[V]):
 
     def ack(self, jobs: Iterable[Job[V]]) -> list[Job[V]]:
         """Like `Job.ack`, for many jobs."""
-        return self._settle(jobs, lambda _: FINISHED)
+        return self._settle("consumer.ack", jobs, lambda _: FINISHED)
 
     def retry(self, jobs: Iterable[Job[V]], *, delay_ms: Duration | None = None, error: str = "") -> list[Job[V]]:
         """Like `Job.retry`, for many jobs."""
-        return self._settle(jobs, self._keeper.retry_with(error, delay_ms))
+        return self._settle("consumer.retry", jobs, self._keeper.retry_with(error, delay_ms))
 
     def release(self, jobs: Iterable[Job[V]]) -> list[Job[V]]:
         """Like `Job.release`, for many jobs."""
-        return self._settle(jobs, self._keeper.released)
+        return self._settle("consumer.release", jobs, self._keeper.released)
 
     def bury(self, jobs: Iterable[Job[V]], *, error: str = "") -> list[Job[V]]:
         """Like `Job.bury`, for many jobs."""
-        return self._settle(jobs, partial(self._keeper.buried, str(error)))
+        return self._settle("consumer.bury", jobs, partial(self._keeper.buried, str(error)))
 
     def stop(self) -> None:
         """Take no more jobs: a loop ends after its current job. Safe in any thread and in a signal handler."""
@@ -164,7 +165,8 @@ class Consumer(Generic[V]):
         if (poll := self._poll) is not None:
             poll.done_or_stopped.set()
 
-    def _settle(self, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[Job[V]]:
+    def _settle(self, operation: str, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[Job[V]]:
+        check_call(operation, self._keeper.calls.connections)
         listed = list(jobs) if isinstance(jobs, Iterable) else None
         if listed is None or not all(isinstance(job, Job) and job._keeper is self._keeper for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")
@@ -175,6 +177,7 @@ class Consumer(Generic[V]):
         self._keeper.settle_or_log([job._hold for job in jobs], self._keeper.released)
 
     def _take(self, count: int, wait_s: float) -> list[Job[V]]:
+        check_call("consumer.take", self._keeper.calls.connections)
         until_s = time.monotonic() + wait_s
         failures = 0
         while not self._is_stopped:

@@ -17,7 +17,7 @@ from flotta_cluster.queues.queue_txns import FINISHED, NextMarker
 from flotta._core import arguments
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, JobHold, JobOutcome, outcome_of
-from flotta._core.transactions.running_functions import check_write
+from flotta._core.transactions.outside_calls import check_call
 from flotta._observers.observed_jobs import observe_job
 from flotta._observers.registry import is_observed
 from flotta._sync.open_calls import OpenCalls, tracked
@@ -87,31 +87,31 @@ class Job(Generic[V]):
 
     def ack(self) -> None:
         """Delete the job, because it is done."""
-        check_write("job.ack", self._keeper.calls)
-        self._settle(lambda _: FINISHED)
+        self._settle("job.ack", lambda _: FINISHED)
 
     @tracked
     def retry(self, *, delay_ms: Duration | None = None, error: str = "") -> None:
         """Run the job again after `delay_ms`; None uses the queue's backoff. After its last attempt, it is dead."""
-        self._settle(self._keeper.retry_with(error, delay_ms))
+        self._settle("job.retry", self._keeper.retry_with(error, delay_ms))
 
     @tracked
     def release(self) -> None:
         """Make the job ready again, without counting this attempt."""
-        self._settle(self._keeper.released)
+        self._settle("job.release", self._keeper.released)
 
     @tracked
     def snooze(self, delay_ms: Duration) -> None:
         """Run the job again after `delay_ms`, without counting this attempt."""
         delay = arguments.delay_ms("delay_ms", delay_ms, DELAY_MS_MAX)
-        self._settle(partial(self._keeper.snoozed, delay))
+        self._settle("job.snooze", partial(self._keeper.snoozed, delay))
 
     @tracked
     def bury(self, *, error: str = "") -> None:
         """Make the job dead, without further attempts."""
-        self._settle(partial(self._keeper.buried, str(error)))
+        self._settle("job.bury", partial(self._keeper.buried, str(error)))
 
     def __enter__(self) -> Self:
+        check_call("job.ack", self._keeper.calls.connections)  # which the end of the block does
         if is_observed():
             run = observe_job(self)
             run.__enter__()
@@ -169,7 +169,8 @@ class Job(Generic[V]):
         if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
             _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
 
-    def _settle(self, decision: Callable[[JobHold], NextMarker]) -> None:
+    def _settle(self, operation: str, decision: Callable[[JobHold], NextMarker]) -> None:
+        check_call(operation, self._keeper.calls.connections)
         self._keeper.settle([self._hold], decision)
         if self._hold.is_lost or self._keeper.is_inherited:
             raise self._keeper.lost_error(self._hold)

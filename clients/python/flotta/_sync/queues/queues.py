@@ -37,7 +37,6 @@ from flotta._core.queues.schedule_spec import (
 from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import JOBS, flow_key
-from flotta._core.transactions.running_functions import check_write
 from flotta._observers.observed_jobs import traced_send
 from flotta._sync.calls import Calls
 from flotta._sync.commits.shared_commits import commit_with_others
@@ -128,7 +127,6 @@ class Queue(Generic[V]):
         the end of the previous job.
         """
         group = checked_group(group, priority)
-        check_write("queue.put", self._calls)
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
         return job_id if self._add(txn, group, timeout_ms) else None
 
@@ -175,7 +173,6 @@ class Queue(Generic[V]):
             )
         job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", None)
         if job_ids:
-            check_write("queue.put_many", self._calls)
             self._add(txn, group, timeout_ms)
         return job_ids
 

@@ -22,7 +22,7 @@ from flotta._core.messages import entry_of, get_request, scan_request
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
-from flotta._core.transactions.running_functions import RunningFunction, check_inner_writes, check_outside_reads
+from flotta._core.transactions.running_functions import OpenTransaction, RunningFunction
 from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, range_check, rows_needed
@@ -32,7 +32,7 @@ from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_o
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta._sync.observed_methods import many_rows, observed, on_cluster, one_row
 from flotta._sync.open_calls import tracked, tracked_read
-from flotta._sync.primitives import current_caller, returned_by
+from flotta._sync.primitives import returned_by
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_gets, get_all
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
@@ -67,8 +67,8 @@ class Transaction(Generic[V]):
     if no gateway is reachable and the function read only one key, its exception is raised unvalidated, with a note.
 
     InvalidArgumentError is raised for a generator function, and for any use of the transaction after the function has
-    returned. It is also raised, and nothing is written, if an `increment` or `update` was not awaited, is still running
-    or was cancelled. An unfinished read only gives a warning, and you may cancel a read.
+    returned. It is also raised, and nothing is written, if a call of the transaction was not awaited or is still
+    running, or if an `increment` or `update` was cancelled. You may cancel a read.
     """
 
     def __init__(self, calls: Calls, run: FunctionRun) -> None:
@@ -117,7 +117,6 @@ class Transaction(Generic[V]):
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
             keys = [name]
-        self._accesses.requested.add(name)
         return (self._get_all(keys))[0]
 
     @tracked_read
@@ -129,7 +128,6 @@ class Transaction(Generic[V]):
         except InvalidArgumentError as error:
             raise InvalidArgumentError(f"{error} (table {self._table})") from None
         note_keys(names)
-        self._accesses.requested.update(names)
         return self._get_all(names)
 
     @overload
@@ -194,7 +192,6 @@ class Transaction(Generic[V]):
             self._run.check_open()
             reads = [(Transaction[Any](get.calls, self._run), get.key) for get in wanted]
             for view, key in reads:
-                view._accesses.requested.add(key)
                 view._accesses.read_range_rows((key,))
         if not self._run.contention.snapshot.is_consistent:
             self._read_together(reads)
@@ -545,8 +542,6 @@ class Transaction(Generic[V]):
 
     def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
-        if self._run.outside_reads and not self._run.closed_by:
-            check_outside_reads(self._run)
         for writer in list(self._run.writers):
             if not self._run.closed_by and is_check_due(writer):
                 check_class(writer, self._left_ms())
@@ -602,18 +597,16 @@ def call_function(function: Callable[[Transaction[V]], R], run: FunctionRun) -> 
     """The result of the function. Calls that are still in flight afterwards raise an error."""
     transaction: Transaction[V] = Transaction(run.calls, run)
     began_s = time.monotonic()
-    running = RunningFunction(transaction, run, run.attempts, current_caller)
+    running = RunningFunction(OpenTransaction(transaction, run, run.calls.connections), run.attempts)
     try:
         result = arguments.finished(returned_by(function, transaction), transaction)
-        run.check_writes_finished()
-        if running.outer is not None:
-            check_inner_writes(running.outer, ((name, list(table.written)) for name, table in run.tables.items()))
+        running.note_return()
+        run.check_complete()
         transaction._prepare()
         if run.request_id and run.commit_state is CommitState.NOT_BEGUN:
             run.kept_result = encode_result(result)
         with run.lock:
-            run.check_writes_finished()  # another task may have begun one meanwhile
-            run.warn_of_open_reads()
+            run.check_complete()  # another task may have begun a call meanwhile
             run.closed_by = run.closed_by or _RETURNED
         return result
     finally:
