@@ -58,9 +58,7 @@ def key_of(number: int) -> bytes:
 
 
 async def put_rows(table: AsyncTable, numbers: range, value_bytes: int) -> None:
-    for answer in await table.batch([Put(key_of(n), os.urandom(value_bytes)) for n in numbers], timeout_ms=120_000):
-        if isinstance(answer, FlottaError):
-            raise answer
+    await table.batch([Put(key_of(n), os.urandom(value_bytes)) for n in numbers], timeout_ms=120_000)
 
 
 async def fill(table: AsyncTable, rows: int, value_bytes: int) -> None:

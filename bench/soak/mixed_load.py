@@ -108,7 +108,9 @@ class Others:
     async def _put_jobs(self, tally: Tally) -> None:
         keys = [JOB_FORMAT % (self._jobs + number) for number in range(JOBS_AT_ONCE)]
         self._jobs += JOBS_AT_ONCE
-        results = await tally.timed("put jobs", self._client.batch([Put(key, b"job") for key in keys]), write=True)
+        results = await tally.timed(
+            "put jobs", self._client.batch([Put(key, b"job") for key in keys], return_errors=True), write=True
+        )
         if isinstance(results, FlottaError):
             if isinstance(results, OutcomeUnknownError):
                 self._in_doubt.update(keys)

@@ -38,7 +38,7 @@ def value_of(key: bytes, random: bytes) -> bytes:
 async def answers(client: AsyncClient, operations: Sequence[Operation]) -> list[Answer]:
     """The answer to each operation, even if the whole batch failed."""
     try:
-        return await client.batch(operations)
+        return await client.batch(operations, return_errors=True)
     except FlottaError as error:
         return [error] * len(operations)
 

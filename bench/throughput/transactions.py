@@ -12,7 +12,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from flotta import Client, FlottaError, Put
+from flotta import Client, Put
 
 from bench import ROOT
 from bench.harness.rounds import Bench, Cell, Plan
@@ -74,11 +74,7 @@ def _pauses(target: Flotta, rows: int) -> tuple[float, float, float]:
     """The longest write of a client before and during the deletion, in ms, and the length of the deletion, in s."""
     with Client(target.address, timeout_ms=60_000) as client:
         for start in range(0, rows, BATCH):
-            for outcome in client.batch(
-                [Put(f"old:{number:08}", b"x" * 100) for number in range(start, start + BATCH)]
-            ):
-                if isinstance(outcome, FlottaError):
-                    raise SystemExit(f"error: a row was not written: {outcome}")
+            client.batch([Put(f"old:{number:08}", b"x" * 100) for number in range(start, start + BATCH)])
         stop = threading.Event()
         alone_ms = _longest_write(client, stop, seconds=5)
         found: list[float] = []

@@ -43,7 +43,7 @@ async def fill(table, kind):
     """Half of the rows expire."""
     for batch, first in enumerate(range(0, ROWS, BATCH_ROWS)):
         rows = {key_of(number): kind(name=f"User {number}", visits=0) for number in range(first, first + BATCH_ROWS)}
-        await table.put_many(rows, ttl_ms=3_600_000 if batch % 2 else 0)
+        await table.put_many(rows, ttl_ms=3_600_000 if batch % 2 else None)
 
 
 @pytest.fixture

@@ -29,7 +29,7 @@ def value(key: str, number: int) -> str:
 async def fill(client: AsyncClient) -> None:
     for start in range(0, len(KEYS), BATCH):
         puts = [
-            Put(key, value(key, number), ttl_ms=86_400_000 if key in EXPIRING else 0)
+            Put(key, value(key, number), ttl_ms=86_400_000 if key in EXPIRING else None)
             for number, key in enumerate(KEYS[start : start + BATCH])
         ]
         results = await client.batch(puts, timeout_ms=30_000)

@@ -101,7 +101,7 @@ def test_undecodable_value_is_kept_and_blocks_no_others(client, name):
         for read in (copy.get, orders.get, orders.pop, lambda key: orders.update(key, replace), orders.scan):
             with pytest.raises(DecodeError, match="b'bad' does not fit Order: total: Field required"):
                 list(read("bad"))
-    assert type(orders.batch([Get("bad")])[0]) is DecodeError
+    assert type(orders.batch([Get("bad")], return_errors=True)[0]) is DecodeError
     assert raw.get("bad").value == b"{}"
     assert type(orders.conditional().delete("bad", previous=True).commit().results[0]) is DecodeError
 

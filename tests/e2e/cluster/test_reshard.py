@@ -113,7 +113,7 @@ async def check_rows(client: AsyncClient, versions: dict[str, int]) -> None:
 async def fill(client: AsyncClient) -> dict[str, int]:
     versions: dict[str, int] = {}
     for keys in batched():
-        puts = [Put(key, ROWS[key], ttl_ms=86_400_000 if key in EXPIRING else 0) for key in keys]
+        puts = [Put(key, ROWS[key], ttl_ms=86_400_000 if key in EXPIRING else None) for key in keys]
         for key, version in zip(keys, await client.batch(puts, timeout_ms=60_000), strict=True):
             assert isinstance(version, int), (key, version)
             versions[key] = version

@@ -178,7 +178,9 @@ def test_sdk_batches_work(endpoints: Endpoints) -> None:
 
     async def all_of_it() -> None:
         async with AsyncClient(endpoints.gateway.address, timeout_ms=20_000) as client:
-            results = await client.batch([Put("sdk", "1"), Get("sdk"), Put("sdk", "2", if_absent=True), Delete("sdk")])
+            results = await client.batch(
+                [Put("sdk", "1"), Get("sdk"), Put("sdk", "2", if_absent=True), Delete("sdk")], return_errors=True
+            )
             assert isinstance(results[0], int) and isinstance(results[3], int) and results[0] < results[3]
             assert isinstance(results[1], flotta.Entry) and results[1].value == b"1"
             assert isinstance(results[2], flotta.AlreadyExistsError)

@@ -78,7 +78,9 @@ async def test_trial_restores_privately_and_the_backup_is_then_retained(
         await cluster.client.create_table("closed", shards=1, replicas=1)
         await flotta(cluster, "credential", "create", "app")
         await flotta(cluster, "credential", "revoke", "anonymous", "--table", "closed")
-        await cluster.client.batch([Put(f"k{n}", f"value {n}", ttl_ms=86_400_000 * (n % 2)) for n in range(50)])
+        await cluster.client.batch(
+            [Put(f"k{n}", f"value {n}", ttl_ms=86_400_000 if n % 2 else None) for n in range(50)]
+        )
         for n in range(30):
             await cluster.client.table("with-tags").put(f"{{{n % 5}}}:{n}", b"\xff" * n)
         queue = cluster.client.queue("mail", str)

@@ -28,7 +28,9 @@ def operation(chance, prefix):
             lambda client: client.get(key, head_only=True),
             lambda client: client.table(table).get(key),
             lambda client: client.delete(key),
-            lambda client: client.batch([Put(key, value), Get(key), Delete(key, if_version=1), Get(f"{key}/none")]),
+            lambda client: client.batch(
+                [Put(key, value), Get(key), Delete(key, if_version=1), Get(f"{key}/none")], return_errors=True
+            ),
             lambda client: client.count(key),
             lambda client: client.put("", value),
             lambda client: client.put(key, bytes(17 << 20)) if absent and old else client.get(key),

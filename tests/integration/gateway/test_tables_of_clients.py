@@ -96,7 +96,9 @@ def test_a_dropped_table_and_its_successor(request: pytest.FixtureRequest, clien
     client.drop_table(name)
     with pytest.raises(flotta.NoTableError):
         table.get("k")
-    assert [type(result) for result in table.batch([Get("k"), Put("k", "v")])] == [flotta.NoTableError] * 2
+    assert [type(result) for result in table.batch([Get("k"), Put("k", "v")], return_errors=True)] == [
+        flotta.NoTableError
+    ] * 2
     second = client.create_table(name, shards=2)
     assert first.table_id != second.table_id
     assert table.get("k") is None and session.get("k") is None

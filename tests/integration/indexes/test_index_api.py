@@ -248,9 +248,13 @@ def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table, monkey
             ):
                 users.put_many(dict.fromkeys(names, taken))
             assert keys(users.scan()) == "{a}1{a}2"
-    first, second = users.call_many([flotta.Call("register", key, key=key) for key in (b"{c}1", b"{c}2")])
+    first, second = users.call_many(
+        [flotta.Call("register", key, key=key) for key in (b"{c}1", b"{c}2")], return_errors=True
+    )
     assert (first, type(second)) == (None, DuplicateError)
-    assert [type(result) for result in users.batch([flotta.Put(key, taken) for key in groups[1]])] == [
+    assert [
+        type(result) for result in users.batch([flotta.Put(key, taken) for key in groups[1]], return_errors=True)
+    ] == [
         DuplicateError,
         int,
     ]

@@ -12,6 +12,7 @@ from flotta import (
     AsyncClient,
     AsyncTransaction,
     Get,
+    InvalidArgumentError,
     OutcomeUnknownError,
     PreconditionFailedError,
     UnavailableError,
@@ -35,7 +36,11 @@ async def test_forwarded_sdk_writes_are_readable_at_the_mirror(tmp_path: Path) -
         version = await paris.put("k", b"1")
         found = await paris.get("k")
         assert found is not None and (found.value, found.version) == (b"1", version)
-        await paris.put_many({f"many {number}": b"v" for number in range(50)})
+        many = {f"many {number}": b"v" for number in range(50)}
+        with pytest.raises(InvalidArgumentError, match=r"is a mirror.*pass atomic=False"):
+            await paris.put_many(many)
+        assert await rome.count("many ") == 0
+        await paris.put_many(many, atomic=False)
         assert await paris.count("many ") == 50
         assert await paris.delete("k")
         assert await paris.get("k") is None and await rome.get("k") is None

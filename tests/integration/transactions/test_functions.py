@@ -127,9 +127,12 @@ def test_batched_calls_each_get_their_own_result(client: Client) -> None:
         Call("misbehave@1", "raise"),
         Call("label", b"k" * 5_000, 1, key="k" * 5_000),
     ]
-    results = shop.call_many(
-        [*[Call("reserve", "date", 2)] * 4, *wrong, Call("reserve", "date", 1), Call("total", b"stock:date")]
-    )
+    with pytest.raises(flotta.BatchError, match=r"6 of 10 calls failed; calls\[2\]: .*SOLD_OUT") as caught:
+        shop.call_many(
+            [*[Call("reserve", "date", 2)] * 4, *wrong, Call("reserve", "date", 1), Call("total", b"stock:date")]
+        )
+    assert caught.value.effect is flotta.Effect.PARTIAL
+    results = caught.value.results
     assert [order["left"] for order in (*results[:2], results[8])] == [3, 1, 0] and results[9] == 0
     says = ["SOLD_OUT"] * 2 + ["no function 'sell'", "takes 2 arguments", "KeyError: 'no more'", "key has 5000 bytes"]
     for error, text in zip(results[2:8], says, strict=True):
@@ -137,7 +140,7 @@ def test_batched_calls_each_get_their_own_result(client: Client) -> None:
     assert shop.call_many([]) == []
     with pytest.raises(flotta.InvalidArgumentError, match="calls has 1001 entries; the limit is 1000"):
         shop.call_many([Call("total", b"x")] * 1_001)
-    (no_table,) = client.table("none").call_many([Call("total", b"")])
+    (no_table,) = client.table("none").call_many([Call("total", b"")], return_errors=True)
     assert isinstance(no_table, flotta.NoTableError)
 
 
@@ -197,7 +200,10 @@ def test_long_queued_call_is_eventually_answered(client: Client) -> None:
         assert sorted([*alone, *together]) == list(range(1, 41))
     with pytest.raises(flotta.PreconditionFailedError, match="nap@1 took more than 1000 ms"):
         shop.call("nap", 20)
-    assert isinstance(shop.call_many([Call("nap", 20), Call("reserve", "x", 1)])[0], flotta.PreconditionFailedError)
+    assert isinstance(
+        shop.call_many([Call("nap", 20), Call("reserve", "x", 1)], return_errors=True)[0],
+        flotta.PreconditionFailedError,
+    )
 
 
 def test_hung_function_blocks_no_caller_past_its_deadline(client: Client) -> None:

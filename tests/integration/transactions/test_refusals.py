@@ -58,7 +58,7 @@ def test_storage_node_gives_its_reason_to_puts_and_batches(client, small_table):
     table = client.table(small_table)
     with refused_for(ErrorReason.VALUE_TOO_LARGE, PayloadTooLargeError):
         table.put("a", LARGE)
-    (error,) = table.batch([Put("a", LARGE)])
+    (error,) = table.batch([Put("a", LARGE)], return_errors=True)
     assert (error.reason, error.effect) == (ErrorReason.VALUE_TOO_LARGE, Effect.NONE)
     assert (error.size, error.limit) == (len(LARGE), SMALL_BYTES_MAX)
 
@@ -83,13 +83,16 @@ def test_refusals_of_a_shard_have_reasons(client):
         client.transact(lambda t: t.get("text") and t.increment("text"))
 
 
-def test_put_many_writes_each_shard_if_a_transaction_would_have_too_many(client):
+def test_put_many_in_too_many_shards_needs_atomic_false(client):
     client.create_table("wide", shards=TXN_SHARDS_MAX + 1)
     table = client.table("wide")
     keys = [f"k{number}" for number in range(900)]
     with refused_for(ErrorReason.TOO_MANY_SHARDS, InvalidArgumentError):
         put_each(table, keys, "v")
-    table.put_many(dict.fromkeys(keys, "w"))
+    with refused_for(ErrorReason.TOO_MANY_SHARDS, InvalidArgumentError):
+        table.put_many(dict.fromkeys(keys, "w"))
+    assert table.count() == 0
+    table.put_many(dict.fromkeys(keys, "w"), atomic=False)
     assert {entry.value for entry in table.get_many(keys)} == {b"w"}
 
 

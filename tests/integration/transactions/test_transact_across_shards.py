@@ -197,6 +197,8 @@ def test_older_gateway_or_one_with_the_setting_off_refuses(served, client, monke
             with pytest.raises(InvalidArgumentError, match=r"must be in one shard.*with tags") as refused:
                 other.transact(transfer("a", "b"))
             assert reason in refused.value.__notes__[0]
+            with pytest.raises(InvalidArgumentError, match="pass atomic=False"):
+                other.put_many({"a": "0", "b": "0"})
             with pytest.raises(InvalidArgumentError, match=reason):
                 other.transact(lambda t: (t.delete("a"), t.table("orders").delete("7")))
     finally:

@@ -114,7 +114,8 @@ def test_put_if_absent(client):
 def test_field_errors_name_table_and_key(client, served):
     client.create_table("small", shards=2)
     client.set_table_options("small", value_bytes_max=10)
-    for key, value, ttl_ms in [("", "v", 0), ("k" * 99_999, "v", 0), ("k", 5, 0), ("k", "v", -1), ("k", "v" * 11, 0)]:
+    invalid_puts = [("", "v", None), ("k" * 99_999, "v", None), ("k", 5, None), ("k", "v", 0), ("k", "v" * 11, None)]
+    for key, value, ttl_ms in invalid_puts:
         with pytest.raises(InvalidArgumentError, match=rf"\(table small, key b?'{key[:9]}"):
             client.transact(lambda t, k=key, v=value, ms=ttl_ms: (t.delete("a"), t.table("small").put(k, v, ttl_ms=ms)))
     with pytest.raises(PayloadTooLargeError):
@@ -141,8 +142,13 @@ def test_non_atomic_put_many_writes_each_shard(client, monkeypatch):
     assert {entry.value for entry in client.get_many(list("abcd"))} == {b"new"}
 
 
-def test_put_many_above_the_size_limit_writes_each_shard(client):
+def test_put_many_above_the_size_limit_needs_atomic_false(client):
     keys = "abcde"
     size = 1_000_000
-    client.put_many(dict.fromkeys(keys, bytes(size)))
+    before = client.get_many(list(keys))
+    with pytest.raises(PayloadTooLargeError, match="pass atomic=False") as caught:
+        client.put_many(dict.fromkeys(keys, bytes(size)))
+    assert caught.value.size > caught.value.limit == 4 << 20
+    assert client.get_many(list(keys)) == before
+    client.put_many(dict.fromkeys(keys, bytes(size)), atomic=False)
     assert {len(entry.value) for entry in client.get_many(list(keys))} == {size}

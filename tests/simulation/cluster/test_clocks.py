@@ -48,7 +48,7 @@ class Sdk:
         await asyncio.sleep(0.025)
         return True
 
-    def put(self, key: str, ttl_ms: int = 0) -> int | None:
+    def put(self, key: str, ttl_ms: int | None = None) -> int | None:
         return self._cluster.run(self._keys.put(key, "v", ttl_ms=ttl_ms))
 
     def get(self, key: str) -> Entry | None:

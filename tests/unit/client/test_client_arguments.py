@@ -186,7 +186,7 @@ async def test_version_0_means_the_key_is_absent(client, gateway):
         Delete("none", if_version=0),
         Put("new", "1", if_version=0),
     ]
-    first, second, third, fourth = await client.batch(wished)
+    first, second, third, fourth = await client.batch(wished, return_errors=True)
     assert isinstance(first, flotta.VersionMismatchError)
     assert isinstance(second, flotta.VersionMismatchError)
     assert third is None

@@ -34,7 +34,7 @@ async def test_overload_is_still_reported_after_a_long_backoff(gateway: FakeGate
             await client.put("k", "v")
         with pytest.raises(flotta.RateLimitedError):
             await client.count()
-        (result,) = await client.batch([Put("k", "v")])
+        (result,) = await client.batch([Put("k", "v")], return_errors=True)
         assert isinstance(result, flotta.RateLimitedError)
         assert len(gateway.seen) == 3
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import AsyncIterator
 
 import flotta
 import grpc
 import pytest
-from flotta import AsyncClient, Consistency, Delete, Entry, Get, Put
+from flotta import AsyncClient, Consistency, Delete, Effect, Entry, Get, Put
 from flotta_proto.kvdb import gateway_pb2 as gw
 
 from tests.harness.client.fake_gateway import FakeGateway
@@ -33,7 +34,8 @@ async def test_results_match_those_of_single_calls(client: AsyncClient, gateway:
             Delete("b"),
             Delete("b"),
             Put("a", "3", if_absent=True),
-        ]
+        ],
+        return_errors=True,
     )
     assert results[:2] == [1, 2]
     assert results[2] == Entry(b"a", b"1", 1, 1000, 1001, 0)
@@ -64,7 +66,7 @@ async def test_options_reach_the_gateway(client: AsyncClient, gateway: FakeGatew
 
 async def test_only_temporarily_rejected_items_are_retried(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [None, BUSY, OLD_FAILURE, BUSY]
-    results = await client.batch([Put("a", "1"), Put("b", "2"), Put("c", "3"), Put("d", "4")])
+    results = await client.batch([Put("a", "1"), Put("b", "2"), Put("c", "3"), Put("d", "4")], return_errors=True)
     assert results[0] == 1
     assert [results[1], results[3]] == [2, 3]
     assert isinstance(results[2], flotta.UnavailableError)
@@ -74,7 +76,7 @@ async def test_only_temporarily_rejected_items_are_retried(client: AsyncClient, 
 
 async def test_persistent_rejection_is_reported(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [None, BUSY_FOR_LONG]
-    results = await client.batch([Put("a", "1"), Put("b", "2")])
+    results = await client.batch([Put("a", "1"), Put("b", "2")], return_errors=True)
     assert results[0] == 1
     assert isinstance(results[1], flotta.RateLimitedError)
     assert results[1].retry_after_ms == 60_000
@@ -102,7 +104,7 @@ async def test_plain_writes_with_lost_reply_have_unknown_outcome(gateway: FakeGa
 
 async def test_unknown_outcome_survives_a_failed_retry(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [grpc.StatusCode.UNAVAILABLE, None, OLD_FAILURE]
-    results = await client.batch([Put("a", "1"), Put("b", "2")])
+    results = await client.batch([Put("a", "1"), Put("b", "2")], return_errors=True)
     assert results[0] == 1
     assert isinstance(results[1], flotta.OutcomeUnknownError)
     assert "may have been carried out" in str(results[1])
@@ -111,7 +113,7 @@ async def test_unknown_outcome_survives_a_failed_retry(client: AsyncClient, gate
 async def test_received_results_survive_a_failed_retry(client: AsyncClient, gateway: FakeGateway) -> None:
     await client.get("a")  # connected
     gateway.script = [None, BUSY, "hang"]
-    results = await client.batch([Put("a", "1"), Put("b", "2")], timeout_ms=1_000)
+    results = await client.batch([Put("a", "1"), Put("b", "2")], timeout_ms=1_000, return_errors=True)
     assert results[0] == 1
     assert isinstance(results[1], flotta.OutcomeUnknownError)
 
@@ -128,3 +130,33 @@ async def test_oversized_batch_is_reported(client: AsyncClient) -> None:
     )
     with pytest.raises(flotta.PayloadTooLargeError, match=f"^{message}$"):
         await client.batch([Put("a", b"x" * (9 << 20)), Put("b", b"x" * (9 << 20))], timeout_ms=10_000)
+
+
+async def test_failed_request_raises_with_all_results(client: AsyncClient) -> None:
+    with pytest.raises(
+        flotta.BatchError, match=r"1 of 3 .*operations\[1\]: AlreadyExists.*return_errors=True"
+    ) as caught:
+        await client.batch([Put("a", "1"), Put("a", "2", if_absent=True), Get("absent")])
+    assert isinstance(caught.value.__cause__, flotta.AlreadyExistsError)
+    for error in (caught.value, pickle.loads(pickle.dumps(caught.value))):
+        assert error.results == [1, error.failures[1], None]
+        assert list(error.failures) == [1]
+        assert error.effect is Effect.PARTIAL
+
+
+@pytest.mark.parametrize(
+    ("requests", "code", "effect"),
+    [
+        ([Put("a", "1"), Get("b")], gw.Status.VERSION_MISMATCH, Effect.NONE),
+        ([Get("a"), Get("b")], gw.Status.INTERNAL, Effect.NONE),
+        ([Get("a"), Put("b", "1")], gw.Status.INTERNAL, Effect.PARTIAL),
+        ([Put("a", "1"), Put("b", "1")], gw.Status.INTERNAL, Effect.UNKNOWN),
+    ],
+)
+async def test_effect_of_a_batch_covers_all_its_writes(
+    client: AsyncClient, gateway: FakeGateway, requests: list[Get | Put], code: gw.Status.Code.ValueType, effect: Effect
+) -> None:
+    gateway.script = [gw.Status(code=code, message="failed")]
+    with pytest.raises(flotta.BatchError) as caught:
+        await client.batch(requests)
+    assert (list(caught.value.failures), caught.value.effect) == ([0], effect)

@@ -56,7 +56,7 @@ async def test_write_in_doubt_keeps_its_id(client: AsyncClient, gateway: FakeGat
     assert len(set(ids(gateway))) == 1
     gateway.now_ms += HOUR_MS
     gateway.script = [grpc.StatusCode.UNAVAILABLE]
-    (result,) = await client.batch([Put("k", "v")])
+    (result,) = await client.batch([Put("k", "v")], return_errors=True)
     assert isinstance(result, flotta.OutcomeUnknownError)
 
 

@@ -138,7 +138,7 @@ async def test_read_is_strong_after_a_reply_without_revision(
     session = client.session()
     await session.put("k", "1")
     gateway.script = [gw.Status(code=code, message="as an older gateway says it", shard_id="shard-0")]
-    await session.batch([Put("k", "2")])
+    await session.batch([Put("k", "2")], return_errors=True)
     await session.get("k")
     assert reads(gateway) == [STRONG]
 

@@ -90,7 +90,9 @@ async def test_missing_table_is_not_a_missing_key(client: AsyncClient) -> None:
             await call
     with pytest.raises(flotta.NoTableError):
         _ = [entry async for entry in nothing.scan()]
-    assert [type(result) for result in await nothing.batch([Get("k"), Put("k", "v")])] == [flotta.NoTableError] * 2
+    assert [type(result) for result in await nothing.batch([Get("k"), Put("k", "v")], return_errors=True)] == [
+        flotta.NoTableError
+    ] * 2
 
 
 async def test_write_stays_in_doubt_after_its_table_is_dropped(

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from flotta import DuplicateError, OutcomeUnknownError, VersionMismatchError
+from flotta._core import arguments
 from flotta.bulk.undo_plan import WRITES, Verdict, join
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.models import Delete, Entry, Put
@@ -97,7 +98,9 @@ class ModelTable:
         if isinstance(request, Delete):
             del self.rows[key]
         else:
-            self._put(key, request.value, request.ttl_ms and self.now_ms + request.ttl_ms + LATENCY_MS, "undo")
+            ttl_ms = arguments.ttl_ms(request.ttl_ms)
+            expire_time_ms = ttl_ms and self.now_ms + ttl_ms + LATENCY_MS
+            self._put(key, request.value, expire_time_ms, "undo")
         assert self.content(self.rows, key) == self.content(self.before, key), "the row is not as it was before"
         return self.revision
 

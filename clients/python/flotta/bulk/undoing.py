@@ -32,7 +32,7 @@ class LiveTable(Protocol):
     """The interface of the table that an undo changes."""
 
     def batch(self, requests: Sequence[Put | Delete]) -> Sequence[object]:
-        """As `Table.batch`."""
+        """As `Table.batch` with `return_errors`."""
 
     def time_ms(self, key: bytes) -> int:
         """The time by which the key's shard expires rows. This machine's clock may be wrong."""

@@ -130,7 +130,7 @@ class IndexWorkload:
         key, value = self._draw_row(table, reuse)
         await self.put(client, table, key, value, self._rng.choice(TTLS_MS))
 
-    async def put(self, client: AsyncClient, table: str, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+    async def put(self, client: AsyncClient, table: str, key: bytes, value: bytes, ttl_ms: int | None = None) -> None:
         if ttl_ms:
             self.histories[table].expiring.add(value)
         await self.record("puts", {table: {key: value}}, client.table(table).put(key, value, ttl_ms=ttl_ms))
@@ -140,8 +140,9 @@ class IndexWorkload:
         await self.record("deletes", {table: {key: None}}, client.table(table).delete(key))
 
     async def _touch(self, client: AsyncClient, table: str) -> None:
-        key, ttl_ms = self._rng.choice(KEYS[table]), self._rng.choice((0, 300))
-        await self.record("touches", {}, client.table(table).touch(key, ttl_ms=ttl_ms))
+        key, ttl_ms = self._rng.choice(KEYS[table]), self._rng.choice((None, 300))
+        rows = client.table(table)
+        await self.record("touches", {}, rows.persist(key) if ttl_ms is None else rows.touch(key, ttl_ms=ttl_ms))
 
     async def _call(self, client: AsyncClient, table: str) -> None:
         key, value = self._draw_row(table)
@@ -155,9 +156,9 @@ class IndexWorkload:
     async def _inherit(self, client: AsyncClient, table: str) -> None:
         """Takes the code of a row that has expired, usually before it is swept."""
         code = f"c{next(self._serials)}"
-        for key, ttl_ms in zip(self._neighbours(table), (20, 0), strict=True):
+        for key, ttl_ms in zip(self._neighbours(table), (20, None), strict=True):
             await self.put(client, table, key, self.value(code), ttl_ms)
-            await asyncio.sleep(ttl_ms and (ttl_ms + CLOCK_SLACK_MS + 1) / 1_000)
+            await asyncio.sleep((ttl_ms + CLOCK_SLACK_MS + 1) / 1_000 if ttl_ms else 0)
 
     async def _transact(self, client: AsyncClient, table: str) -> None:
         """A rival put and a query follow while parts of the transaction may be open."""

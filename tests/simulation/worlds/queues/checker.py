@@ -57,7 +57,7 @@ class JobRecord:
     delay_ms: int = 0
     priority: int = 0
     dedup: str = ""
-    dedup_ms: int = 0
+    dedup_ms: int | None = None
     group: str = ""
     is_in_transaction: bool = False
     is_committed: bool | None = None  # None: its producer does not know

@@ -99,7 +99,7 @@ class QueueWorkload:
         name, kind = rng.choice(BUSY_QUEUES), rng.random()
         options = {"delay_ms": rng.choice((0, 0, 0, 30, 400)), "priority": rng.choice((0, 0, -1, 5))}
         if rng.random() < 0.4:
-            options |= {"dedup": "key", "dedup_ms": rng.choice((0, 0, 300))}
+            options |= {"dedup": "key", "dedup_ms": rng.choice((None, None, 300))}
         if kind < 0.08:  # all but the first share a commit
             await asyncio.gather(*(self.put(client, name, **options) for _ in range(3)))
         elif kind < 0.45:

@@ -76,7 +76,7 @@ class RewriteWorld:
             await client.create_table(TABLE, shards=self._shards)
             table = client.table(TABLE, dict)
             for key in keys:
-                await table.put(key, {"id": int(key), "count": 0, "stamp": 0}, ttl_ms=self._rng.choice((0, TTL_MS)))
+                await table.put(key, {"id": int(key), "count": 0, "stamp": 0}, ttl_ms=self._rng.choice((None, TTL_MS)))
             self._expiries = {entry.key: entry.expire_time_ms async for entry in table.scan()}
             self._cluster.spawn(self._rewriter, self._run_passes())
             writers = [self._write(table, keys[number::WRITERS]) for number in range(WRITERS)]

@@ -95,7 +95,7 @@ async def test_a_write_in_doubt_stays_in_doubt_without_a_gateway(cluster):
     (node,) = cluster.nodes
     node.fault = lambda _: "apply-and-die"
     client = smart(AsyncClient, cluster)
-    call = asyncio.create_task(client.batch([Put("k", "v"), Get("other")]))
+    call = asyncio.create_task(client.batch([Put("k", "v"), Get("other")], return_errors=True))
     await until(lambda: node.seen)
     await node.kill()
     await client.close()

@@ -198,7 +198,7 @@ async def test_requests_for_one_key_run_in_order(client: AsyncClient, cluster: F
     leader.fault = lambda op: sp.Reply(code=Status.RATE_LIMITED, message="busy", retry_after_ms=60_000)
     other = next(f"b{number}" for number in range(99) if cluster.leader_of(shard_of(f"b{number}")) is not leader)
     before = len(leader.seen)
-    limited = await client.batch([Put("a", "3"), Put("a", "4"), Put(other, "1")])
+    limited = await client.batch([Put("a", "3"), Put("a", "4"), Put(other, "1")], return_errors=True)
     assert [type(result) for result in limited] == [flotta.RateLimitedError, flotta.RateLimitedError, int]
     assert len(leader.seen) == before + 1
 
@@ -306,7 +306,7 @@ async def test_table_is_missing_only_once_a_coordinator_confirms_it(client: Asyn
     nothing = client.table("nothing")
     for _ in range(3):
         fetched = sum(coordinator.gets for coordinator in cluster.coordinators)
-        results = await nothing.batch([Put("a", "1"), Get("a"), Put("b", "2")])
+        results = await nothing.batch([Put("a", "1"), Get("a"), Put("b", "2")], return_errors=True)
         assert [type(result) for result in results] == [flotta.NoTableError] * 3
         assert sum(coordinator.gets for coordinator in cluster.coordinators) > fetched
     for coordinator in cluster.coordinators:

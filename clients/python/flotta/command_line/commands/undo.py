@@ -164,7 +164,7 @@ class _LiveTable:
         self._table = client.table(name)
 
     def batch(self, requests: Sequence[Put | Delete]) -> Sequence[object]:
-        return self._table.batch(requests)
+        return self._table.batch(requests, return_errors=True)
 
     def time_ms(self, key: bytes) -> int:
         calls = calls_of_table(self._table)

@@ -136,14 +136,14 @@ class QueryClients:
             call = table.put(key[1], value, ttl_ms=ttl_ms)
         self._count("writes_beside_queries", await self._record(call, lambda: operation))
 
-    def _draw_put(self, operation: Operation, key: Key, into: Query | None = None) -> tuple[str, int]:
+    def _draw_put(self, operation: Operation, key: Key, into: Query | None = None) -> tuple[str, int | None]:
         """Add it to the operation, and return its value and TTL. The row matches `into`, if that is possible."""
         rng = self._rng
         guests = tuple(rng.sample(GUESTS, rng.randrange(3)))
         rows = [Row(operation.name, room, day, guests) for room in ROOMS for day in DAYS]
         matching = [row for row in rows if into is not None and into.result({key: row})]
         row = rng.choice(matching or rows)
-        ttl_ms = rng.choice(TTLS_MS) if rng.random() < self._mix.expiring else 0
+        ttl_ms = rng.choice(TTLS_MS) if rng.random() < self._mix.expiring else None
         if ttl_ms:
             row = row._replace(expires_us=(operation.began_us // US_PER_MS + ttl_ms) * US_PER_MS)
         operation.writes[key] = row
