@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import doctest
+import hashlib
 import pickle
 import re
 import subprocess
@@ -19,7 +20,6 @@ import flotta
 import limits
 import pytest
 from celery.app.task import Context
-from flotta.contrib import _rows
 from flotta.contrib.celery import Scheduler
 from flotta.contrib.django import Cache
 from flotta.contrib.limits import Storage
@@ -156,8 +156,7 @@ def test_a_table_without_tags_serves_the_cache_and_tells_celery_what_to_change(g
         app.send_task("index", ignore_result=True)
 
 
-def test_clearing_one_adapter_spares_the_others(gateway: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_rows, "KEYS_PER_PAGE", 2)
+def test_clearing_one_adapter_spares_the_others(gateway: str) -> None:
     url = f"flotta://{gateway}/shared{PATIENT}"
     client = flotta.Client(gateway, timeout_ms=30_000)
     app = site(url, beat_schedule={"hourly": {"task": "t", "schedule": 3_600}})
@@ -175,22 +174,58 @@ def test_clearing_one_adapter_spares_the_others(gateway: str, monkeypatch: pytes
         storage.incr("visits", 3_600)
         storage.acquire_entry("visits", 5, 3_600)
         table = client.table("shared")
-        others = [row.key for row in table.scan()]
-        settings = [{}, {"KEY_PREFIX": "limits"}, {"KEY_PREFIX": "{site}"}, {"KEY_FUNCTION": lambda key, *_: key}]
+        own_rows = ["order:7", "limits:7", "limits:user:7", ":1", "7:menu", "{site}:x:menu"]
+        table.put_many(dict.fromkeys(own_rows, b"mine"))
+        others = {row.key for row in table.scan()}
+        settings = [
+            {},
+            {"KEY_PREFIX": "limits"},
+            {"KEY_PREFIX": "{site}"},
+            {"KEY_PREFIX": "release", "VERSION": "v1.2"},
+            {"KEY_FUNCTION": lambda key, _, version: f"hashed/{version}/{hashlib.sha256(key.encode()).hexdigest()}"},
+            {"KEY_FUNCTION": lambda key, *_: f"unversioned/{key}"},
+        ]
         caches = [Cache(url, params) for params in settings]
-        for clearing in caches:
-            for cache in caches:
-                cache.set_many({"a": 1, "celery": 2, "{x}y": 3, "zebra": 4})
-            clearing.clear()
-            assert [row.key for row in table.scan()] == others
+        rows_of_caches = []
+        for cache in caches:
+            for version in (None, -1, 2, 20, 9):
+                cache.set_many({"a": 1, "{x}y": 2}, version=version)
+            rows_of_caches.append({row.key for row in table.scan()}.difference(others, *rows_of_caches))
+        for cache in caches:
+            cache.clear()
+            del rows_of_caches[0]
+            assert {row.key for row in table.scan()} == others.union(*rows_of_caches)
         caches[1].set("menu", "soup")
         assert storage.reset() == 2
         assert caches[1].get("menu") == "soup"
+        assert all(table.get_many(own_rows))
 
 
-def test_rate_limits_warn_of_a_key_prefix(gateway: str) -> None:
-    with pytest.warns(flotta.FlottaWarning, match="key_prefix.* its own table"):
+@pytest.mark.parametrize(
+    "key_function",
+    [
+        lambda key, *_: key,
+        lambda key, _, version: f"{version}:{key}",
+        lambda key, *_: f"site:{key}" if len(key) < 250 else hashlib.sha256(key.encode()).hexdigest(),
+    ],
+)
+def test_clear_refuses_keys_without_a_prefix(gateway: str, key_function: object) -> None:
+    cache = Cache(f"flotta://{gateway}/unprefixed{PATIENT}", {"KEY_FUNCTION": key_function})
+    cache.set("menu", "soup")
+    with pytest.raises(flotta.InvalidArgumentError, match="KEY_FUNCTION"):
+        cache.clear()
+    assert cache.get("menu") == "soup"
+
+
+def test_rate_limits_refuse_a_key_prefix(gateway: str) -> None:
+    with pytest.raises(flotta.InvalidArgumentError, match=r"key_prefix.* its own table"):
         Storage(f"flotta://{gateway}/limits", key_prefix="site")
+
+
+def test_result_backend_refuses_a_token_that_reports_would_print(gateway: str) -> None:
+    with pytest.raises(flotta.InvalidArgumentError, match=":TOKEN@") as refusal:
+        application(f"flotta://s3cret@{gateway}/celery").backend.as_uri()
+    assert "s3cret" not in str(refusal.value) + application(f"flotta://:s3cret@{gateway}/celery").bugreport()
 
 
 def test_rate_limits_page_examples_work(gateway: str) -> None:

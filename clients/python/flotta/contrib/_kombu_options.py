@@ -34,14 +34,19 @@ def name_prefix(options: Mapping[str, Any]) -> str:
 
 
 def check_options(options: Mapping[str, Any]) -> None:
-    """Warn of ignored options. For one that would change which task a worker gets, say what happens instead."""
+    """Refuse options whose meaning would be lost. Warn of the other ignored ones, and say what happens instead."""
+    if options.get("priority_steps"):
+        raise InvalidArgumentError(
+            f"priority_steps in {SETTING} is not supported, because higher priorities go first here, which is the "
+            "opposite of Redis; remove it, and give urgent tasks the highest priority"
+        )
+    if options.get("fanout_prefix") and isinstance(options["fanout_prefix"], str):
+        raise InvalidArgumentError(
+            f"fanout_prefix in {SETTING} is not supported; keep applications apart with global_keyprefix"
+        )
     effects = {}
     if options.get("queue_order_strategy", "round_robin") != "round_robin":
         effects["queue_order_strategy"] = "queues are served round-robin, so give urgent tasks a higher priority"
-    if options.get("priority_steps"):
-        effects["priority_steps"] = "higher priorities go first, which is the opposite of Redis"
-    if isinstance(options.get("fanout_prefix"), str):
-        effects["fanout_prefix"] = "global_keyprefix keeps applications apart"
     if not options.get("ack_emulation", True):
         effects["ack_emulation"] = "unacknowledged tasks are always delivered again"
     if options.get("deadletter_queue"):

@@ -23,7 +23,7 @@ R = TypeVar("R")
 CREATE_TIMEOUT_MS = 10_000  # a new table has to elect its leaders, which an adapter's short timeout does not allow for
 TTL_S_MAX = 4 * 10**9  # 126 years, which is within the limit of a TTL
 KEPT_KEY_BYTES = KEY_BYTES_MAX - 65  # of a key that `fit_key` shortens; 0xff and a SHA-256 in hex follow
-_TENANT_OPTIONS = frozenset(("db", "DB", "key_prefix"))
+_TENANT_OPTIONS = ("db", "DB", "key_prefix")
 OUTAGE_ERRORS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
 
 
@@ -97,12 +97,10 @@ def warn_of_unknown_options(setting: str, names: Iterable[str], *known: str) -> 
     """Settings often remain from another backend. Their values may be passwords, so only names are shown."""
     if unknown := sorted(set(names) - set(known)):
         message = f"Flotta ignores {', '.join(unknown)} in {setting}; it supports {', '.join(known)}"
-        if _TENANT_OPTIONS.intersection(unknown):
-            message += ". To keep applications apart, give each its own table in the URL"
         warnings.warn(FlottaWarning(message, code=WarningCode.IGNORED_OPTION), stacklevel=3)
 
 
-def refuse_tenant_options(setting: str, options: Mapping[str, object], *names: str) -> None:
+def refuse_tenant_options(setting: str, options: Mapping[str, object], names: Iterable[str] = _TENANT_OPTIONS) -> None:
     """Reject options that keep applications apart on another backend. Ignoring one would mix their data."""
     for name in names:
         if options.get(name):

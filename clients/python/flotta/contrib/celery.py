@@ -65,6 +65,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
         super().__init__(app=app, url=url, **options)
         self._table = _table(url or "")
+        if re.search(r"://[^:@/]+@", url or ""):  # Celery masks only a password, and reports without loading a backend
+            raise flotta.InvalidArgumentError(
+                "`celery report` would print the token in result_backend; put a colon before it, as in "
+                "flotta://:TOKEN@host:7000/celery"
+            )
         setting = "result_backend_transport_options"
         warn_of_unknown_options(setting, app.conf.get(setting) or (), "global_keyprefix")
 

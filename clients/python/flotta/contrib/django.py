@@ -2,9 +2,6 @@
 
 Integers are stored as digits, so that the cluster can add to them. All other values are pickled, as Django's cache API
 requires.
-
-`clear` recognises the rows of queues and other adapters by their keys. So it can also spare a cache entry whose key
-looks like theirs, such as `limits:count:…`, if that has another prefix or version, or comes from a `KEY_FUNCTION`.
 """
 
 from __future__ import annotations
@@ -23,21 +20,22 @@ from typing import Any, TypeVar
 from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.contrib.sessions.backends.base import UpdateError
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table, Transaction
 from flotta._core.arguments import as_ttl
 from flotta.contrib._chunks import KEYS_PER_WRITE, chunk_rows
+from flotta.contrib._django_keys import CacheRows
 from flotta.contrib._django_lock import CacheLock
 from flotta.contrib._globs import Glob
-from flotta.contrib._rows import delete_cache_rows
 from flotta.contrib._tables import (
     KEPT_KEY_BYTES,
     OUTAGE_ERRORS,
     TTL_S_MAX,
     fit_key,
     is_shortened,
+    refuse_tenant_options,
     shared_table,
     warn_of_unknown_options,
 )
@@ -63,6 +61,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if len(urls) != 1:
             raise InvalidArgumentError("LOCATION must be one URL; list gateways in it: flotta://a:7000,b:7000/cache")
         options = params.get("OPTIONS", {})
+        refuse_tenant_options("the cache's OPTIONS", options)
         warn_of_unknown_options("the cache's OPTIONS", options, "IGNORE_EXCEPTIONS")
         self._ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
         self._table = shared_table(urls[0], timeout_ms=TIMEOUT_MS)
@@ -153,14 +152,8 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         self._run(lambda table: table.delete_many(names))
 
     def clear(self) -> None:
-        """Deletes the keys of every prefix and version, as Django's backends do, but no rows of other adapters."""
-
-        def delete_all(table: Table[bytes]) -> None:
-            if self.key_func is default_key_func:  # most keys then go at once, however many they are
-                table.delete_range(fit_key(self.make_key("")), count=False)
-            delete_cache_rows(table)
-
-        self._run(delete_all)
+        """Deletes the keys with this cache's prefix, in every version, and no other rows."""
+        self._run(CacheRows(self.make_key).delete)
 
     # The additions of django-redis.
 

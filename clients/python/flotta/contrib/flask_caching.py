@@ -26,7 +26,7 @@ def create_cache(
         raise InvalidArgumentError("CACHE_FLOTTA_URL is not set; give it a URL such as flotta://localhost:7000/cache")
     if args:
         raise InvalidArgumentError("CACHE_ARGS is not supported; remove it, and set CACHE_FLOTTA_URL")
-    refuse_tenant_options("the cache's settings", config, "CACHE_REDIS_DB")
-    refuse_tenant_options("CACHE_OPTIONS", options, "db", "key_prefix")
+    refuse_tenant_options("the cache's settings", config, ["CACHE_REDIS_DB"])
+    refuse_tenant_options("CACHE_OPTIONS", options)
     warn_of_unknown_options("CACHE_OPTIONS", options, *_OPTIONS_OF_FLASK_CACHING)
     return FlottaCache(url, options["default_timeout"], key_prefix=config["CACHE_KEY_PREFIX"])

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import struct
 import time
+from collections.abc import Mapping
 
 from limits import storage
 from limits.aio import storage as aio
@@ -17,22 +18,27 @@ from limits.storage.base import TimestampedSlidingWindow
 
 import flotta
 from flotta._core.arguments import as_ttl
-from flotta.contrib._tables import fit_key, shared_table, warn_of_unknown_options
+from flotta.contrib._tables import fit_key, refuse_tenant_options, shared_table, warn_of_unknown_options
 
 TIMEOUT_MS = 500  # a limiter is on the path of every request
 LONG_TIMEOUT_MS = 10_000  # for work that takes long on a healthy cluster
-PREFIX = "limits:"
-ROWS_START = "limits:a"  # after the keys of a Django cache with the prefix "limits", which continue with a digit
+COUNTERS = "limits:count:"
+HITS = "limits:hits:"
 _HIT = struct.Struct("<dq")  # seconds since 1970, cost
 Row = flotta.Entry[bytes] | None
 
 
+def _check_options(options: Mapping[str, object]) -> None:
+    refuse_tenant_options("the storage options", options)
+    warn_of_unknown_options("the storage options", options, "wrap_exceptions")
+
+
 def _counter_key(key: str) -> bytes:
-    return fit_key(f"{PREFIX}count:{key}")
+    return fit_key(f"{COUNTERS}{key}")
 
 
 def _hits_key(key: str) -> bytes:
-    return fit_key(f"{PREFIX}hits:{key}")
+    return fit_key(f"{HITS}{key}")
 
 
 def _window_keys(key: str, expiry: int, now: float) -> list[bytes]:
@@ -85,7 +91,7 @@ class Storage(
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
-        warn_of_unknown_options("the storage options", options, "wrap_exceptions")
+        _check_options(options)
         table = shared_table(uri, timeout_ms=TIMEOUT_MS)
         self._run = table.run
         self._long_ms = max(table.timeout_ms, LONG_TIMEOUT_MS)
@@ -101,15 +107,20 @@ class Storage(
 
     def check(self) -> bool:
         try:
-            self._run(lambda table: table.get(PREFIX))
+            self._run(lambda table: table.get(COUNTERS))
         except flotta.FlottaError:
             return False
         return True
 
     def reset(self) -> int | None:
-        count = self._run(lambda table: table.count(PREFIX, start=ROWS_START, timeout_ms=self._long_ms))
-        self._run(lambda table: table.delete_range(PREFIX, start=ROWS_START, count=False, timeout_ms=self._long_ms))
-        return count
+        def delete(table: flotta.Table[bytes]) -> int:
+            count = 0
+            for prefix in (COUNTERS, HITS):
+                count += table.count(prefix, timeout_ms=self._long_ms)
+                table.delete_range(prefix, count=False, timeout_ms=self._long_ms)
+            return count
+
+        return self._run(delete)
 
     def clear(self, key: str) -> None:
         self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))
@@ -155,7 +166,7 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
-        warn_of_unknown_options("the storage options", options, "wrap_exceptions")
+        _check_options(options)
         table = shared_table(uri.removeprefix("async+"), timeout_ms=TIMEOUT_MS)
         self._run = table.arun
         self._long_ms = max(table.timeout_ms, LONG_TIMEOUT_MS)
@@ -171,17 +182,20 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
 
     async def check(self) -> bool:
         try:
-            await self._run(lambda table: table.get(PREFIX))
+            await self._run(lambda table: table.get(COUNTERS))
         except flotta.FlottaError:
             return False
         return True
 
     async def reset(self) -> int | None:
-        count = await self._run(lambda table: table.count(PREFIX, start=ROWS_START, timeout_ms=self._long_ms))
-        await self._run(
-            lambda table: table.delete_range(PREFIX, start=ROWS_START, count=False, timeout_ms=self._long_ms)
-        )
-        return count
+        async def delete(table: flotta.AsyncTable[bytes]) -> int:
+            count = 0
+            for prefix in (COUNTERS, HITS):
+                count += await table.count(prefix, timeout_ms=self._long_ms)
+                await table.delete_range(prefix, count=False, timeout_ms=self._long_ms)
+            return count
+
+        return await self._run(delete)
 
     async def clear(self, key: str) -> None:
         await self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))

@@ -326,8 +326,6 @@ class Checks(unittest.TestCase):
     def test_options_of_other_brokers_warn(self):
         options = {
             "queue_order_strategy": "priority",
-            "priority_steps": [0, 9],
-            "fanout_prefix": "site",
             "ack_emulation": False,
             "deadletter_queue": "lost",
         }
@@ -343,6 +341,8 @@ class Checks(unittest.TestCase):
             (self.connect(lease_ms=1), "lease_ms"),
             (self.connect(attempts_max=0), "attempts_max"),
             (self.connect(global_keyprefix=7), "global_keyprefix"),
+            (self.connect(priority_steps=[0, 9]), "priority_steps .* opposite of Redis"),
+            (self.connect(fanout_prefix="site"), "fanout_prefix .* global_keyprefix"),
         ):
             with self.assertRaisesRegex(flotta.InvalidArgumentError, text):
                 connection.default_channel.basic_get(self.name)

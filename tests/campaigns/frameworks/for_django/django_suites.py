@@ -7,6 +7,7 @@ from pathlib import Path
 
 import django
 from django.conf import settings
+from django.core.cache import caches
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_databases, setup_test_environment
 
@@ -31,7 +32,10 @@ from sessions_tests import tests as session_tests  # noqa: E402
 
 @override_settings(CACHES=cache_tests.caches_setting_for_tests(BACKEND))
 class Cache(cache_tests.BaseCacheTests, django.test.TestCase):
-    pass
+    def tearDown(self) -> None:
+        """Django's clears only the default cache, and expects that to flush the others."""
+        for alias in settings.CACHES:
+            caches[alias].clear()
 
 
 class Sessions(session_tests.CacheSessionTests):

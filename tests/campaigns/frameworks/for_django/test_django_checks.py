@@ -134,8 +134,8 @@ class Checks(unittest.TestCase):
         self.assertEqual(cache.set_many(values), [])
         self.assertTrue(all(key in cache for key in values))
 
-    def test_option_that_separates_applications_warns(self) -> None:
-        with self.assertWarnsRegex(UserWarning, "db in the cache's OPTIONS.* its own table"):
+    def test_option_that_separates_applications_is_refused(self) -> None:
+        with self.assertRaisesRegex(InvalidArgumentError, "db in the cache's OPTIONS.* its own table"):
             Cache(f"{URL}/cache", {"OPTIONS": {"db": 2}})
 
     def test_ttl_expire_and_persist(self) -> None:
