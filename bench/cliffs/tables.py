@@ -92,7 +92,7 @@ class Tables:
         scan = self._rows.index("author").scan(self._authors(authors), reverse=True, limit=PAGE_ROWS, offset=offset)
         _check_found(scan, PAGE_ROWS)
 
-    def count_authors(self, authors: int = 1, limit: int = 0) -> None:
+    def count_authors(self, authors: int = 1, limit: int | None = None) -> None:
         _check(self._rows.index("author").count(self._authors(authors), limit=limit), authors * AUTHOR_ROWS)
 
     def count_numbers(self, rows: int) -> None:

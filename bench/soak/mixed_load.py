@@ -96,7 +96,7 @@ class Others:
                 tally.went_wrong(f"{count} keys counted under {prefix.decode()}")
             await asyncio.sleep(next_at - time.monotonic())
 
-    async def _rows(self, prefix: bytes, limit: int = 0) -> Sequence[Entry]:
+    async def _rows(self, prefix: bytes, limit: int | None = None) -> Sequence[Entry]:
         return [entry async for entry in self._client.scan(prefix, limit=limit)]
 
     async def _queue(self, until: float, tally: Tally) -> None:

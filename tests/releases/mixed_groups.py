@@ -38,7 +38,7 @@ async def require_refusal(address: str, error: type[FlottaError]) -> None:
             print(f"refused: {refusal}", flush=True)
         else:
             raise RuntimeError(f"{address} has accepted a job with a group")
-        if await client.table("queues").count():
+        if await client.table("queues").count("!q{"):
             raise RuntimeError("a refused job has left rows")
 
 

@@ -121,7 +121,7 @@ class Load:
 
 
 def check_rows(client: Client, table: str, rows: dict[bytes, bytes]) -> None:
-    stored = {entry.key: entry.value for entry in client.table(table).scan("")}
+    stored = {entry.key: entry.value for entry in client.table(table).scan()}
     assert not rows.items() - stored.items(), sorted(rows.items() - stored.items())[:10]
 
 

@@ -18,38 +18,23 @@ from flotta_cluster.indexes.values import decode_part, encode_part
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta._core import arguments
-from flotta._core.caller_warnings import warn
-from flotta._warning_types import WarningCode
-from flotta.errors import FlottaWarning, InvalidArgumentError
+from flotta._core.omitted import OMITTED
+from flotta.errors import InvalidArgumentError
 from flotta.models import Data
 
-
-class _Omitted:
-    """The default of `tag`, which differs from a None that the caller has passed."""
-
-    def __repr__(self) -> str:
-        return "..."
-
-
-_OMITTED: Final[Any] = _Omitted()
 _PART_TYPES: Final = Data | int | UUID | date | SupportsIndex  # the protocol comes last, because its check is slow
-_EMPTY_KEY: Final = (
-    "key(tag=None) is the empty prefix, which selects the rows of all tags. Check the tag for None first, or write "
-    "key() if you mean all rows"
-)
 
 
-def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date | None = _OMITTED) -> bytes:
+def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date = OMITTED) -> bytes:
     """Build a key from strings, integers, UUIDs, dates, aware datetimes and bytes.
 
     Keys sort like the tuples of their parts, and the key of the first parts is a prefix for scans. `tag` comes before
-    the parts: in a table with `tags=True`, keys with the same tag share a shard.
-
-    None means no tag. `key(tag=None)` without parts gives a FlottaWarning, because that prefix selects all rows.
+    the parts: in a table with `tags=True`, keys with the same tag share a shard. A tag of None raises
+    InvalidArgumentError.
     """
-    if tag is None and not parts:
-        warn(FlottaWarning(_EMPTY_KEY, code=WarningCode.TAG_IS_NONE))
-    data = b"" if tag is None or tag is _OMITTED else b"{%b}" % _encode("tag", tag)
+    if tag is None:
+        raise InvalidArgumentError("tag is None. Check the variable; omit the argument for a key without a tag")
+    data = b"" if tag is OMITTED else b"{%b}" % _encode("tag", tag)
     for index, part in enumerate(parts):
         data += _encode(f"parts[{index}]", part)
     if len(data) > KEY_BYTES_MAX:

@@ -15,5 +15,5 @@ class RewriteProgress:
     """The number of rows written, or that a dry run would write."""
     failed: int = 0
     """The number of rows left as they were because of an error."""
-    next_key: bytes = b""
+    next_key: bytes = b"\0"
     """Every row before this key is done or has failed. Pass it as `start` to resume."""

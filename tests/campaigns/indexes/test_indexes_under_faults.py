@@ -169,7 +169,7 @@ async def query_both(table, reference, random):
     limit = random.choice((0, 9))
     index = table.index(name)
     page_size = random.choice((0, 1 + total // 4))
-    scan = index.scan(*values, **bounds, reverse=query.reverse, limit=limit, offset=offset, page_size=page_size)
+    scan = index.scan(*values, **bounds, reverse=query.reverse, limit=limit or None, offset=offset, page_size=page_size)
     rows = [(entry.key, entry.value) async for entry in scan]
     assert rows == reference.scan(name, query, limit, offset), (name, query, offset)
     assert await index.count(*values, **bounds) == total, (name, query)

@@ -249,7 +249,8 @@ def draw_query(random, fields, entries):
     if fixed == len(fields) or entry[fixed] is None or random.random() < 0.1:
         return query
     if fields[fixed].type == "str" and random.random() < 0.5:
-        query.bounds["prefix"] = respell(random, entry[fixed][: random.randint(1, 4)])
+        prefix = respell(random, entry[fixed][: random.randint(1, 4)])
+        query.bounds["prefix" if prefix else "start"] = prefix
         return query
     samples = [value for value in (entry[fixed], random.choice(entries)[fixed]) if value is not None]
     samples.sort(key=str.lower if fields[fixed].ignore_case else None)

@@ -28,7 +28,7 @@ PAYMENTS_MIN = 5
 
 def _read_rows(url: str) -> dict[str, int]:
     with Client(url) as client:
-        return {row.key.decode(): row.value for row in client.table(TABLE, int).scan("")}
+        return {row.key.decode(): row.value for row in client.table(TABLE, int).scan()}
 
 
 def _expected_rows(payments: list[str]) -> dict[str, int]:

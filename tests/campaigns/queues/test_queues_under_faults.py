@@ -75,7 +75,7 @@ async def cluster_with_workers(folder):
             with closing(WorkerProcesses(addresses, folder / "workers.log")) as workers:
 
                 async def all_consume():
-                    return await client.table("queues").count() == WORKERS * len(QUEUES)  # their leases
+                    return await client.table("queues").count("!q{") == WORKERS * len(QUEUES)  # their leases
 
                 await until(all_consume, "the workers have started")
                 yield cluster, client, workers

@@ -264,7 +264,7 @@ def test_table_that_lost_its_tags_gets_no_jobs(client, shards, in_transaction):
     client.create_table(queue.table, shards=shards)
     with pytest.raises(InvalidArgumentError, match="has no tags"):
         enqueue()
-    assert client.table(queue.table).count() == 0
+    assert client.table(queue.table).count("!q{") == 0
 
 
 def test_queue_of_another_client_needs_any_client(address, client, queue):

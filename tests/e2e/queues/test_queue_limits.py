@@ -123,7 +123,7 @@ async def test_bad_input_and_older_releases_store_nothing(tmp_path, monkeypatch)
         refused = await cluster.web.patch("/admin/queues?name=images", json={"running": 1})
         assert refused.status_code == 412 and "upgrade it first" in refused.text
         await queue.resume()
-        assert await cluster.client.table("queues").count() == 0
+        assert await cluster.client.table("queues").count("!q{") == 0
 
 
 async def test_admin_api_changes_only_the_settings_that_it_names(tmp_path, monkeypatch):
@@ -144,7 +144,7 @@ async def test_admin_api_changes_only_the_settings_that_it_names(tmp_path, monke
         for query in ("name={", "name=images&table=default"):
             assert (await change(query, paused=True)).status_code == 400
         assert not any(value is True for value in (await change(paused=False, rate=None, running=None)).json().values())
-        assert await cluster.client.table("queues").count() == 0
+        assert await cluster.client.table("queues").count("!q{") == 0
 
         commits = []
         commit = queue_limits.commit

@@ -57,9 +57,9 @@ def test_scans_with_any_limit_and_offset(filled, reverse):
     assert keys_of(orders.scan(reverse=reverse, keys_only=True)) == expected
     with orders.snapshot() as view:
         for offset in (0, 2, 3, 4, 101, 130, 131, 132, 134, 500):
-            for limit in (0, 1, 5):
+            for limit in (None, 1, 5):
                 options = {"reverse": reverse, "offset": offset, "limit": limit}
-                wanted = expected[offset:][: limit or None]
+                wanted = expected[offset:][:limit]
                 assert keys_of(orders.scan(**options)) == wanted, options
                 assert keys_of(view.scan(**options)) == wanted, options
                 assert keys_of(orders.transact(lambda t, options=options: t.scan(**options))) == wanted, options
@@ -137,7 +137,7 @@ def test_watches_and_live_copies(client):
 
 def test_only_typed_tables_with_tags_leave_rows_out(client):
     orders, _ = new_table(client, [b"order:0"], jobs=1)
-    assert len(list(client.table(orders.name).scan())) == orders.count() == 3
+    assert len(list(client.table(orders.name).scan())) == orders.count(everything=True) == 3
     assert len(list(orders.scan("!q{", keys_only=True))) == 2
 
     client.create_table("plain")

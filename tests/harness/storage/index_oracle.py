@@ -242,6 +242,8 @@ class IndexQuery(NamedTuple):
         """Those of `count`, in upper case where the index ignores case."""
         values = [_as_typed(field, value) for field, value in zip(fields, self.values, strict=False)]
         bounds = {"start": self.start, "end": self.end, "prefix": self.prefix}
+        if self.prefix == "":
+            bounds = {"start": ""}  # the same rows, but the SDK refuses an empty prefix
         given = {name: value for name, value in bounds.items() if value is not None}
         return values, {name: _as_typed(fields[len(values)], value) for name, value in given.items()}
 

@@ -108,12 +108,6 @@ def test_command_reads_the_type_of_a_tag(address, client):
     assert errors.startswith("warning: index name of products has no matching rows")
 
 
-def test_command_prints_a_warning_of_the_sdk_as_one_line(address, tmp_path):
-    (tmp_path / "txn.json").write_text('{"then": [{"get": "none"}]}')
-    _, errors = command(address, "txn", str(tmp_path / "txn.json"), "--table", "")
-    assert errors == 'warning: the name of a table is empty, which may select the table "default". Name the table\n'
-
-
 def test_scan_has_no_truth_value_and_first_is_none(client, products):
     with products.snapshot() as view:
         empty = [
@@ -157,36 +151,6 @@ def test_async_scan_warns_too(address):
             assert (await scan.first()).key == b"{8}1"
 
     asyncio.run(check())
-
-
-@pytest.mark.parametrize("count", [False, True])
-def test_unbounded_delete_warns_before_it_deletes(client, count):
-    client.put_many({"a": "1", "b": "2"})
-    with pytest.raises(FlottaWarning, match="everything=True"):  # warnings are errors here
-        client.delete_range("", count=count)
-    client.delete_range("a", everything=True, count=count)
-    assert client.count() == 1
-    with pytest.warns(FlottaWarning):
-        client.delete_range(count=count)
-    assert client.count() == 0
-    client.put("a", "1")
-    assert client.conditional().delete_range(everything=True).commit().results == [1]
-
-
-@pytest.mark.parametrize("kind", [b"", b"events:"])
-@pytest.mark.parametrize("side", ["start", "end"])
-def test_delete_whose_only_bound_has_a_tag_warns_before_it_deletes(client, kind, side):
-    table = client.table(client.create_table("tenants", shards=1, tags=True, exist_ok=True).name)
-    table.delete_range(everything=True)
-    table.put_many({kind + key(day, tag=tenant): "" for tenant in "abc" for day in range(4)})
-    cutoff = {side: kind + key(2, tag="b")}
-    for delete_range in (table.delete_range, table.conditional().delete_range):
-        with pytest.raises(FlottaWarning, match=r"all tags.*\[unbounded-delete\]"):
-            delete_range(kind, **cutoff)
-    assert table.delete_range(kind + key(tag="b"), **cutoff) == 2
-    assert table.delete_range(start=kind + key(1, tag="b"), end=kind + key(3, tag="b")) == 1
-    assert table.delete_range(kind, **cutoff, everything=True) == 4
-    assert table.delete_range(end=key(0)) + table.delete_range(start=key(0)) == 5
 
 
 def test_all_jobs_of_a_state_are_listed_and_can_be_cancelled(address, client, monkeypatch):

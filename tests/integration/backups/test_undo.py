@@ -49,8 +49,8 @@ async def undo(cluster, table, *flags, code=0, before="before", after="after"):
     return ended
 
 
-async def values(table, prefix=b""):
-    return {entry.key: entry.value async for entry in table.scan(prefix)}
+async def values(table, *prefix):
+    return {entry.key: entry.value async for entry in table.scan(*prefix)}
 
 
 async def has_one_shard(table):

@@ -108,15 +108,15 @@ def test_a_dropped_table_and_its_successor(request: pytest.FixtureRequest, clien
 
 
 def test_refusals_give_a_reason(client: Client) -> None:
-    for name, says in (("", "name must not be empty"), ("a/b", "without '/'"), ("x" * 201, "at most 200 characters")):
+    for name, says in (
+        ("", "name of the table is empty"),
+        ("a/b", "without '/'"),
+        ("x" * 201, "at most 200 characters"),
+    ):
         with pytest.raises(flotta.InvalidArgumentError, match=says):
             client.create_table(name)
     with pytest.raises(flotta.InvalidArgumentError, match="shards must be between 1 and 4096"):
         client.create_table("huge", shards=5_000)
-    with pytest.warns(flotta.FlottaWarning, match="name of a table is empty"):
-        unnamed = client.table("")
-    with pytest.raises(flotta.InvalidArgumentError, match="name must not be empty"):
-        unnamed.get("k")
     with pytest.raises(flotta.AlreadyExistsError):
         client.create_table("default")
     with refused_for(ErrorReason.DEFAULT_TABLE_REQUIRED, flotta.PreconditionFailedError):

@@ -77,7 +77,7 @@ def test_lists_decimals_naive_times_and_prefixes(client, name):
     assert keys(tagged.scan(None)) == "c"
     assert tagged.get("red", 120).key == b"a"
     assert keys(titles.scan(NAIVE_NOON, prefix="pOt")) == "ab"
-    assert titles.count(NAIVE_NOON, prefix="") == 3
+    assert titles.count(NAIVE_NOON, start="") == 3
     assert [info.name for info in products.indexes()] == ["made", "tagged"]
     assert tagged.info().fields[0] == IndexField("tags", "str", is_list=True)
 

@@ -83,7 +83,7 @@ def check(source, expected, *values, **bounds):
             assert keys(scan) == ordered[offset:][:3]
             with patch.object(offsets, "SMALL_OFFSET_MAX", 0):
                 assert keys(scan) == ordered[offset:][:3]
-    counts = [source.count(*values, **bounds, limit=limit) for limit in (0, 1, total - 1, total, 1 << 63)]
+    counts = [source.count(*values, **bounds, limit=limit) for limit in (None, 1, total - 1, total, 1 << 63)]
     assert counts == [total, 1, total - 1, total, total]
 
 
@@ -150,7 +150,7 @@ def test_counts_and_offsets_skip_expired_rows_without_reading_any(table, monkeyp
 def test_small_offset_gives_the_pages_of_a_skip(table, monkeypatch, bytes_max):
     """Also if the dropped rows fill the page, or the gateway refuses the larger request."""
     monkeypatch.setattr(offsets, "SHORT_PAGE_BYTES_MAX", bytes_max)
-    for source, offset, limit in product((table, table.index("author")), (3, 30, 89, 95), (0, 12)):
+    for source, offset, limit in product((table, table.index("author")), (3, 30, 89, 95), (None, 12)):
         scan = source.scan(offset=offset, limit=limit)
         pages = [(page.entries, page.token) for page in scan.pages()]
         with patch.object(offsets, "SMALL_OFFSET_MAX", 0):

@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 import pytest
 from flotta import (
     Client,
-    FlottaWarning,
     InvalidArgumentError,
     NoTableError,
     OutcomeUnknownError,
@@ -117,11 +116,6 @@ def test_error_on_stale_rows_of_another_table_reruns_function(client):
     with pytest.raises(ValueError, match="new"):
         client.transact(fail)
     assert (valid, balances(client, "a")) == ([False, True], [100])
-
-
-def test_empty_name_means_the_default_table(client):
-    with pytest.warns(FlottaWarning, match="name of a table is empty"):
-        assert client.transact(lambda t: (t.put("a", "1"), t.table("").get("a").value))[1] == b"1"
 
 
 def test_a_missing_table_changes_nothing(client):

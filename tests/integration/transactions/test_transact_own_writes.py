@@ -96,7 +96,7 @@ def read_randomly(reader, rng, has_any_of):
     bounds = {}
     if len(values) < 2 and rng.random() < 0.4:
         bounds[rng.choice(("start", "end"))] = rng.choice(domains[len(values)])
-    limit = rng.randrange(4)
+    limit = rng.randrange(4) or None
     page = {"limit": limit, "offset": rng.randrange(3), "reverse": rng.random() < 0.5}
     return (
         [(entry.key, entry.value) for entry in reader.index(name).scan(*values, **bounds, **page)],

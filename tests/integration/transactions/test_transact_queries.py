@@ -168,7 +168,7 @@ def test_get_raises_for_duplicates_only_if_they_still_exist(bookings):
             return t.index("by_room").get("blue", 1).key
         finally:
             with outside_transaction():
-                bookings.delete_range(start="b")
+                bookings.delete_range(start="b", everything=True)
 
     assert bookings.transact(get) == b"a"
 

@@ -220,11 +220,10 @@ def test_a_range_of_any_length_is_deleted_at_once(client: Client, shards: int) -
     table.put("k00500", "new")
     table.delete_range("k0000", count=False)
     assert [entry.key for entry in table.scan()] == [b"k00500", b"l"]
-    table.delete_range("k", start="l", count=False)
     table.delete_range(start="l", end="l", count=False)
     assert table.count() == 2
     with pytest.raises(flotta.InvalidArgumentError, match="start"):
-        table.delete_range(start=b"x" * 5_000, count=False)
+        table.delete_range(start=b"x" * 5_000, everything=True, count=False)
     with pytest.raises(flotta.NoTableError, match="nobody"):
         client.table("nobody").delete_range("k", count=False)
 

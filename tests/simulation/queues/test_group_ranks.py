@@ -102,4 +102,4 @@ def test_job_with_a_rank_is_ready_and_can_be_removed(site):
     assert site.run(site.mail.get(waiting_id)).state == "ready"
     assert site.run(site.mail.cancel(waiting_id))
     assert site.run(site.mail.purge()) == 2
-    assert site.run(site.client.table("queues").count()) == 0
+    assert site.run(site.client.table("queues").count("!q{")) == 0

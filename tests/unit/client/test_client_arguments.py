@@ -55,7 +55,7 @@ class Array:
     [
         (
             lambda c: c.delete_range(start="a", end=None),
-            'end is None; it must be str or bytes. Check the variable: "" would mean',
+            "end is None. Check the variable; omit the argument",
         ),
         (lambda c: c.put("k", None), 'value is None; it must be str or bytes; write "" for an empty one'),
         (lambda c: c.put("k", 5), "value is 5; it must be str or bytes"),

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any, cast
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.commits import transactions
+from flotta._async.commits import range_deletes
 from flotta._async.connections import AsyncConnections
 from flotta._async.scheduling.client_state import ClientState
 from flotta._async.transactions.transact import transact
 from flotta._async.transactions.transaction import AsyncTransaction
+from flotta._core.key_ranges import KeyRange
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
 from flotta_proto.flotta import txn_pb2
@@ -49,7 +50,7 @@ def calls_to(cluster: PagedConnections) -> AsyncCalls:
 
 async def test_all_requests_of_a_deletion_share_its_deadline() -> None:
     cluster = PagedConnections()
-    assert await transactions.delete_range(calls_to(cluster), b"k", b"", b"", 1_000) == PAGES
+    assert await range_deletes.delete_range(calls_to(cluster), KeyRange(b"k"), 1_000) == PAGES
     assert len(cluster.deadlines_s) == PAGES + 1 and len(set(cluster.deadlines_s)) == 1
 
 

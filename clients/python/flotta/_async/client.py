@@ -196,7 +196,7 @@ class AsyncClient(AsyncTable[bytes]):
         InvalidArgumentError if the class stores the field of a unique or strict index under another name.
         """
         name = name_of_table(self._calls, name)
-        return AsyncTable(self._calls.of_table(arguments.table(name), values_of(values, by_alias)))
+        return AsyncTable(self._calls.of_table(arguments.table_name(name), values_of(values, by_alias)))
 
     @overload
     async def get_all(
@@ -394,7 +394,7 @@ class AsyncClient(AsyncTable[bytes]):
         each transaction entirely or not at all. The view reads the first table, and `view.table(name)` any of them."""
         from flotta._async.snapshots import AsyncSnapshot
 
-        names = [arguments.table(name_of_table(self._calls, name)) for name in tables]
+        names = [arguments.table_name(name_of_table(self._calls, name)) for name in tables]
         return AsyncSnapshot(self._calls.of_table(names[0]) if names else self._calls, timeout_ms, names)
 
     def lock(

@@ -23,6 +23,7 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta._async.bound_checks import check_written_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.bulk_puts import SHARDS_AT_ONCE
 from flotta._async.commits.transactions import answer_to
@@ -33,6 +34,7 @@ from flotta._async.transactions.transact import transact
 from flotta._async.transactions.transaction import AsyncTransaction
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps
+from flotta._core.key_ranges import FIRST_KEY, KeyRange
 from flotta._core.messages import PAGE_ROWS, raise_unless_ok
 from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
 from flotta._core.transactions.running_functions import outside_transaction
@@ -77,8 +79,10 @@ class AsyncRewrite:
         if on_progress is not None:
             arguments.callback("on_progress", on_progress, "that takes a RewriteProgress")
         page_rows = min(max(1, rate // PAGES_PER_S), PAGE_ROWS) if rate else 0
-        scan: AsyncScan = AsyncScan(AsyncPager(self._raw_calls, self._timeout_ms), request, 0, page_rows)
-        progress = RewriteProgress(next_key=request.start)
+        pager = AsyncPager(self._raw_calls, self._timeout_ms)
+        await check_written_bounds(pager, KeyRange(request.prefix, request.start, request.end))
+        scan: AsyncScan = AsyncScan(pager, request, 0, page_rows)
+        progress = RewriteProgress(next_key=request.start or request.prefix or FIRST_KEY)
         page_began_s = time.monotonic()
         with nullcontext() if dry_run else in_steps():
             async for page in scan.pages():

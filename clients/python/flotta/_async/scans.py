@@ -78,8 +78,8 @@ class AsyncPager:
         self.index = index
         return self
 
-    async def count(self, request: ScanRequest, limit: int | None = 0) -> int:
-        limit = arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "to count all rows")
+    async def count(self, request: ScanRequest, limit: int) -> int:
+        """The number of rows, up to `limit`; 0: all."""
         total = 0
         while True:
             if limit:

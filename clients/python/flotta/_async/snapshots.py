@@ -14,14 +14,18 @@ from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
+from flotta._async.bound_checks import checking_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.observed_methods import many_rows, observed, one_row
 from flotta._async.primitives import Interrupt, detach
+from flotta._async.range_counts import count_range
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.typed_scans import filtered
 from flotta._core import arguments
+from flotta._core.key_ranges import checked_limit, checked_range
 from flotta._core.messages import raise_unless_read, scan_request, sizes
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
 from flotta._core.paging.queue_filter import queue_filter_for
@@ -203,12 +207,12 @@ class AsyncSnapshot(Generic[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         page_size: int | None = 0,
@@ -219,12 +223,12 @@ class AsyncSnapshot(Generic[V]):
     @overload
     def scan(
         self: AsyncSnapshot[bytes],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         page_size: int | None = 0,
@@ -235,12 +239,12 @@ class AsyncSnapshot(Generic[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         page_size: int | None = 0,
@@ -250,12 +254,12 @@ class AsyncSnapshot(Generic[V]):
 
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         page_size: int | None = 0,
@@ -264,25 +268,26 @@ class AsyncSnapshot(Generic[V]):
     ) -> AsyncScan[Any]:
         """Scan the snapshot. Takes the same arguments as the table's `scan`."""
         limit, page_size = sizes(limit, page_size)
-        request = scan_request(prefix, start, end, reverse=reverse)
+        keys = checked_range(prefix, start, end)
+        request = scan_request(*keys, reverse=reverse)
         request.keys_only = bool(keys_only)
-        pager = filtered(self._pager(timeout_ms), queue_filter_for(request, self._calls.values))
+        pager = filtered(checking_bounds(self._pager(timeout_ms), keys), queue_filter_for(request, self._calls.values))
         return AsyncScan(pager.observed_as("snapshot.scan"), request, limit, page_size, on_decode_error, offset)
 
     @observed("snapshot.count", rows=int)
     async def count(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
-        limit: int | None = 0,
+        start: Data = OMITTED,
+        end: Data = OMITTED,
+        limit: int | None = None,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int:
-        """The number of keys that a scan of the range would return with this `limit`."""
-        request = scan_request(prefix, start, end)
-        request.count_only = True
-        return await self._pager(timeout_ms).count(request, limit)
+        """The number of keys in a range of the snapshot. Takes the same arguments as the table's `count`."""
+        request = scan_request(*checked_range(prefix, start, end, everything=everything))
+        return await count_range(self._pager(timeout_ms), request, checked_limit(limit), everything=everything)
 
     def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncIndex[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""

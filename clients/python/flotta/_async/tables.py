@@ -8,15 +8,19 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
+from flotta._async.bound_checks import checking_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import name_of_index
 from flotta._async.observed_methods import observed, on_named_index, one_row
+from flotta._async.range_counts import count_range
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._async.typed_scans import filtered
-from flotta._core.arguments import callback, check_deleted_range, data, flag, touched_ttl_ms
+from flotta._core.arguments import callback, data, flag, touched_ttl_ms
 from flotta._core.error_fields import in_steps, raise_failures
+from flotta._core.key_ranges import checked_deletion, checked_limit, checked_prefix, checked_range, checked_rewrite
 from flotta._core.messages import page_token, scan_request, sizes
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._observers.running_calls import note_keys, note_rows
 from flotta.errors import DecodeError, NoIndexError
@@ -50,12 +54,12 @@ class AsyncTable(AsyncKeyCalls[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
@@ -69,12 +73,12 @@ class AsyncTable(AsyncKeyCalls[V]):
     @overload
     def scan(
         self: AsyncTable[bytes],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -88,12 +92,12 @@ class AsyncTable(AsyncKeyCalls[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -106,12 +110,12 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -121,11 +125,12 @@ class AsyncTable(AsyncKeyCalls[V]):
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[Any]:
-        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. An empty `prefix`,
-        `start` or `end` sets no bound.
+        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. Omit an argument to
+        set no such bound: an empty one raises InvalidArgumentError. So does a bound that does not start with `prefix`,
+        one of another type than the rows' keys, and an only bound whose tag `prefix` lacks.
 
-        `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
-        values. `offset` skips so many entries first; its cost grows with it, and it cannot be combined with `token`.
+        `reverse` scans in descending order. `limit` caps the number of entries, and is at least 1. `keys_only` omits
+        the values. `offset` skips so many entries first; its cost grows with it, and it cannot go with `token`.
 
         Entries are fetched in pages as you iterate. `page_size` is the maximum number of entries per page; 0 lets the
         gateway decide. Within a page, each shard is read at a single point in time; different shards and pages are read
@@ -137,33 +142,39 @@ class AsyncTable(AsyncKeyCalls[V]):
         toward `limit`. A table with a type leaves out the rows of its queues.
         """
         limit, page_size = sizes(limit, page_size)
-        request = scan_request(
-            prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
-        )
+        keys = checked_range(prefix, start, end)
+        request = scan_request(*keys, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms)
         if keys_only:
             request.keys_only = True
         if resumed_at := page_token(token):
             request.page_token = resumed_at
-        pager = filtered(AsyncPager(self._calls, timeout_ms), queue_filter_for(request, self._calls.values))
+        pager = checking_bounds(AsyncPager(self._calls, timeout_ms), keys)
+        pager = filtered(pager, queue_filter_for(request, self._calls.values))
         return AsyncScan(pager.observed_as("scan"), request, limit, page_size, on_decode_error, offset)
 
     @observed("count", rows=int)
     async def count(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
-        limit: int | None = 0,
+        start: Data = OMITTED,
+        end: Data = OMITTED,
+        limit: int | None = None,
+        everything: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> int:
-        """The number of keys in a range, which is given as for `scan`, up to `limit`. That includes the rows of queues.
-        `timeout_ms` applies to each page."""
-        request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
-        request.count_only = True
-        return await AsyncPager(self._calls, timeout_ms).count(request, limit)
+        """The number of keys in a range, which is given as for `scan`, up to `limit`. `timeout_ms` applies to each
+        page.
+
+        The rows of queues count only with `everything` and no bounds. `everything` also lets an only bound that has a
+        tag reach other tags.
+        """
+        keys = checked_range(prefix, start, end, everything=everything)
+        request = scan_request(*keys, consistency=consistency, max_staleness_ms=max_staleness_ms)
+        pager = AsyncPager(self._calls, timeout_ms)
+        return await count_range(pager, request, checked_limit(limit), everything=everything)
 
     def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncIndex[V]:
         """Return a secondary index of the table, without checking that it exists."""
@@ -247,7 +258,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     def watch(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
         after: bytes | None = None,
         present: bool = False,
@@ -270,12 +281,12 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.watches.watches import AsyncWatch  # most programs have none
         from flotta._core.watches.watch_progress import WatchProgress
 
-        begins = data("prefix", prefix)
+        begins = checked_prefix(prefix)
         token = after if after is None else data("after", after)
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))
         return AsyncWatch(self._calls, progress, timeout_ms)
 
-    async def live(self, prefix: Data = b"", *, timeout_ms: Duration | None = None) -> AsyncLive[bytes, V]:
+    async def live(self, prefix: Data = OMITTED, *, timeout_ms: Duration | None = None) -> AsyncLive[bytes, V]:
         """Return a read-only dict of the keys that start with `prefix`, kept in sync with the table. The call waits
         until all rows are loaded, and raises UnavailableError if that takes longer than `timeout_ms` (default: 30
         seconds).
@@ -285,7 +296,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async.watches import live
 
-        return await live.AsyncLive[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
+        return await live.AsyncLive[bytes, V](self._calls, checked_prefix(prefix), live.AS_BYTES)._start(timeout_ms)
 
     @observed("transact")
     async def transact(
@@ -400,10 +411,10 @@ class AsyncTable(AsyncKeyCalls[V]):
     async def rewrite(
         self: AsyncTable[bytes],
         function: Callable[[bytes], Data],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         dry_run: bool = False,
         rate: int = 0,
         on_progress: Callable[[RewriteProgress], object] | None = None,
@@ -415,10 +426,10 @@ class AsyncTable(AsyncKeyCalls[V]):
     async def rewrite(
         self,
         function: Callable[[V], V],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         dry_run: bool = False,
         rate: int = 0,
         on_progress: Callable[[RewriteProgress], object] | None = None,
@@ -430,10 +441,10 @@ class AsyncTable(AsyncKeyCalls[V]):
     async def rewrite(
         self,
         function: Callable[[Any], Any],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         dry_run: bool = False,
         rate: int = 0,
         on_progress: Callable[[RewriteProgress], object] | None = None,
@@ -454,7 +465,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.rewrites import AsyncRewrite
 
         rewrite = AsyncRewrite(self._calls, function, on_error, timeout_ms)
-        request = scan_request(prefix, start, end)
+        request = scan_request(*checked_rewrite(prefix, start, end))
         return await rewrite.run(request, flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> AsyncConditional[V]:
@@ -580,10 +591,10 @@ class AsyncTable(AsyncKeyCalls[V]):
     @overload
     async def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: Literal[True] = True,
         everything: bool = False,
         timeout_ms: Duration | None = None,
@@ -592,10 +603,10 @@ class AsyncTable(AsyncKeyCalls[V]):
     @overload
     async def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: Literal[False],
         everything: bool = False,
         timeout_ms: Duration | None = None,
@@ -604,10 +615,10 @@ class AsyncTable(AsyncKeyCalls[V]):
     @overload
     async def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: bool,
         everything: bool = False,
         timeout_ms: Duration | None = None,
@@ -616,19 +627,18 @@ class AsyncTable(AsyncKeyCalls[V]):
     @observed("delete_range", rows=lambda count: count)
     async def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: bool = True,
         everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int | None:
         """Delete the keys that start with `prefix` and lie in [start, end). Returns the number deleted.
 
-        An empty `prefix`, `start` or `end` sets no bound. If all three are empty, all rows are deleted, and the call
-        first gives a FlottaWarning unless you set `everything`. So does a range whose only bound has a tag that
-        `prefix` lacks, because it reaches the rows of other tags. `everything` never widens a range.
+        The range is given as for `scan`, and needs a prefix or both bounds. With `everything`, it may have one bound or
+        none, and may reach other tags. The rows of queues are deleted only with `everything` and no bounds.
 
         In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
         this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
@@ -636,13 +646,13 @@ class AsyncTable(AsyncKeyCalls[V]):
         merge, or for a large part of a table with indexes, this also takes several steps. After an error, some keys may
         have been deleted: retry the call.
         """
-        from flotta._async.commits import transactions
+        from flotta._async.commits import range_deletes
 
-        check_deleted_range(prefix, start, end, everything)
+        keys = checked_deletion(prefix, start, end, everything=everything)
         if not count:
-            await transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
+            await range_deletes.clear_range(self._calls, keys, timeout_ms)
             return None
-        return await transactions.delete_range(self._calls, prefix, start, end, timeout_ms)
+        return await range_deletes.delete_range(self._calls, keys, timeout_ms)
 
 
 def calls_of_table(table: AsyncTable[V]) -> AsyncCalls:

@@ -15,16 +15,13 @@ from typing import Any, TypeVar, cast
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.hashing import tag_of
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from flotta_runtime.config.texts import expanded, secret_in, trimmed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
 
-from flotta._core.caller_warnings import warn
 from flotta._core.function_inspection import is_body_of
 from flotta._core.token_file import TokenFile
-from flotta._warning_types import WarningCode
-from flotta.errors import FlottaWarning, InvalidArgumentError, PayloadTooLargeError
+from flotta.errors import InvalidArgumentError, PayloadTooLargeError
 from flotta.models import AnyRequest, Call, Consistency, Data, Duration, Request
 
 R = TypeVar("R")
@@ -50,8 +47,6 @@ def data(name: str, given: object) -> bytes:
     if isinstance(given, _BYTES):
         return bytes(given)
     empty = '; write "" for an empty one' if given is None and not name.startswith("key") else ""
-    if given is None and name in _BOUNDS:
-        empty = '. Check the variable: "" would mean that the range has no such bound'
     if given is not None and name.startswith(("value", "the value")):
         empty = f"; a typed table stores other values: client.table(name, {type(given).__name__})"
     if given is not None and name.partition("[")[0] in ("key", "keys", *_BOUNDS):
@@ -105,22 +100,12 @@ def name(argument: str, given: object) -> str:
         raise InvalidArgumentError(f"{argument} must be text, or text in UTF-8") from error
 
 
-def table(given: str) -> str:
-    """The table of a handle or a snapshot. Some requests take an empty name for `default`, and the others refuse it."""
-    if not table_name(given):
-        warn(
-            FlottaWarning(
-                'the name of a table is empty, which may select the table "default". Name the table',
-                code=WarningCode.EMPTY_TABLE_NAME,
-            )
-        )
-    return given
-
-
 def table_name(given: str) -> str:
-    """The cluster checks the rules for names of tables."""
+    """Some requests would take an empty name for `default`. The cluster checks the other rules for names."""
     if not isinstance(given, str):
         raise InvalidArgumentError(f"name is {_shown(given)}; it must be a str, or a table of this client")
+    if not given:
+        raise InvalidArgumentError('the name of the table is empty. Check the variable, or write "default"')
     return text("name", given)
 
 
@@ -195,34 +180,6 @@ def one_key(given: object) -> bytes:
     if not key:
         raise InvalidArgumentError("key must not be empty")
     return key
-
-
-def check_deleted_range(prefix: Data, start: Data, end: Data, everything: bool) -> None:
-    """Warns of a range that lacks a bound by mistake, unless the caller has asked for `everything`."""
-    problem = _missing_bound(start=data("start", start), end=data("end", end), prefix=data("prefix", prefix))
-    if not flag("everything", everything) and problem:
-        warn(FlottaWarning(problem, code=WarningCode.UNBOUNDED_DELETE))
-
-
-def _missing_bound(*, prefix: bytes, start: bytes, end: bytes) -> str:
-    """A range that is open on one side needs a prefix with the tag of its other bound, or it reaches other tags."""
-    bound = start or end
-    if not prefix and not bound:
-        return (
-            "delete_range got no prefix, start or end, or only empty ones, so it deletes all rows of the table. "
-            "If you mean that, write delete_range(everything=True)"
-        )
-    if not (start and end) and _has_tag(bound) and not _has_tag(prefix):
-        side = "after" if start else "before"
-        return (
-            f"delete_range got only one bound, which has a tag, so it also deletes the rows of all tags that "
-            f"sort {side} it. Pass the tag as the prefix too, as in key(tag=...). If you mean it, add everything=True"
-        )
-    return ""
-
-
-def _has_tag(key: bytes) -> bool:
-    return tag_of(key) != key
 
 
 def invocations(given: Iterable[Call]) -> tuple[Call, ...]:

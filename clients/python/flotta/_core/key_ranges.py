@@ -6,15 +6,18 @@ of 0 mean that there is none, as they do on the wire.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from flotta_cluster.hashing import tag_of
 from flotta_cluster.ranges import after_prefix, bounds_of
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta._core import arguments
 from flotta._core.omitted import OMITTED
 from flotta.errors import InvalidArgumentError
 from flotta.models import Data
+
+FIRST_KEY: Final = b"\0"
 
 
 class KeyRange(NamedTuple):
@@ -64,6 +67,12 @@ def checked_deletion(
         f"the deletion has only one bound, so it would reach every row {side}, whatever its prefix. "
         "Pass a prefix or the other bound too. If you mean all those rows, add everything=True"
     )
+
+
+def checked_rewrite(prefix: Data, start: Data, end: Data) -> KeyRange:
+    """The range of a rewrite. A `start` that `key_after` has made resumes an earlier call, whatever its tag."""
+    is_resumed = isinstance(start, bytes) and (start.endswith(b"\0") or len(start) == KEY_BYTES_MAX)
+    return checked_range(prefix, start, end, everything=is_resumed)
 
 
 def checked_prefix(prefix: Data = OMITTED) -> bytes:
@@ -126,7 +135,7 @@ def _check_within_tag(keys: KeyRange) -> None:
         other_bound = "end=" + repr(keys.prefix + b"\xff")
     else:
         name = "end"
-        other_bound = "start=" + repr(keys.prefix or b"\0")
+        other_bound = "start=" + repr(keys.prefix or FIRST_KEY)
     raise InvalidArgumentError(
         f"{name} has a tag and is the only bound, so the range would reach the rows of other tags. Pass the tag as the "
         f"prefix too, as in key(tag=...): prefix={tagged!r:.80}. If you mean all tags, add {other_bound:.80}"

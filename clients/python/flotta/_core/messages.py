@@ -21,6 +21,7 @@ from flotta import errors
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.error_fields import with_info
+from flotta._core.key_ranges import checked_limit
 from flotta._core.request_ids import WriteIds
 from flotta._core.tracing import add_trace
 from flotta._core.values import Values
@@ -236,25 +237,22 @@ def _with_argument_names(message: str) -> str:
 
 
 def scan_request(
-    prefix: Data,
-    start: Data,
-    end: Data,
+    prefix: bytes,
+    start: bytes,
+    end: bytes,
     *,
     reverse: bool = False,
     consistency: Consistency = Consistency.STRONG,
     max_staleness_ms: Duration | None = None,
 ) -> ScanRequest:
-    low = arguments.data("start", start)
-    high = arguments.data("end", end)
-    if high and low > high:
-        raise errors.InvalidArgumentError("start comes after end; a range has its smaller key first, in reverse too")
+    """An empty bound sets none. A caller's bounds come from `checked_range`."""
     request = _parse_scan(_STRONG_SCAN)
-    if wanted := arguments.data("prefix", prefix):
-        request.prefix = wanted
-    if low:
-        request.start = low
-    if high:
-        request.end = high
+    if prefix:
+        request.prefix = prefix
+    if start:
+        request.start = start
+    if end:
+        request.end = end
     if reverse:
         request.reverse = True
     add_trace(request)
@@ -275,7 +273,7 @@ def page_token(token: bytes | str | None) -> bytes:
 
 def sizes(limit: int | None, page_size: int | None) -> tuple[int, int]:
     return (
-        arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "for all rows"),
+        checked_limit(limit),
         arguments.count(
             "page_size", 0 if page_size is None else page_size, PAGE_ROWS_MAX, "to leave it to the gateway"
         ),

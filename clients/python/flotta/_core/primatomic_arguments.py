@@ -12,22 +12,23 @@ from typing import Any, Final
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta._core import arguments
-from flotta._core.caller_warnings import warn
-from flotta._warning_types import WarningCode
-from flotta.errors import FlottaWarning, InvalidArgumentError
+from flotta._core.key_ranges import checked_limit, checked_prefix
+from flotta.errors import InvalidArgumentError
 from flotta.primatomic_errors import InvalidArgument, primatomic_error
 
 _NAMES: Final = {"value": "value_bytes", "expected": "expected_value", "newValue": "new_value"}
 """Names of arguments, where they differ from the names of the fields."""
 _RULES: Final[Mapping[str, Callable[[str, Any], Any]]] = {
-    **dict.fromkeys(("namespace", "key", "prefix"), arguments.name),
+    **dict.fromkeys(("namespace", "key"), arguments.name),
     **dict.fromkeys(("value", "expected", "newValue", "data"), lambda name, given: arguments.value(given, name)),
-    **dict.fromkeys(("offset", "size_bytes", "length", "limit"), arguments.size),
+    **dict.fromkeys(("offset", "size_bytes", "length"), arguments.size),
+    "prefix": lambda name, given: arguments.name(name, checked_prefix(given)),
+    "limit": lambda _, given: checked_limit(given),
     "ttl_ms": arguments.duration_ms,
     "timeout_ms": arguments.wait_ms,
     "on_lost": arguments.callback,
 }
-_MAY_BE_NONE: Final = frozenset({"prefix", "length", "limit", "ttl_ms", "timeout_ms", "on_lost"})
+_MAY_BE_NONE: Final = frozenset({"length", "limit", "ttl_ms", "timeout_ms", "on_lost"})
 
 
 def checked(**fields: Any) -> dict[str, Any]:
@@ -46,13 +47,6 @@ def checked(**fields: Any) -> dict[str, Any]:
 def _checked(name: str, given: Any) -> Any:
     if isinstance(given, dict):  # a nested message
         return checked(**given)
-    if name == "prefix" and given is None:
-        warn(
-            FlottaWarning(
-                'prefix is None, which selects all keys of the namespace. If you mean that, write ""',
-                code=WarningCode.PREFIX_IS_NONE,
-            )
-        )
     rule = _RULES.get(name)
     if rule is None or (given is None and name in _MAY_BE_NONE):
         return given

@@ -197,7 +197,7 @@ class Client(Table[bytes]):
         InvalidArgumentError if the class stores the field of a unique or strict index under another name.
         """
         name = name_of_table(self._calls, name)
-        return Table(self._calls.of_table(arguments.table(name), values_of(values, by_alias)))
+        return Table(self._calls.of_table(arguments.table_name(name), values_of(values, by_alias)))
 
     @overload
     def get_all(
@@ -393,7 +393,7 @@ class Client(Table[bytes]):
         each transaction entirely or not at all. The view reads the first table, and `view.table(name)` any of them."""
         from flotta._sync.snapshots import Snapshot
 
-        names = [arguments.table(name_of_table(self._calls, name)) for name in tables]
+        names = [arguments.table_name(name_of_table(self._calls, name)) for name in tables]
         return Snapshot(self._calls.of_table(names[0]) if names else self._calls, timeout_ms, names)
 
     def lock(

@@ -29,7 +29,7 @@ def name_of_table(calls: Calls, table: TableOrName) -> str:
 def calls_of_view(calls: Calls, table: TableOrName, values: Any, by_alias: bool) -> Calls:
     """For a table in a transaction or a snapshot. A handle brings its type."""
     if not isinstance(table, TableHandle):
-        return calls.of_table(arguments.table(name_of_table(calls, table)), values_of(values, by_alias))
+        return calls.of_table(arguments.table_name(name_of_table(calls, table)), values_of(values, by_alias))
     if table._calls.connections is not calls.connections or values is not bytes or by_alias:
         raise InvalidArgumentError(
             f"the handle of table {table._calls.table} must be of this client, without `values` and `by_alias`"

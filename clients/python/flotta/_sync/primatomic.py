@@ -25,6 +25,7 @@ from flotta._core import arguments
 from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
+from flotta._core.omitted import OMITTED
 from flotta._core.primatomic_arguments import checked
 from flotta._core.requests.attempts import Attempts
 from flotta._core.transactions.outside_calls import check_call
@@ -108,14 +109,14 @@ class Client(Locks):
         """Delete a key, if it exists."""
         self._call("DeleteKey", pb.DeleteKeyRequest, changes=True, namespace=namespace, key=key)
 
-    def list_keys(self, namespace: str, prefix: str = "", limit: int | None = None) -> list[str]:
-        """List the keys that start with `prefix`, in order, as of a single point in time. A `limit` of None or 0
-        means no limit."""
+    def list_keys(self, namespace: str, prefix: str = OMITTED, limit: int | None = None) -> list[str]:
+        """List the keys that start with `prefix`, in order, as of a single point in time. Omit `prefix` for all
+        keys. A `limit` of None means no limit."""
         fields: dict[str, Any] = {"namespace": namespace, "prefix": prefix, "limit": limit}
         response: pb.ListKeysResponse = self._call("ListKeys", pb.ListKeysRequest, **fields)
         return list(response.keys)
 
-    def live(self, namespace: str, prefix: str = "", *, timeout_ms: Duration | None = None) -> Live[str]:
+    def live(self, namespace: str, prefix: str = OMITTED, *, timeout_ms: Duration | None = None) -> Live[str]:
         """Return a read-only dict of the keys that start with `prefix`, kept in sync with the namespace.
 
         Reads are served from local memory and usually lag other clients' writes by a few milliseconds. The call waits
@@ -127,7 +128,7 @@ class Client(Locks):
         table = table_of_namespace(given["namespace"])
         try:
             calls = Calls(self._connections, self._timeout_ms, None, table=table)
-            return live.Live[str](calls, (given["prefix"] or "").encode(), live.AS_TEXT)._start(timeout_ms)
+            return live.Live[str](calls, given["prefix"].encode(), live.AS_TEXT)._start(timeout_ms)
         except FlottaError as error:
             raise primatomic_error(error) from error
 

@@ -26,10 +26,12 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps
+from flotta._core.key_ranges import FIRST_KEY, KeyRange
 from flotta._core.messages import PAGE_ROWS, raise_unless_ok
 from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
 from flotta._core.transactions.running_functions import outside_transaction
 from flotta._interruptions import is_interruption
+from flotta._sync.bound_checks import check_written_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.commits.bulk_puts import SHARDS_AT_ONCE
 from flotta._sync.commits.transactions import answer_to
@@ -78,8 +80,10 @@ class Rewrite:
         if on_progress is not None:
             arguments.callback("on_progress", on_progress, "that takes a RewriteProgress")
         page_rows = min(max(1, rate // PAGES_PER_S), PAGE_ROWS) if rate else 0
-        scan: Scan = Scan(Pager(self._raw_calls, self._timeout_ms), request, 0, page_rows)
-        progress = RewriteProgress(next_key=request.start)
+        pager = Pager(self._raw_calls, self._timeout_ms)
+        check_written_bounds(pager, KeyRange(request.prefix, request.start, request.end))
+        scan: Scan = Scan(pager, request, 0, page_rows)
+        progress = RewriteProgress(next_key=request.start or request.prefix or FIRST_KEY)
         page_began_s = time.monotonic()
         with nullcontext() if dry_run else in_steps():
             for page in scan.pages():

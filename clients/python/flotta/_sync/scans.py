@@ -79,8 +79,8 @@ class Pager:
         self.index = index
         return self
 
-    def count(self, request: ScanRequest, limit: int | None = 0) -> int:
-        limit = arguments.count("limit", 0 if limit is None else limit, arguments.UINT64_MAX, "to count all rows")
+    def count(self, request: ScanRequest, limit: int) -> int:
+        """The number of rows, up to `limit`; 0: all."""
         total = 0
         while True:
             if limit:

@@ -16,17 +16,21 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._core import arguments
+from flotta._core.key_ranges import checked_limit, checked_range
 from flotta._core.messages import raise_unless_read, scan_request, sizes
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import FlowKey
 from flotta._observers.running_calls import note_keys
+from flotta._sync.bound_checks import checking_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.observed_methods import many_rows, observed, one_row
 from flotta._sync.primitives import Interrupt, detach
+from flotta._sync.range_counts import count_range
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.typed_scans import filtered
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
@@ -202,12 +206,12 @@ class Snapshot(Generic[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         page_size: int | None = 0,
@@ -218,12 +222,12 @@ class Snapshot(Generic[V]):
     @overload
     def scan(
         self: Snapshot[bytes],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         page_size: int | None = 0,
@@ -234,12 +238,12 @@ class Snapshot(Generic[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         page_size: int | None = 0,
@@ -249,12 +253,12 @@ class Snapshot(Generic[V]):
 
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         page_size: int | None = 0,
@@ -263,25 +267,26 @@ class Snapshot(Generic[V]):
     ) -> Scan[Any]:
         """Scan the snapshot. Takes the same arguments as the table's `scan`."""
         limit, page_size = sizes(limit, page_size)
-        request = scan_request(prefix, start, end, reverse=reverse)
+        keys = checked_range(prefix, start, end)
+        request = scan_request(*keys, reverse=reverse)
         request.keys_only = bool(keys_only)
-        pager = filtered(self._pager(timeout_ms), queue_filter_for(request, self._calls.values))
+        pager = filtered(checking_bounds(self._pager(timeout_ms), keys), queue_filter_for(request, self._calls.values))
         return Scan(pager.observed_as("snapshot.scan"), request, limit, page_size, on_decode_error, offset)
 
     @observed("snapshot.count", rows=int)
     def count(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
-        limit: int | None = 0,
+        start: Data = OMITTED,
+        end: Data = OMITTED,
+        limit: int | None = None,
+        everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int:
-        """The number of keys that a scan of the range would return with this `limit`."""
-        request = scan_request(prefix, start, end)
-        request.count_only = True
-        return self._pager(timeout_ms).count(request, limit)
+        """The number of keys in a range of the snapshot. Takes the same arguments as the table's `count`."""
+        request = scan_request(*checked_range(prefix, start, end, everything=everything))
+        return count_range(self._pager(timeout_ms), request, checked_limit(limit), everything=everything)
 
     def index(self, name: str | IndexInfo | Index[Any]) -> Index[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""

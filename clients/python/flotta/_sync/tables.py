@@ -9,14 +9,18 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
-from flotta._core.arguments import callback, check_deleted_range, data, flag, touched_ttl_ms
+from flotta._core.arguments import callback, data, flag, touched_ttl_ms
 from flotta._core.error_fields import in_steps, raise_failures
+from flotta._core.key_ranges import checked_deletion, checked_limit, checked_prefix, checked_range, checked_rewrite
 from flotta._core.messages import page_token, scan_request, sizes
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._observers.running_calls import note_keys, note_rows
+from flotta._sync.bound_checks import checking_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.handles import name_of_index
 from flotta._sync.observed_methods import observed, on_named_index, one_row
+from flotta._sync.range_counts import count_range
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
 from flotta._sync.typed_scans import filtered
@@ -51,12 +55,12 @@ class Table(KeyCalls[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
@@ -70,12 +74,12 @@ class Table(KeyCalls[V]):
     @overload
     def scan(
         self: Table[bytes],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -89,12 +93,12 @@ class Table(KeyCalls[V]):
     @overload
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -107,12 +111,12 @@ class Table(KeyCalls[V]):
 
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -122,11 +126,12 @@ class Table(KeyCalls[V]):
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[Any]:
-        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. An empty `prefix`,
-        `start` or `end` sets no bound.
+        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. Omit an argument to
+        set no such bound: an empty one raises InvalidArgumentError. So does a bound that does not start with `prefix`,
+        one of another type than the rows' keys, and an only bound whose tag `prefix` lacks.
 
-        `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
-        values. `offset` skips so many entries first; its cost grows with it, and it cannot be combined with `token`.
+        `reverse` scans in descending order. `limit` caps the number of entries, and is at least 1. `keys_only` omits
+        the values. `offset` skips so many entries first; its cost grows with it, and it cannot go with `token`.
 
         Entries are fetched in pages as you iterate. `page_size` is the maximum number of entries per page; 0 lets the
         gateway decide. Within a page, each shard is read at a single point in time; different shards and pages are read
@@ -138,33 +143,39 @@ class Table(KeyCalls[V]):
         toward `limit`. A table with a type leaves out the rows of its queues.
         """
         limit, page_size = sizes(limit, page_size)
-        request = scan_request(
-            prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
-        )
+        keys = checked_range(prefix, start, end)
+        request = scan_request(*keys, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms)
         if keys_only:
             request.keys_only = True
         if resumed_at := page_token(token):
             request.page_token = resumed_at
-        pager = filtered(Pager(self._calls, timeout_ms), queue_filter_for(request, self._calls.values))
+        pager = checking_bounds(Pager(self._calls, timeout_ms), keys)
+        pager = filtered(pager, queue_filter_for(request, self._calls.values))
         return Scan(pager.observed_as("scan"), request, limit, page_size, on_decode_error, offset)
 
     @observed("count", rows=int)
     def count(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
-        limit: int | None = 0,
+        start: Data = OMITTED,
+        end: Data = OMITTED,
+        limit: int | None = None,
+        everything: bool = False,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> int:
-        """The number of keys in a range, which is given as for `scan`, up to `limit`. That includes the rows of queues.
-        `timeout_ms` applies to each page."""
-        request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
-        request.count_only = True
-        return Pager(self._calls, timeout_ms).count(request, limit)
+        """The number of keys in a range, which is given as for `scan`, up to `limit`. `timeout_ms` applies to each
+        page.
+
+        The rows of queues count only with `everything` and no bounds. `everything` also lets an only bound that has a
+        tag reach other tags.
+        """
+        keys = checked_range(prefix, start, end, everything=everything)
+        request = scan_request(*keys, consistency=consistency, max_staleness_ms=max_staleness_ms)
+        pager = Pager(self._calls, timeout_ms)
+        return count_range(pager, request, checked_limit(limit), everything=everything)
 
     def index(self, name: str | IndexInfo | Index[Any]) -> Index[V]:
         """Return a secondary index of the table, without checking that it exists."""
@@ -248,7 +259,7 @@ class Table(KeyCalls[V]):
 
     def watch(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
         after: bytes | None = None,
         present: bool = False,
@@ -271,12 +282,12 @@ class Table(KeyCalls[V]):
         from flotta._core.watches.watch_progress import WatchProgress
         from flotta._sync.watches.watches import Watch  # most programs have none
 
-        begins = data("prefix", prefix)
+        begins = checked_prefix(prefix)
         token = after if after is None else data("after", after)
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))
         return Watch(self._calls, progress, timeout_ms)
 
-    def live(self, prefix: Data = b"", *, timeout_ms: Duration | None = None) -> Live[bytes, V]:
+    def live(self, prefix: Data = OMITTED, *, timeout_ms: Duration | None = None) -> Live[bytes, V]:
         """Return a read-only dict of the keys that start with `prefix`, kept in sync with the table. The call waits
         until all rows are loaded, and raises UnavailableError if that takes longer than `timeout_ms` (default: 30
         seconds).
@@ -286,7 +297,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync.watches import live
 
-        return live.Live[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
+        return live.Live[bytes, V](self._calls, checked_prefix(prefix), live.AS_BYTES)._start(timeout_ms)
 
     @observed("transact")
     def transact(
@@ -401,10 +412,10 @@ class Table(KeyCalls[V]):
     def rewrite(
         self: Table[bytes],
         function: Callable[[bytes], Data],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         dry_run: bool = False,
         rate: int = 0,
         on_progress: Callable[[RewriteProgress], object] | None = None,
@@ -416,10 +427,10 @@ class Table(KeyCalls[V]):
     def rewrite(
         self,
         function: Callable[[V], V],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         dry_run: bool = False,
         rate: int = 0,
         on_progress: Callable[[RewriteProgress], object] | None = None,
@@ -431,10 +442,10 @@ class Table(KeyCalls[V]):
     def rewrite(
         self,
         function: Callable[[Any], Any],
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         dry_run: bool = False,
         rate: int = 0,
         on_progress: Callable[[RewriteProgress], object] | None = None,
@@ -455,7 +466,7 @@ class Table(KeyCalls[V]):
         from flotta._sync.rewrites import Rewrite
 
         rewrite = Rewrite(self._calls, function, on_error, timeout_ms)
-        request = scan_request(prefix, start, end)
+        request = scan_request(*checked_rewrite(prefix, start, end))
         return rewrite.run(request, flag("dry_run", dry_run), rate, on_progress)
 
     def conditional(self) -> Conditional[V]:
@@ -581,10 +592,10 @@ class Table(KeyCalls[V]):
     @overload
     def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: Literal[True] = True,
         everything: bool = False,
         timeout_ms: Duration | None = None,
@@ -593,10 +604,10 @@ class Table(KeyCalls[V]):
     @overload
     def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: Literal[False],
         everything: bool = False,
         timeout_ms: Duration | None = None,
@@ -605,10 +616,10 @@ class Table(KeyCalls[V]):
     @overload
     def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: bool,
         everything: bool = False,
         timeout_ms: Duration | None = None,
@@ -617,19 +628,18 @@ class Table(KeyCalls[V]):
     @observed("delete_range", rows=lambda count: count)
     def delete_range(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
+        start: Data = OMITTED,
+        end: Data = OMITTED,
         count: bool = True,
         everything: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int | None:
         """Delete the keys that start with `prefix` and lie in [start, end). Returns the number deleted.
 
-        An empty `prefix`, `start` or `end` sets no bound. If all three are empty, all rows are deleted, and the call
-        first gives a FlottaWarning unless you set `everything`. So does a range whose only bound has a tag that
-        `prefix` lacks, because it reaches the rows of other tags. `everything` never widens a range.
+        The range is given as for `scan`, and needs a prefix or both bounds. With `everything`, it may have one bound or
+        none, and may reach other tags. The rows of queues are deleted only with `everything` and no bounds.
 
         In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
         this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
@@ -637,13 +647,13 @@ class Table(KeyCalls[V]):
         merge, or for a large part of a table with indexes, this also takes several steps. After an error, some keys may
         have been deleted: retry the call.
         """
-        from flotta._sync.commits import transactions
+        from flotta._sync.commits import range_deletes
 
-        check_deleted_range(prefix, start, end, everything)
+        keys = checked_deletion(prefix, start, end, everything=everything)
         if not count:
-            transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
+            range_deletes.clear_range(self._calls, keys, timeout_ms)
             return None
-        return transactions.delete_range(self._calls, prefix, start, end, timeout_ms)
+        return range_deletes.delete_range(self._calls, keys, timeout_ms)
 
 
 def calls_of_table(table: Table[V]) -> Calls:

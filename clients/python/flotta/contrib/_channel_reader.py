@@ -148,7 +148,7 @@ class ChannelReader:
         if self._is_shared:
             limit = 1
         else:
-            limit = self._get_capacity(next(iter(self._waiters)))
+            limit = max(1, self._get_capacity(next(iter(self._waiters))))
         async for page in table.scan(self._prefix, limit=limit).pages():
             if page.entries:
                 return list(page.entries)

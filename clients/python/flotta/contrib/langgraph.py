@@ -21,6 +21,7 @@ from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, Check
 
 from flotta import AsyncTable, AsyncTransaction, Entry, InvalidArgumentError, Table, Transaction
 from flotta._core import arguments
+from flotta._core.omitted import OMITTED
 from flotta.contrib._tables import fit_key, shared_table
 
 if TYPE_CHECKING:
@@ -236,7 +237,7 @@ class _Query:
         self._before = _id(before)
         self._page_size = min(limit, PAGE_SIZE) if limit and not filter else PAGE_SIZE
         self._prefix = b"c/"
-        self._end = b""
+        self._end: bytes = OMITTED
         self._is_ordered = False
         if config and (given := config.get("configurable", {})).get("thread_id") is not None:
             thread, namespace, _ = _place(config)
@@ -244,7 +245,7 @@ class _Query:
             self._is_ordered = given.get("checkpoint_ns") is not None
             if self._is_ordered:
                 self._prefix = _key("c", thread, namespace, self._id) if self._id else _key("c", thread, namespace)
-                self._end = _key("c", thread, namespace, self._before) if self._before else b""
+                self._end = _key("c", thread, namespace, self._before) if self._before else OMITTED
 
     def read(self, table: Table[bytes]) -> Iterator[Entry[bytes]]:
         if self._is_ordered:

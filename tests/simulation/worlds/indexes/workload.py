@@ -187,7 +187,8 @@ class IndexWorkload:
     async def _clear(self, client: AsyncClient, table: str) -> None:
         start, end = sorted(self._rng.sample(KEYS[table], 2)) if self._rng.random() < 0.8 else (b"", b"")
         keys = [key for key in KEYS[table] if start <= key < end] if end else [*KEYS[table], *LOADED_KEYS, *TWIN_KEYS]
-        clear = client.table(table).delete_range(start=start, end=end, count=False, everything=not end)
+        bounds: dict[str, Any] = {"start": start, "end": end} if end else {"everything": True}
+        clear = client.table(table).delete_range(**bounds, count=False)
         await self.record("clears", {table: dict.fromkeys(keys)}, clear)
 
     async def _load(self, client: AsyncClient, table: str) -> None:
@@ -231,7 +232,7 @@ class IndexWorkload:
     async def count(self, table: str, index: Any, query: IndexQuery, limit: int = 0) -> None:
         began_ms = self.now_ms()
         values, bounds = query.arguments(INDEXES[index.name].fields)
-        total = await index.count(*values, **bounds, limit=limit)
+        total = await index.count(*values, **bounds, limit=limit or None)
         period = Period(began_ms, self.now_ms())
         self.checks.append(partial(self.histories[table].check_count, index.name, query, period, total, limit))
         self._transcript.count("counts")

@@ -44,7 +44,7 @@ class Scan:
     offset: int
 
     def start(self, t):
-        return t.scan(start=self.low, limit=self.limit, reverse=self.reverse, offset=self.offset)
+        return t.scan(start=self.low, limit=self.limit or None, reverse=self.reverse, offset=self.offset)
 
     def shown(self, entries):
         return [(entry.key, entry.value) for entry in entries]

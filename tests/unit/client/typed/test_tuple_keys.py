@@ -5,7 +5,7 @@ import itertools
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from flotta import FlottaWarning, InvalidArgumentError, key, split_key
+from flotta import InvalidArgumentError, key, split_key
 from flotta_cluster.hashing import is_within_one_tag, tag_of
 from flotta_cluster.ranges import after_prefix
 from hypothesis import given
@@ -90,9 +90,7 @@ def test_foreign_key_is_not_split(data):
         split_key(data)
 
 
-def test_missing_tag_warns_only_if_it_selects_everything():
-    with pytest.warns(FlottaWarning, match="rows of all tags") as caught:
-        assert key(tag=None) == b""
-    assert caught[0].filename == __file__
-    assert key() == b""
-    assert key(1, tag=None) == key(1)
+@pytest.mark.parametrize("parts", [(), (1,)])
+def test_tag_of_none_is_refused(parts):
+    with pytest.raises(InvalidArgumentError, match="tag is None"):
+        key(*parts, tag=None)

@@ -5,16 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, Literal, Self, overload
 
-from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta import txn_pb2 as pb
 
+from flotta._async.bound_checks import check_read_bounds, check_written_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import transactions, value_conditions
 from flotta._async.indexes.class_checks import check_class
 from flotta._async.observed_methods import observed
+from flotta._async.range_counts import may_hold_queues
+from flotta._async.scans import AsyncPager
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
-from flotta._core.messages import scan_request, sizes
+from flotta._core.key_ranges import KeyRange, checked_deletion, checked_limit, checked_range
+from flotta._core.omitted import OMITTED
+from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.retries import nothing_written
+from flotta._core.transactions.queue_gaps import QueueGaps
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V
 
@@ -32,6 +38,8 @@ class AsyncConditional(Generic[V]):
         self._txn = pb.Txn()
         self._readers: dict[bool, list[_Reader]] = {True: [], False: []}  # by whether the conditions hold
         self._branch = True
+        self._read_ranges: list[KeyRange] = []
+        self._deleted_ranges: list[KeyRange] = []
 
     def if_exists(self, key: Data) -> Self:
         """The key must exist."""
@@ -41,9 +49,9 @@ class AsyncConditional(Generic[V]):
         """The key must not exist."""
         return self._require("!=", key=arguments.one_key(key))
 
-    def if_empty(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
+    def if_empty(self, prefix: Data = OMITTED, *, start: Data = OMITTED, end: Data = OMITTED) -> Self:
         """No key that starts with `prefix` may exist in [start, end)."""
-        return self._require("!=", **_range(prefix, start, end))
+        return self._require("!=", **self._read_range(prefix, start, end))
 
     def if_version(self, key: Data, version: int, relation: Relation = "==") -> Self:
         """The key's version must compare to `version` as `relation` specifies. A missing key has version 0."""
@@ -87,21 +95,31 @@ class AsyncConditional(Generic[V]):
         return self._add(self._first, get=pb.GetStep(key=arguments.one_key(key)))
 
     def scan(
-        self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int | None = 0, reverse: bool = False
+        self,
+        prefix: Data = OMITTED,
+        *,
+        start: Data = OMITTED,
+        end: Data = OMITTED,
+        limit: int | None = None,
+        reverse: bool = False,
     ) -> Self:
         """Result: a list of entries. If they exceed 1 MiB, the result is a PayloadTooLargeError."""
-        limit = min(sizes(limit, 0)[0], arguments.UINT32_MAX)
+        limit = min(checked_limit(limit), arguments.UINT32_MAX)
 
         def read(result: pb.StepResult) -> Any:
             if result.more and not 0 < limit <= len(result.rows):
                 return PayloadTooLargeError("the entries of a scan in a conditional commit exceed 1 MiB")
             return [entry_in(row, self._calls.values) for row in result.rows]
 
-        return self._add(read, get=pb.GetStep(**_range(prefix, start, end), limit=limit, reverse=bool(reverse)))
+        return self._add(
+            read, get=pb.GetStep(**self._read_range(prefix, start, end), limit=limit, reverse=bool(reverse))
+        )
 
-    def count(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
-        """Result: the number of keys in the range."""
-        return self._add(lambda result: result.count, get=pb.GetStep(**_range(prefix, start, end), count_only=True))
+    def count(self, prefix: Data = OMITTED, *, start: Data = OMITTED, end: Data = OMITTED) -> Self:
+        """Result: the number of keys in the range, without the rows of queues."""
+        return self._add(
+            lambda result: result.count, get=pb.GetStep(**self._read_range(prefix, start, end), count_only=True)
+        )
 
     @overload
     def put(self, key: Data, value: V, *, ttl_ms: Duration | None = None, previous: bool = False) -> Self: ...
@@ -123,10 +141,13 @@ class AsyncConditional(Generic[V]):
         step = pb.DeleteStep(key=arguments.one_key(key), previous=bool(previous))
         return self._add(self._first if previous else lambda result: bool(result.count), delete=step)
 
-    def delete_range(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", everything: bool = False) -> Self:
-        """Result: the number of deleted keys. Like a table's, it warns of a missing bound without `everything`."""
-        arguments.check_deleted_range(prefix, start, end, everything)
-        return self._add(lambda result: result.count, delete=pb.DeleteStep(**_range(prefix, start, end)))
+    def delete_range(
+        self, prefix: Data = OMITTED, *, start: Data = OMITTED, end: Data = OMITTED, everything: bool = False
+    ) -> Self:
+        """Result: the number of deleted keys. The arguments are as in the table's `delete_range`."""
+        keys = checked_deletion(prefix, start, end, everything=everything)
+        self._deleted_ranges.append(keys)
+        return self._add(lambda result: result.count, delete=pb.DeleteStep(**_range_fields(keys)))
 
     def increment(self, key: Data, by: int = 1) -> Self:
         """Result: the sum. A missing key counts as 0. The key keeps its TTL."""
@@ -151,16 +172,35 @@ class AsyncConditional(Generic[V]):
         if values and any(step.HasField("put") for step in (*self._txn.success, *self._txn.failure)):
             timeout_ms = await check_class(self._calls, timeout_ms)
         attempts = self._calls.attempts(timeout_ms)
+        gaps = await self._check_ranges(attempts) if self._read_ranges or self._deleted_ranges else None
+        txn = self._txn if gaps is None else gaps.txn()
         if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):
-            response = await value_conditions.commit(self._calls, values, self._txn, attempts)
+            response = await value_conditions.commit(self._calls, values, txn, attempts)
         else:
-            response = await transactions.commit(self._calls, self._txn, attempts)
-        pairs = zip(self._readers[response.succeeded], response.results, strict=True)
+            response = await transactions.commit(self._calls, txn, attempts)
+        results = response.results if gaps is None else gaps.results(response)
+        pairs = zip(self._readers[response.succeeded], results, strict=True)
         return Outcome(response.succeeded, [_result(*pair) for pair in pairs], response.version)
 
     def __repr__(self) -> str:
         counts = f"{len(self._txn.compares)} conditions, {len(self._txn.success) + len(self._txn.failure)} steps"
         return f"<{type(self).__name__} of {self._calls.table!r}: {counts}>"
+
+    async def _check_ranges(self, attempts: Attempts) -> QueueGaps | None:
+        """Refuse bounds of the wrong type. Returns None unless a range has to skip the rows of queues."""
+        pager = AsyncPager(self._calls, attempts=attempts)
+        gaps = QueueGaps(self._txn, is_typed=self._calls.values is not None)
+        with nothing_written():
+            for keys in self._read_ranges:
+                await check_read_bounds(pager, keys)
+            for keys in self._deleted_ranges:
+                await check_written_bounds(pager, keys)
+            return gaps if gaps.is_needed() and await may_hold_queues(pager) else None
+
+    def _read_range(self, prefix: Data, start: Data, end: Data) -> dict[str, Any]:
+        keys = checked_range(prefix, start, end)
+        self._read_ranges.append(keys)
+        return _range_fields(keys)
 
     def _require(self, relation: Relation = "==", **fields: Any) -> Self:
         if relation not in _RELATIONS:
@@ -186,7 +226,6 @@ def _result(read: _Reader, result: pb.StepResult) -> Any:
         return error
 
 
-def _range(prefix: Data, start: Data, end: Data) -> dict[str, Any]:
-    request = scan_request(prefix, start, end)
-    low, high = bounds_of(request.prefix, request.start, request.end)
+def _range_fields(keys: KeyRange) -> dict[str, Any]:
+    low, high = keys.bounds()
     return {"key": low, "range_end": max(low, high) if high else high}

@@ -1,5 +1,5 @@
-"""Sends the requests that a shard runs as one transaction: commits, counters, range deletions, and calls
-of functions that are registered on the storage nodes.
+"""Sends the requests that a shard runs as one transaction: commits, counters, and calls of functions
+that are registered on the storage nodes.
 
 All keys and ranges of a transaction must be in one shard. The cluster refuses any other transaction; `transact` then
 continues in `cross_shard`.
@@ -8,36 +8,28 @@ continues in `cross_shard`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from flotta_cluster.ranges import bounds_of
 from flotta_cluster.values import python_of, value_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
-from flotta._core.error_fields import in_steps
-from flotta._core.messages import raise_unless_ok, scan_request
+from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import raise_in_doubt, renewed_id
 from flotta._core.tracing import add_trace
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
-from flotta.models import Call, Data, Delete, Duration
+from flotta.models import Call, Data, Duration
 from flotta.transport.methods import Method, service
 
 if TYPE_CHECKING:
     from flotta_proto.flotta.queues_pb2 import TakeRequest
 
 COMMIT = service(pb, "Transactions", "transactions")["Commit"]
-_CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
 
 _RATE_LIMITED = Status.RATE_LIMITED
-
-CHUNK_ROWS = 500
-TXN_ROWS_MAX = 10_000
 
 _FUNCTIONS = service(pb, "Functions", "functions")
 
@@ -122,78 +114,6 @@ async def touch(calls: AsyncCalls, key: Data, ttl_ms: int, timeout_ms: Duration 
     step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=ttl_ms)
     response = await commit(calls, pb.Txn(success=[pb.Step(touch=step)]), calls.attempts(timeout_ms))
     return bool(response.results[0].count)
-
-
-async def delete_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, timeout_ms: Duration | None) -> int:
-    """Delete a range and count its keys: in one transaction if it is small enough and in one shard, else in pieces."""
-    request = scan_request(prefix, start, end)
-    low, high = bounds_of(request.prefix, request.start, request.end)
-    if high and low >= high:
-        return 0
-    attempts = calls.attempts(timeout_ms)
-    request.keys_only = True
-    scan: AsyncScan = AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, CHUNK_ROWS)
-    rows = 0
-    async for _ in scan.pages():
-        rows += CHUNK_ROWS
-        if rows > TXN_ROWS_MAX:
-            break
-    else:
-        count = await _delete_at_once(calls, low, high, attempts)
-        if count is not None:
-            return count
-    # A mirror may lack keys that its source has. It answers a deletion of nothing once it has caught up.
-    await _clear(calls, pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0"), attempts, changes=False)
-    total = 0
-    with in_steps():
-        async for page in scan.pages():
-            total += await _delete_chunk(calls, [entry.key for entry in page.entries], attempts)
-    return total
-
-
-async def clear_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, timeout_ms: Duration | None) -> None:
-    """Delete a range without counting its keys: in milliseconds, unless its shards are splitting or merging."""
-    request = scan_request(prefix, start, end)
-    low, high = bounds_of(request.prefix, request.start, request.end)
-    attempts = calls.attempts(timeout_ms)
-    clear = pb.ClearRequest(table=calls.table, start=low, end=high, everything=not low and not high)
-    with in_steps():  # each shard deletes its keys by itself
-        if (await _clear(calls, clear, attempts, changes=True)).changing:
-            await delete_range(calls, prefix, start, end, int(attempts.left_s() * 1000))
-
-
-async def _clear(calls: AsyncCalls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
-    send = partial(calls.cluster.exchange, _CLEAR, request, attempts, changes=changes, safe=not changes)
-    response: pb.ClearResponse = await calls.retry_on_overload(send, attempts)
-    raise_unless_ok(response.status)
-    return response
-
-
-async def _delete_at_once(calls: AsyncCalls, low: bytes, high: bytes, attempts: Attempts) -> int | None:
-    """The number of deleted rows. None: one transaction cannot delete them, because they are too many or in several
-    shards."""
-    step = pb.Step(delete=pb.DeleteStep(key=low, range_end=high))
-    response = await answer_to(calls, pb.Txn(success=[step]), attempts)
-    code = response.status.code
-    if code == Status.PRECONDITION_FAILED or (code == Status.INVALID_ARGUMENT and response.shard_count > 1):
-        return None
-    raise_unless_ok(response.status)
-    return response.results[0].count
-
-
-async def _delete_chunk(calls: AsyncCalls, keys: Sequence[bytes], attempts: Attempts) -> int:
-    if not keys:
-        return 0
-    count = await _delete_at_once(calls, keys[0], keys[-1] + b"\0", attempts)
-    if count is not None:
-        return count
-    count = 0
-    deletes = [Delete(key) for key in keys]
-    for result in await calls.continued(attempts.flow).batch(deletes, attempts.left_s() * 1000):
-        if isinstance(result, FlottaError):
-            raise result
-        count += result is not None
-    return count
 
 
 def _call_request(call: Call) -> pb.CallRequest:

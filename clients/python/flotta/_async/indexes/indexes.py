@@ -28,6 +28,7 @@ from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
 from flotta._core.indexes.index_warnings import indexes_of
+from flotta._core.key_ranges import checked_limit
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
@@ -100,7 +101,7 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
@@ -119,7 +120,7 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -138,7 +139,7 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -156,7 +157,7 @@ class AsyncIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -200,7 +201,7 @@ class AsyncIndex(Generic[V]):
         start: object = None,
         end: object = None,
         prefix: str | None = None,
-        limit: int | None = 0,
+        limit: int | None = None,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
@@ -216,7 +217,7 @@ class AsyncIndex(Generic[V]):
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
         pager = AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
-        return await pager.count(request, limit)
+        return await pager.count(request, checked_limit(limit))
 
     @observed("index.get", on_index, rows=one_row, checks_itself=True)
     async def get(
@@ -241,7 +242,7 @@ class AsyncIndex(Generic[V]):
     def invalid(
         self,
         *,
-        limit: int | None = 0,
+        limit: int | None = None,
         keys_only: bool = False,
         page_size: int | None = 0,
         token: bytes | str | None = b"",

@@ -29,6 +29,8 @@ class ClientState:
         self.older_tables = OlderTables()
         self.get_all_unknown_until_s = 0.0  # of `table_gets`
         self.expiries: dict[object, int] = {}  # of `update`
+        self.bound_shapes: set[Hashable] = set()  # of `bound_checks`
+        self.tagged_tables: set[str] = set()  # of `range_counts`; only a hint
         self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table
 
     def is_busy(self) -> bool:

@@ -12,9 +12,9 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta import txn_pb2 as pb
 
+from flotta._async.bound_checks import AsyncBoundCheck
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.indexes.class_checks import check_class, is_check_due
@@ -26,8 +26,11 @@ from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_g
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._async.typed_scans import filtered
 from flotta._core import arguments
+from flotta._core.bound_types import bound_types_of
 from flotta._core.entry_drafts import with_value
+from flotta._core.key_ranges import checked_range
 from flotta._core.messages import entry_of, get_request, scan_request
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
@@ -37,7 +40,7 @@ from flotta._core.transactions.txn_fields import KeyErrors, describe, incremente
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, range_check, rows_needed
 from flotta._observers.running_calls import note_keys
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
-from flotta.models import Codec, Consistency, Data, Duration, Entry, IndexInfo, TableInfo, V
+from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -281,19 +284,20 @@ class AsyncTransaction(Generic[V]):
     @observed("t.scan", rows=len)
     async def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
-        limit: int | None = 0,
+        start: Data = OMITTED,
+        end: Data = OMITTED,
+        limit: int | None = None,
         reverse: bool = False,
         offset: int | None = 0,
     ) -> list[Entry[V]]:
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. The scan includes this
         transaction's earlier writes. The rows that `offset` skips count as read."""
         needed = rows_needed(limit, offset)
-        request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
-        bounds = ScannedRange(*bounds_of(request.prefix, request.start, request.end))
+        keys = checked_range(prefix, start, end)
+        request = scan_request(*keys, reverse=reverse)
+        bounds = ScannedRange(*keys.bounds())
         with self._lock:
             self._run.check_open()
             written = {key: step for key, step in self._written.items() if bounds.has(key)}
@@ -307,6 +311,9 @@ class AsyncTransaction(Generic[V]):
             with nothing_written():
                 pages = AsyncScan[bytes](pager, request, rows_max, 0).pages()
                 stored = [entry async for page in pages for entry in page.entries]
+        if (types := bound_types_of(keys)) is not None:
+            with nothing_written():
+                await AsyncBoundCheck(pager, types).check_result([entry.key for entry in stored[:1] + stored[-1:]])
         omits_queues = queues is not None and queues.has_tags
         merged = merge_scan(bounds, stored, written, needed, reverse=request.reverse, omits_queues=omits_queues)
         with self._lock:

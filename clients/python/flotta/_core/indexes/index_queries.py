@@ -44,6 +44,8 @@ def query_of(
     if prefix is not None:
         if start is not None or end is not None:
             raise InvalidArgumentError("prefix cannot be combined with start or end")
+        if prefix == "":
+            raise InvalidArgumentError('prefix is empty. Check the variable; write start="" to match every string')
         with client_errors():
             set_prefix(query, arguments.text("prefix", prefix))
     return query

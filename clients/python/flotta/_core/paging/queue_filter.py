@@ -1,4 +1,4 @@
-"""Keeps the rows of queues out of a typed table's scans, watches and live copies. Pure.
+"""Keeps the rows of queues out of counts, range deletions, and a typed table's scans, watches and live copies. Pure.
 
 Queues store their jobs in the table, under keys that start with `QUEUE_PREFIX`, and those rows do not have the table's
 type. The prefix is reserved only in tables with tags. A range that begins or ends among these keys asks for them.
@@ -14,6 +14,7 @@ from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.ranges import after_prefix, bounds_of
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
+from flotta._core.key_ranges import KeyRange
 from flotta._core.paging.pages import ScanReply
 from flotta._core.values import Values
 from flotta.changes import Change
@@ -27,6 +28,17 @@ def spans_queues(prefix: bytes, start: bytes = b"", end: bytes = b"") -> bool:
         return False
     low, high = bounds_of(prefix, start, end)
     return low < QUEUE_PREFIX and (not high or high > QUEUES_END)
+
+
+def spares_queues(keys: KeyRange, *, everything: bool) -> bool:
+    """Whether a count or a deletion must leave out the rows of queues, if its table has tags."""
+    return spans_queues(*keys) and (any(keys) or not everything)
+
+
+def around_queues(keys: KeyRange) -> list[KeyRange]:
+    """The parts of a range before and after the keys of queues, which it spans."""
+    low, high = keys.bounds()
+    return [KeyRange(start=low, end=QUEUE_PREFIX), KeyRange(start=QUEUES_END, end=high)]
 
 
 class QueueFilter:

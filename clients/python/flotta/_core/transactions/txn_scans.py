@@ -9,7 +9,8 @@ from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Step
 
-from flotta._core.messages import checked_offset, sizes
+from flotta._core.key_ranges import checked_limit
+from flotta._core.messages import checked_offset
 from flotta._core.paging.queue_filter import QUEUES_END
 from flotta._core.transactions.txn_accesses import written_entry
 from flotta.models import Entry
@@ -49,7 +50,7 @@ class MergedScan(NamedTuple):
 
 def rows_needed(limit: int | None, offset: int | None) -> int:
     """Checks both arguments. The commit validates skipped rows too, so they are read like the others. 0: all rows."""
-    limit, _ = sizes(limit, 0)
+    limit = checked_limit(limit)
     offset = checked_offset(offset)
     return offset + limit if limit else 0
 

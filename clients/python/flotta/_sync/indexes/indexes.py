@@ -22,6 +22,7 @@ from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
 from flotta._core.indexes.index_warnings import indexes_of
+from flotta._core.key_ranges import checked_limit
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
@@ -101,7 +102,7 @@ class Index(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: Literal[False] = False,
         consistency: Consistency = Consistency.STRONG,
@@ -120,7 +121,7 @@ class Index(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -139,7 +140,7 @@ class Index(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -157,7 +158,7 @@ class Index(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
         keys_only: bool = False,
         consistency: Consistency = Consistency.STRONG,
@@ -201,7 +202,7 @@ class Index(Generic[V]):
         start: object = None,
         end: object = None,
         prefix: str | None = None,
-        limit: int | None = 0,
+        limit: int | None = None,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
@@ -217,7 +218,7 @@ class Index(Generic[V]):
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
         pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
-        return pager.count(request, limit)
+        return pager.count(request, checked_limit(limit))
 
     @observed("index.get", on_index, rows=one_row, checks_itself=True)
     def get(
@@ -242,7 +243,7 @@ class Index(Generic[V]):
     def invalid(
         self,
         *,
-        limit: int | None = 0,
+        limit: int | None = None,
         keys_only: bool = False,
         page_size: int | None = 0,
         token: bytes | str | None = b"",

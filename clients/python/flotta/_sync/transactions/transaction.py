@@ -13,12 +13,14 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core import arguments
+from flotta._core.bound_types import bound_types_of
 from flotta._core.entry_drafts import with_value
+from flotta._core.key_ranges import checked_range
 from flotta._core.messages import entry_of, get_request, scan_request
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.kept_results import encode_result
@@ -27,6 +29,7 @@ from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, range_check, rows_needed
 from flotta._observers.running_calls import note_keys
+from flotta._sync.bound_checks import BoundCheck
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.indexes.class_checks import check_class, is_check_due
@@ -38,7 +41,7 @@ from flotta._sync.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_ge
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
 from flotta._sync.typed_scans import filtered
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
-from flotta.models import Codec, Consistency, Data, Duration, Entry, IndexInfo, TableInfo, V
+from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -280,19 +283,20 @@ class Transaction(Generic[V]):
     @observed("t.scan", rows=len)
     def scan(
         self,
-        prefix: Data = b"",
+        prefix: Data = OMITTED,
         *,
-        start: Data = b"",
-        end: Data = b"",
-        limit: int | None = 0,
+        start: Data = OMITTED,
+        end: Data = OMITTED,
+        limit: int | None = None,
         reverse: bool = False,
         offset: int | None = 0,
     ) -> list[Entry[V]]:
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. The scan includes this
         transaction's earlier writes. The rows that `offset` skips count as read."""
         needed = rows_needed(limit, offset)
-        request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
-        bounds = ScannedRange(*bounds_of(request.prefix, request.start, request.end))
+        keys = checked_range(prefix, start, end)
+        request = scan_request(*keys, reverse=reverse)
+        bounds = ScannedRange(*keys.bounds())
         with self._lock:
             self._run.check_open()
             written = {key: step for key, step in self._written.items() if bounds.has(key)}
@@ -306,6 +310,9 @@ class Transaction(Generic[V]):
             with nothing_written():
                 pages = Scan[bytes](pager, request, rows_max, 0).pages()
                 stored = [entry for page in pages for entry in page.entries]
+        if (types := bound_types_of(keys)) is not None:
+            with nothing_written():
+                BoundCheck(pager, types).check_result([entry.key for entry in stored[:1] + stored[-1:]])
         omits_queues = queues is not None and queues.has_tags
         merged = merge_scan(bounds, stored, written, needed, reverse=request.reverse, omits_queues=omits_queues)
         with self._lock:

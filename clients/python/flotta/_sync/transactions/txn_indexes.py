@@ -75,7 +75,7 @@ class TransactionIndex(Generic[V]):
         end: object = None,
         prefix: str | None = None,
         reverse: bool = False,
-        limit: int | None = 0,
+        limit: int | None = None,
         offset: int | None = 0,
     ) -> list[Entry[V]]:
         """Like `Index.scan`, as a list. If it stops at `limit`, rows beyond the last one cause no conflict.
@@ -94,7 +94,7 @@ class TransactionIndex(Generic[V]):
         start: object = None,
         end: object = None,
         prefix: str | None = None,
-        limit: int | None = 0,
+        limit: int | None = None,
     ) -> int:
         """The number of entries that `scan` would return, up to `limit`. Any write to one of them is a conflict."""
         needed = rows_needed(limit, 0)

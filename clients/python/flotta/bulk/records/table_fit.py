@@ -16,7 +16,9 @@ from typing import TypeVar
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.text_format import count
 
-from flotta._sync.tables import Table
+from flotta._core.messages import scan_request
+from flotta._sync.scans import Pager, Scan
+from flotta._sync.tables import Table, calls_of_table
 from flotta.bulk.fields import BadInput
 from flotta.bulk.plan import LOAD_BATCH_ROWS_MAX
 from flotta.bulk.records.field_fit import field_warnings
@@ -81,8 +83,10 @@ class TableComparison:
         records = _sample(self._records.rows)
         # In a table with several kinds of rows, the neighbours of a key are most likely of its kind.
         first_key = records[0].key
-        after = self._table.scan(start=first_key, limit=SAMPLE_ROWS, timeout_ms=self._timeout_ms)
-        before = self._table.scan(end=first_key, reverse=True, limit=SAMPLE_ROWS, timeout_ms=self._timeout_ms)
+        # Not `Table.scan`, which refuses a bound that reaches other tags or types. Those are what this looks for.
+        pager = Pager(calls_of_table(self._table), self._timeout_ms)
+        after = Scan[bytes](pager, scan_request(b"", first_key, b""), SAMPLE_ROWS, 0)
+        before = Scan[bytes](pager, scan_request(b"", b"", first_key, reverse=True), SAMPLE_ROWS, 0)
         neighbours = _sample(after) + _sample(before)
         if not neighbours:
             return

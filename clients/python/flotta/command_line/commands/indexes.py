@@ -181,7 +181,7 @@ def scan(
             Exit.USAGE,
             "omit VALUE, --any-of, --start, --end, --prefix, --offset, --count and --reverse",
         )
-    paging: dict[str, Any] = {"limit": limit or 0, "keys_only": keys_only, "token": token_bytes(token, "--token")}
+    paging: dict[str, Any] = {"limit": limit, "keys_only": keys_only, "token": token_bytes(token, "--token")}
     with _open_table(table, gateway, timeout) as handle:
         index = handle.index(name)
         fields = index.info().fields
@@ -195,7 +195,7 @@ def scan(
             if text is not None:
                 bounds[bound] = _parse(fields[len(fixed)], text, tag_type)
         if count:
-            number = index.count(*fixed, **bounds, limit=limit or 0)
+            number = index.count(*fixed, **bounds, limit=limit)
             print(json.dumps({"count": number}) if json_ else number)
             return
         if invalid:

@@ -311,7 +311,7 @@ class QueryClients:
             return entry and writer_of(entry.value)
         index = self._index_of(client, t, read)
         values = [AnyOf(value) if isinstance(value, tuple) else value for value in read.values]
-        options = {"start": read.start, "end": read.end, "limit": read.limit}
+        options = {"start": read.start, "end": read.end, "limit": read.limit or None}
         if read.method == "count":
             return await index.count(*values, **options)
         if read.method == "scan":

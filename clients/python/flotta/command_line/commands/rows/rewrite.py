@@ -58,7 +58,7 @@ def rewrite(
     kind: Any = bytes if raw else dict
     with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
         rows = client.table(table, kind)
-        display = _Display(rows.count(**keys), dry_run)
+        display = _Display(rows.count(**keys, everything=resume is not None), dry_run)
         try:
             result = rows.rewrite(
                 function,

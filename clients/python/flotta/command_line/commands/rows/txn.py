@@ -57,7 +57,7 @@ def txn(
         fail(f"{source}: {error}", Exit.USAGE, FILE_HINT)
     with gateway_calls(gateway, timeout, UNKNOWN_HINT, CONDITION_HINT, WriteIds()) as calls:
         try:
-            done = commit(calls.of_table(arguments.table(table)), transaction, calls.attempts(None))
+            done = commit(calls.of_table(arguments.table_name(table)), transaction, calls.attempts(None))
         except (InvalidArgumentError, PreconditionFailedError) as error:  # not Exit.CONDITION: that is for `else`
             raise InvalidArgumentError(with_file_field_names(str(error))) from error
     steps = transaction.success if done.succeeded else transaction.failure

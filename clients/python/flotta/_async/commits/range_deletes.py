@@ -1,0 +1,124 @@
+"""Deletes a range of keys: in one transaction if possible, otherwise in steps.
+
+Invariant: the rows of queues are deleted only by a range that begins or ends among them, or by one without any bound.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from flotta_proto.flotta import txn_pb2 as pb
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._async.bound_checks import check_written_bounds
+from flotta._async.calls import AsyncCalls
+from flotta._async.commits.transactions import answer_to
+from flotta._async.range_counts import may_hold_queues
+from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._core.error_fields import in_steps
+from flotta._core.key_ranges import KeyRange
+from flotta._core.messages import raise_unless_ok, scan_request
+from flotta._core.paging.queue_filter import around_queues, spares_queues
+from flotta._core.requests.attempts import Attempts
+from flotta.errors import FlottaError
+from flotta.models import Delete, Duration
+from flotta.transport.methods import service
+
+_CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
+
+CHUNK_ROWS = 500
+TXN_ROWS_MAX = 10_000
+
+
+async def delete_range(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> int:
+    """Delete a range from `checked_deletion`, and count its keys."""
+    attempts = calls.attempts(timeout_ms)
+    low, high = keys.bounds()
+    if high and low >= high:
+        return 0
+    return await _delete_counting(calls, await _parts_to_delete(calls, keys, attempts), attempts)
+
+
+async def clear_range(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> None:
+    """Delete a range without counting its keys: in milliseconds, unless its shards are splitting or merging."""
+    attempts = calls.attempts(timeout_ms)
+    parts = await _parts_to_delete(calls, keys, attempts)
+    with in_steps():  # each shard deletes its keys by itself
+        for part in parts:
+            low, high = part.bounds()
+            clear = pb.ClearRequest(table=calls.table, start=low, end=high, everything=not low and not high)
+            if (await _clear(calls, clear, attempts, changes=True)).changing:
+                await _delete_counting(calls, [part], attempts)
+
+
+async def _parts_to_delete(calls: AsyncCalls, keys: KeyRange, attempts: Attempts) -> list[KeyRange]:
+    pager = AsyncPager(calls, attempts=attempts)
+    await check_written_bounds(pager, keys)
+    if spares_queues(keys, everything=True) and await may_hold_queues(pager):
+        return around_queues(keys)
+    return [keys]
+
+
+async def _delete_counting(calls: AsyncCalls, parts: list[KeyRange], attempts: Attempts) -> int:
+    scans = [_scan_keys(calls, part, attempts) for part in parts]
+    if await _fit_one_transaction(scans) and (count := await _delete_at_once(calls, parts, attempts)) is not None:
+        return count
+    # A mirror may lack keys that its source has. It answers a deletion of nothing once it has caught up.
+    await _clear(calls, pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0"), attempts, changes=False)
+    total = 0
+    with in_steps():
+        for scan in scans:
+            async for page in scan.pages():
+                total += await _delete_chunk(calls, [entry.key for entry in page.entries], attempts)
+    return total
+
+
+def _scan_keys(calls: AsyncCalls, keys: KeyRange, attempts: Attempts) -> AsyncScan[bytes]:
+    request = scan_request(*keys)
+    request.keys_only = True
+    return AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, CHUNK_ROWS)
+
+
+async def _fit_one_transaction(scans: list[AsyncScan[bytes]]) -> bool:
+    rows = 0
+    for scan in scans:
+        async for page in scan.pages():
+            rows += CHUNK_ROWS if page.token else len(page.entries)
+            if rows > TXN_ROWS_MAX:
+                return False
+    return True
+
+
+async def _clear(calls: AsyncCalls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
+    send = partial(calls.cluster.exchange, _CLEAR, request, attempts, changes=changes, safe=not changes)
+    response: pb.ClearResponse = await calls.retry_on_overload(send, attempts)
+    raise_unless_ok(response.status)
+    return response
+
+
+async def _delete_at_once(calls: AsyncCalls, parts: list[KeyRange], attempts: Attempts) -> int | None:
+    """The number of deleted rows. None: one transaction cannot delete them, because they are too many or in several
+    shards."""
+    steps = [pb.Step(delete=pb.DeleteStep(key=low, range_end=high)) for low, high in map(KeyRange.bounds, parts)]
+    response = await answer_to(calls, pb.Txn(success=steps), attempts)
+    code = response.status.code
+    if code == Status.PRECONDITION_FAILED or (code == Status.INVALID_ARGUMENT and response.shard_count > 1):
+        return None
+    raise_unless_ok(response.status)
+    return sum(result.count for result in response.results)
+
+
+async def _delete_chunk(calls: AsyncCalls, keys: Sequence[bytes], attempts: Attempts) -> int:
+    if not keys:
+        return 0
+    count = await _delete_at_once(calls, [KeyRange(start=keys[0], end=keys[-1] + b"\0")], attempts)
+    if count is not None:
+        return count
+    count = 0
+    deletes = [Delete(key) for key in keys]
+    for result in await calls.continued(attempts.flow).batch(deletes, attempts.left_s() * 1000):
+        if isinstance(result, FlottaError):
+            raise result
+        count += result is not None
+    return count
