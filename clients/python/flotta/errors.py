@@ -102,8 +102,9 @@ class RewriteError(FlottaError):
 
 
 class BatchError(FlottaError):
-    """Some requests of `batch` or `call_many` have failed. `results` has the result or the error of each request, in
-    the order given, and `failures` maps the positions of the failed ones to their errors. `effect` covers all requests.
+    """Some requests of `batch` or `call_many` have failed, or a conditional commit cannot return some of its results.
+    `results` has the result or the error of each request or step, in the order given, and `failures` maps the positions
+    of the failed ones to their errors. `effect` covers the whole call.
     """
 
     def __init__(self, message: str, *, results: list[Any] | None = None) -> None:

@@ -35,7 +35,7 @@ class Values:
         self.json: JsonCodec | None = None
         self.index_checks: dict[str, WriteCheck] = {}  # by index; replaced, since threads iterate it
         self.class_check: Any = None  # of `class_checks`, so that a put need not look it up
-        self.is_ordered = kind is str  # whether its bytes sort as its values do
+        self.is_ordered = kind is str or kind is int  # whether conditions can compare its values with < and >
         if kind is str:
             self._encode = str.encode
             self._decode = bytes.decode

@@ -14,18 +14,19 @@ from flotta_cluster.ranges import after_prefix
 from flotta_cluster.values import NUMBER_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 
+from flotta._core.arguments import EXPIRY_TIMES_MS
 from flotta.bulk.fields import BadInput, bytes_of
 from flotta.bulk.json_text import parsed, syntax_hint
-from flotta.command_line.support import print_warning
 
 PARTS: Final = {"if": "compares", "then": "success", "else": "failure"}
 """The parts of a file, and their names in the cluster's messages."""
 _STEPS: Final = {
-    "get": ("prefix", "limit"),
+    "get": ("prefix", "everything", "limit"),
     "put": ("ttl_ms",),
     "delete": ("prefix", "everything"),
     "add": ("number",),
     "touch": ("ttl_ms",),
+    "persist": (),
 }
 _RELATIONS: Final = {name.lower(): number for name, number in pb.Compare.Relation.items()}
 
@@ -106,21 +107,39 @@ def _step(fields: Fields, where: str) -> pb.Step:
     _check_names(fields, (kind, "value") if kind == "put" else (kind,), _STEPS[kind], where)
     key = bytes_of(fields, kind, where)
     if kind == "put":
-        put = pb.PutStep(key=key, value=bytes_of(fields, "value", where), ttl_ms=_number(fields, "ttl_ms", where, 0))
-        return pb.Step(put=put)
+        ttl_ms = _ttl_ms(fields, where, "Omit it for no expiry") if "ttl_ms" in fields else 0
+        return pb.Step(put=pb.PutStep(key=key, value=bytes_of(fields, "value", where), ttl_ms=ttl_ms))
     if kind == "add":
         return pb.Step(add=pb.AddStep(key=key, number=_number(fields, "number", where, 1, low=-NUMBER_MAX - 1)))
     if kind == "touch":
-        return pb.Step(touch=pb.TouchStep(key=key, ttl_ms=_number(fields, "ttl_ms", where)))
-    end = after_prefix(key) if _flag(fields, "prefix", where) else None
+        ttl_ms = _ttl_ms(fields, where, 'To remove a TTL, write {"persist": KEY}')
+        return pb.Step(touch=pb.TouchStep(key=key, ttl_ms=ttl_ms))
+    if kind == "persist":
+        return pb.Step(touch=pb.TouchStep(key=key))
+    end = _range_end(fields, key, where)
     if kind == "delete":
-        if not _flag(fields, "everything", where) and end is not None and not key:
-            print_warning(
-                f'{where} has an empty prefix, so it deletes all rows; if you mean that, add "everything": true'
-            )
         return pb.Step(delete=pb.DeleteStep(key=key, range_end=end))
-    limit = _number(fields, "limit", where, 0, high=(1 << 32) - 1)
+    limit = _number(fields, "limit", where, low=1, high=(1 << 32) - 1) if "limit" in fields else 0
     return pb.Step(get=pb.GetStep(key=key, range_end=end, limit=limit))
+
+
+def _ttl_ms(fields: Fields, where: str, advice_for_zero: str) -> int:
+    ttl_ms = _number(fields, "ttl_ms", where)
+    if not ttl_ms:
+        raise BadInput(f"{where}: ttl_ms is 0; it must be more than 0. {advice_for_zero}")
+    if ttl_ms in EXPIRY_TIMES_MS:
+        raise BadInput(f"{where}: ttl_ms is {ttl_ms}, which is a point in time; it must be the time from now")
+    return ttl_ms
+
+
+def _range_end(fields: Fields, key: bytes, where: str) -> bytes | None:
+    """None if the step is for one key."""
+    is_everything = _flag(fields, "everything", where)
+    if not _flag(fields, "prefix", where):
+        return None
+    if not key and not is_everything:
+        raise BadInput(f'{where} has an empty prefix, which selects all rows; if you mean that, add "everything": true')
+    return after_prefix(key)
 
 
 def _check_names(fields: Fields, of_bytes: Sequence[str], others: Sequence[str], where: str) -> None:

@@ -1,6 +1,5 @@
-"""Conditional commits that compare JSON values. Shards compare bytes, but one value has many encodings: a set has no
-order, and an old row lacks new fields. So the client compares the values, and the shard checks that the bytes are
-still the ones that the client has compared. If they keep changing, it reserves the keys first.
+"""Sends conditional commits. Shards compare bytes, so the client compares JSON values and numbers, and the shard checks
+that the bytes are still the ones that the client has compared. If they keep changing, it reserves the keys first.
 
 Invariant: a branch runs at most once, and atomically with checks that prove it to be the right one.
 """
@@ -18,13 +17,16 @@ from flotta._async.commits import transactions
 from flotta._async.commits.reservations import AsyncReservation
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
+from flotta._core.value_comparisons import holds, needs_client
 from flotta._core.values import Values
 from flotta.errors import UnavailableError
 
 _ATTEMPTS_AT_ONCE = 3
 
 
-async def commit(calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+async def commit(calls: AsyncCalls, values: Values | None, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+    if not any(needs_client(compare, txn, values) for compare in txn.compares):
+        return await transactions.commit(calls, txn, attempts)
     reservation = AsyncReservation(calls.cluster, attempts, None)
     try:
         return await _commit(calls, values, txn, attempts, reservation)
@@ -33,10 +35,10 @@ async def commit(calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attem
 
 
 async def _commit(
-    calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attempts, reservation: AsyncReservation
+    calls: AsyncCalls, values: Values | None, txn: pb.Txn, attempts: Attempts, reservation: AsyncReservation
 ) -> pb.CommitResponse:
-    conditions = [compare for compare in txn.compares if compare.target == pb.Compare.VALUE]
-    others = [compare for compare in txn.compares if compare.target != pb.Compare.VALUE]
+    conditions = [compare for compare in txn.compares if needs_client(compare, txn, values)]
+    others = [compare for compare in txn.compares if not needs_client(compare, txn, values)]
     rows: dict[bytes, bytes | None] = {compare.key: compare.value for compare in conditions}  # a guess, until read
     failure_only_reads = all(step.HasField("get") for step in txn.failure)
     failure_results: Sequence[pb.StepResult] = ()  # read together with `rows`
@@ -48,7 +50,7 @@ async def _commit(
 
     for attempt in count():
         unchanged = [_has_bytes(key, data) for key, data in rows.items()]
-        if all(_holds(values, compare, rows[compare.key]) for compare in conditions):
+        if all(holds(compare, rows[compare.key], values) for compare in conditions):
             if (response := await send([*unchanged, *others], success=txn.success)).succeeded:
                 return response
             if others and not (response := await send(others, failure=txn.failure)).succeeded:
@@ -72,17 +74,12 @@ async def _commit(
             results = (await transactions.commit(calls, read, attempts)).results
         failure_results = results[len(rows) :]
         rows = {key: result.rows[0].value if result.rows else None for key, result in zip(rows, results, strict=False)}
-    raise UnavailableError("nothing was done: other clients kept changing the keys of if_value until the timeout")
+    raise UnavailableError(
+        "nothing was done: other clients kept changing the values in the conditions until the timeout"
+    )
 
 
 def _has_bytes(key: bytes, data: bytes | None) -> pb.Compare:
     if data is None:
         return pb.Compare(key=key, relation=pb.Compare.NOT_EQUAL)
     return pb.Compare(key=key, target=pb.Compare.VALUE, value=data)
-
-
-def _holds(values: Values, compare: pb.Compare, data: bytes | None) -> bool:
-    if data is None:
-        return False
-    is_equal = data == compare.value or values.matches(values.decode(compare.key, compare.value), data)
-    return is_equal == (compare.relation == pb.Compare.EQUAL)
