@@ -28,7 +28,8 @@ def test_every_condition_and_step_is_parsed() -> None:
                 {"put": "a", "value_base64": "AAE=", "ttl_ms": 500},
                 {"add": "hits"},
                 {"add": "hits", "number": -5},
-                {"touch": "c", "ttl_ms": 0},
+                {"touch": "c", "ttl_ms": 9},
+                {"persist": "c"},
                 {"delete": "tmp:", "prefix": True},
             ],
             "else": [{"get": "a"}, {"get": "user:", "prefix": True, "limit": 10}, {"delete": "b"}],
@@ -45,6 +46,7 @@ def test_every_condition_and_step_is_parsed() -> None:
             Step(put=PutStep(key=b"a", value=b"\x00\x01", ttl_ms=500)),
             Step(add=AddStep(key=b"hits", number=1)),
             Step(add=AddStep(key=b"hits", number=-5)),
+            Step(touch=TouchStep(key=b"c", ttl_ms=9)),
             Step(touch=TouchStep(key=b"c")),
             Step(delete=DeleteStep(key=b"tmp:", range_end=b"tmp;")),
         ],
@@ -56,11 +58,9 @@ def test_every_condition_and_step_is_parsed() -> None:
     )
 
 
-@pytest.mark.parametrize("everything", [False, True])
-def test_deleting_all_rows_warns_unless_it_is_asked_for(everything: bool, capsys: pytest.CaptureFixture[str]) -> None:
-    text = json.dumps({"then": [{"delete": "", "prefix": True, "everything": everything}]})
-    assert txn_of(text).success == [Step(delete=DeleteStep(range_end=b""))]
-    assert ("warning: then[0] has an empty prefix" in capsys.readouterr().err) != everything
+def test_everything_allows_an_empty_prefix() -> None:
+    text = json.dumps({"then": [{kind: "", "prefix": True, "everything": True} for kind in ("get", "delete")]})
+    assert txn_of(text).success == [Step(get=GetStep(range_end=b"")), Step(delete=DeleteStep(range_end=b""))]
 
 
 def test_whole_numbers_may_be_written_as_floats() -> None:
@@ -93,14 +93,20 @@ def test_whole_numbers_may_be_written_as_floats() -> None:
         ('{"if": [{"key": "a", "value": "", "relation": "<"}]}', "relation is '<'; it must be one of equal, not_equal"),
         (
             '{"then": [{"get": "a", "put": "b"}]}',
-            "then[0] must have one of get, put, delete, add, touch; it has get and",
+            "then[0] must have one of get, put, delete, add, touch, persist; it has get and",
         ),
         ('{"then": [{"get": "a"}, {"put": "a"}]}', "then[1]: value is missing"),
         (
             '{"then": [{"get": "a", "vale": 1}]}',
-            "then[0]: unknown field 'vale'; the valid fields are get, prefix, limit",
+            "then[0]: unknown field 'vale'; the valid fields are get, prefix, everything, limit",
         ),
         ('{"then": [{"add": "a", "number": 1.5}]}', "then[0]: number is 1.5; it must be a whole number from -92233"),
+        ('{"then": [{"delete": "", "prefix": true}]}', "then[0] has an empty prefix"),
+        ('{"else": [{"get": "", "prefix": true, "everything": false}]}', 'add "everything": true'),
+        ('{"then": [{"get": "a", "prefix": true, "limit": 0}]}', "limit is 0; it must be a whole number from 1"),
+        ('{"then": [{"put": "a", "value": "", "ttl_ms": 0}]}', "ttl_ms is 0; it must be more than 0. Omit it"),
+        ('{"then": [{"put": "a", "value": "", "ttl_ms": 1800000000000}]}', "which is a point in time"),
+        ('{"then": [{"touch": "a", "ttl_ms": 0}]}', 'write {"persist": KEY}'),
         ('{"then": [{"touch": "a"}]}', "then[0]: ttl_ms is missing"),
         ('{"then": [{"touch": "a", "ttl_ms": null}]}', "then[0]: ttl_ms is null"),
         ('{"then": [{"touch": "a", "ttl_ms": "500"}]}', 'then[0]: ttl_ms is the string "500"'),

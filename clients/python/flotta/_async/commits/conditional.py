@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Generic, Literal, Self, overload
 
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.bound_checks import check_read_bounds, check_written_bounds
 from flotta._async.calls import AsyncCalls
-from flotta._async.commits import transactions, value_conditions
+from flotta._async.commits import value_conditions
 from flotta._async.indexes.class_checks import check_class
 from flotta._async.observed_methods import observed
 from flotta._async.range_counts import may_hold_queues
 from flotta._async.scans import AsyncPager
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
+from flotta._core.error_fields import as_partial
 from flotta._core.key_ranges import KeyRange, checked_deletion, checked_limit, checked_range
 from flotta._core.omitted import OMITTED
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.queue_gaps import QueueGaps
-from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
+from flotta.errors import BatchError, DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V
 
 Relation = Literal["==", "!=", ">", "<"]
@@ -67,13 +68,16 @@ class AsyncConditional(Generic[V]):
     ) -> AsyncConditional[bytes]: ...
 
     def if_value(self, key: Data, value: V | Data, relation: Relation = "==") -> Self:
-        """The key must exist, and its value must compare to `value` as `relation` specifies. Numbers and JSON support
-        only `==` and `!=`. JSON is compared after decoding, which takes further round trips unless the stored bytes are
-        those of `value`. All other values are compared bytewise.
+        """The key must exist, and its value must compare to `value` as `relation` specifies. JSON supports only `==`
+        and `!=`, and is compared after decoding. `<` and `>` compare two decimal numbers, such as a counter and "10",
+        as numbers. In a table of `str`, or with a codec, that applies only to keys that the commit increments. All
+        other values are compared bytewise.
 
-        The comparison of JSON ignores unknown fields, whether a default is stored or omitted, and the order of sets. It
-        reads up to 5 MiB. If other clients keep changing the rows, the client reserves them, or raises UnavailableError
-        at the timeout.
+        The comparison of JSON ignores unknown fields, whether a default is stored or omitted, and the order of sets.
+
+        Comparing numbers takes further round trips. So does JSON, unless the stored bytes are those of `value`. The
+        client reads up to 5 MiB for that. If other clients keep changing the rows, it reserves them, or raises
+        UnavailableError at the timeout.
 
         `if_version` always takes one round trip. It also notices changes to unknown fields, and works with defaults
         that differ on each read, such as `uuid4`.
@@ -103,7 +107,7 @@ class AsyncConditional(Generic[V]):
         limit: int | None = None,
         reverse: bool = False,
     ) -> Self:
-        """Result: a list of entries. If they exceed 1 MiB, the result is a PayloadTooLargeError."""
+        """Result: a list of entries. If they exceed 1 MiB, it fails with PayloadTooLargeError; see `commit`."""
         limit = min(checked_limit(limit), arguments.UINT32_MAX)
 
         def read(result: pb.StepResult) -> Any:
@@ -164,23 +168,26 @@ class AsyncConditional(Generic[V]):
         return self._add(lambda result: bool(result.count), touch=pb.TouchStep(key=arguments.one_key(key)))
 
     @observed("conditional.commit")
-    async def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:
+    async def commit(self, *, return_errors: bool = False, timeout_ms: Duration | None = None) -> Outcome:
         """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
-        limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
-        commit has already been applied."""
+        limited to 1 MiB.
+
+        If a result cannot be decoded or is too large, the commit still takes effect, and raises BatchError, which has
+        all results. With `return_errors`, the outcome has the error in that result's place instead."""
+        arguments.flag("return_errors", return_errors)
         values = self._calls.values
         if values and any(step.HasField("put") for step in (*self._txn.success, *self._txn.failure)):
             timeout_ms = await check_class(self._calls, timeout_ms)
         attempts = self._calls.attempts(timeout_ms)
         gaps = await self._check_ranges(attempts) if self._read_ranges or self._deleted_ranges else None
         txn = self._txn if gaps is None else gaps.txn()
-        if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):
-            response = await value_conditions.commit(self._calls, values, txn, attempts)
-        else:
-            response = await transactions.commit(self._calls, txn, attempts)
-        results = response.results if gaps is None else gaps.results(response)
-        pairs = zip(self._readers[response.succeeded], results, strict=True)
-        return Outcome(response.succeeded, [_result(*pair) for pair in pairs], response.version)
+        response = await value_conditions.commit(self._calls, values, txn, attempts)
+        step_results = response.results if gaps is None else gaps.results(response)
+        pairs = zip(self._readers[response.succeeded], step_results, strict=True)
+        results = [_result(*pair) for pair in pairs]
+        if not return_errors:
+            _raise_for_errors(results, self._txn.success if response.succeeded else self._txn.failure)
+        return Outcome(response.succeeded, results, response.version)
 
     def __repr__(self) -> str:
         counts = f"{len(self._txn.compares)} conditions, {len(self._txn.success) + len(self._txn.failure)} steps"
@@ -217,6 +224,18 @@ class AsyncConditional(Generic[V]):
 
     def _first(self, result: pb.StepResult) -> Any:
         return entry_in(result.rows[0], self._calls.values) if result.rows else None
+
+
+def _raise_for_errors(results: list[Any], steps: Sequence[pb.Step]) -> None:
+    for position, result in enumerate(results):
+        if isinstance(result, DecodeError | PayloadTooLargeError):
+            error = BatchError(
+                f"the commit was carried out, but results[{position}] is a {type(result).__name__}: {result}. "
+                "To get errors as results, pass return_errors=True",
+                results=results,
+            )
+            has_written = any(not step.HasField("get") for step in steps)
+            raise (as_partial(error) if has_written else error) from result
 
 
 def _result(read: _Reader, result: pb.StepResult) -> Any:

@@ -14,7 +14,7 @@ from typer import Argument
 from flotta._core import arguments
 from flotta._core.plain_text import shown, single_line
 from flotta._core.request_ids import WriteIds
-from flotta._sync.commits.transactions import commit
+from flotta._sync.commits.value_conditions import commit
 from flotta.bulk.fields import BadInput
 from flotta.bulk.text_lines import encoding_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
@@ -41,11 +41,11 @@ def txn(
     The file is a JSON object with conditions under "if" and steps under "then" and "else". All keys must be in the same
     shard. If a condition is false, the "else" steps run and the exit code is 3.
 
-    A condition has a "key" and one of "exists", "version" and "value". The steps are "get", "put", "delete", "add" and
-    "touch".
+    A condition has a "key" and one of "exists", "version" and "value". The steps are "get", "put", "delete", "add",
+    "touch" and "persist".
 
-    The relations "greater" and "less" compare versions as numbers, but values byte by byte, so "9" is greater than
-    "10". To compare non-negative numbers stored as values, pad them with zeros to the same length.
+    The relations "greater" and "less" compare versions, and two values that are decimal numbers, as numbers. They
+    compare other values byte by byte.
 
     Examples:
         flotta txn transfer.json --table accounts
@@ -57,7 +57,7 @@ def txn(
         fail(f"{source}: {error}", Exit.USAGE, FILE_HINT)
     with gateway_calls(gateway, timeout, UNKNOWN_HINT, CONDITION_HINT, WriteIds()) as calls:
         try:
-            done = commit(calls.of_table(arguments.table_name(table)), transaction, calls.attempts(None))
+            done = commit(calls.of_table(arguments.table_name(table)), None, transaction, calls.attempts(None))
         except (InvalidArgumentError, PreconditionFailedError) as error:  # not Exit.CONDITION: that is for `else`
             raise InvalidArgumentError(with_file_field_names(str(error))) from error
     steps = transaction.success if done.succeeded else transaction.failure
