@@ -45,6 +45,6 @@ async def change(name: str, request: Request) -> dict[str, int]:
 
 @app.get("/settings/{name}")
 async def show(name: str, request: Request) -> dict[str, str | None]:
-    async with request.app.state.db.read("linearizable") as now:
+    async with request.app.state.db.read() as now:
         value = now.get(name.encode())
     return {"value": value.decode() if value is not None else None}

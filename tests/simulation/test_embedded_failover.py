@@ -54,7 +54,7 @@ class LateFollowers(Cluster):
 
 
 async def number_at(database: NodeDatabase) -> int:
-    async with database.read("linearizable") as now:
+    async with database.read() as now:
         return int(now.get(b"number") or b"0")
 
 
@@ -223,7 +223,7 @@ def test_a_program_can_read_why_its_command_was_refused(seed: int) -> None:
         for _ in range(20):
             with pytest.raises(CommandError) as refused:
                 await follower.command("refuse")
-            async with follower.read() as now:
+            async with follower.read("session") as now:
                 assert int(now.get(b"number") or b"0") >= refused.value.detail
             await cluster[leader].command("count", 1)
         await counting

@@ -9,7 +9,15 @@ from typing import Any
 
 import grpc
 import pytest
-from flotta_embedded import AsyncDatabase, CannotStart, CommandError, DatabaseClosed, OutcomeUnknown, Unavailable
+from flotta_embedded import (
+    AsyncDatabase,
+    CannotStart,
+    CommandError,
+    Database,
+    DatabaseClosed,
+    OutcomeUnknown,
+    Unavailable,
+)
 from flotta_embedded.database import node_tasks
 from flotta_embedded.database.layout import prefix_of
 from flotta_embedded.database.node_tasks import compare_digests
@@ -40,13 +48,13 @@ async def three(tmp_path: Path) -> AsyncIterator[Nodes]:
 async def test_any_node_accepts_a_command_and_reads_its_writes(three: Nodes) -> None:
     for number, db in enumerate(three.running.values(), start=1):
         assert await db.command("count", b"n") == number
-        async with db.read() as now:
+        async with db.read("session") as now:
             assert now.get(b"n") == b"%d" % number
         assert await db.command_many([("count", b"m")] * 3) == [3 * number - 2, 3 * number - 1, 3 * number]
         with pytest.raises(CommandError, match="POOR"):
             await db.command("transfer", b"x", b"y", 1)
     for db in three.running.values():
-        async with db.read("linearizable") as now:
+        async with db.read() as now:
             assert now.get(b"n") == b"3"
 
 
@@ -69,7 +77,7 @@ async def test_cluster_survives_leader_loss_without_running_commands_twice(three
     await three.stop(first)
     assert sorted([await count for count in counting]) == list(range(1, 201))
     await three.start(first, peers="abc")
-    async with three.running[first].read() as now:
+    async with three.running[first].read("session") as now:
         assert now.get(b"n") == b"200"
 
 
@@ -101,7 +109,7 @@ async def test_a_node_joins_takes_over_and_another_one_leaves(three: Nodes) -> N
             await gone.put(b"k", b"from the removed one")
             await asyncio.sleep(0.05)
     await gone.close()
-    async with three.running["b"].read("linearizable") as now:
+    async with three.running["b"].read() as now:
         assert now.get(b"k") is not None
 
 
@@ -122,7 +130,7 @@ async def test_state_transfer_is_exact_despite_concurrent_writes(three: Nodes) -
     last = max([await counter for counter in counters])
     assert last > 20
     for node in three.running.values():
-        async with node.read("linearizable") as now:
+        async with node.read() as now:
             assert now.get(b"n") == b"%d" % last
 
 
@@ -131,7 +139,7 @@ async def test_each_barrier_returns_a_later_readable_revision(three: Nodes) -> N
     revision = await follower.barrier()
     later = await three.running[three.leader()].barrier()
     assert later > revision  # by one, unless the leader changed in between
-    async with follower.read(after=later) as now:
+    async with follower.read("session", after=later) as now:
         assert now.revision >= later
 
 
@@ -178,6 +186,19 @@ async def test_error_names_the_port_in_use(tmp_path: Path) -> None:
             await AsyncDatabase(tmp_path / "other", node="other", peers={"other": address}).start()
 
 
+def test_blocking_read_sees_the_writes_of_other_nodes_once_there_are_any(tmp_path: Path) -> None:
+    peers = Nodes(tmp_path, "ab", shop()).addresses
+    with Database(tmp_path / "a", node="a", peers={"a": peers["a"]}) as first:
+        first.add_member("b", peers["b"])
+        with Database(tmp_path / "b", node="b", peers=peers) as second:
+            for number in range(50):
+                for writer, reader in ((first, second), (second, first)):
+                    value = b"%d %d" % (number, writer is first)
+                    writer.put(b"session", value)
+                    with reader.read() as now:
+                        assert now.get(b"session") == value
+
+
 async def test_calls_fail_without_a_quorum(three: Nodes) -> None:
     left = three.running[three.followers()[0]]
     for name in [name for name, db in three.running.items() if db is not left]:
@@ -185,9 +206,10 @@ async def test_calls_fail_without_a_quorum(three: Nodes) -> None:
     with pytest.raises((Unavailable, OutcomeUnknown)):  # it may have been made the leader, and have it in its log
         await left.command("count", b"n", timeout_ms=300)
     with pytest.raises(Unavailable, match="current"):
-        await left.snapshot("linearizable", 0, 300)
-    async with left.read("stale") as now:
-        assert now.get(b"n") is None
+        await left.read(timeout_ms=300).__aenter__()
+    for consistency in ("session", "stale"):
+        async with left.read(consistency) as now:
+            assert now.get(b"n") is None
 
 
 async def test_last_node_recovers_alone_and_others_join_it(three: Nodes) -> None:
@@ -195,7 +217,7 @@ async def test_last_node_recovers_alone_and_others_join_it(three: Nodes) -> None
     db = three.running[three.leader()]
     assert await db.command("count", b"n") == 1
     last = three.followers()[0]
-    async with three.running[last].read("linearizable") as now:
+    async with three.running[last].read() as now:
         assert now.get(b"n") == b"1"
     for name in list(three.running):
         await three.stop(name)

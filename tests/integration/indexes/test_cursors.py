@@ -45,8 +45,8 @@ class Query:
     bounds: dict
     sql: str
 
-    def scan(self, source):
-        return (source.index(self.index) if self.index else source).scan(*self.values, **self.bounds)
+    def scan(self, source, **options):
+        return (source.index(self.index) if self.index else source).scan(*self.values, **self.bounds, **options)
 
     def expected(self, model):
         return [key for (key,) in model.execute(f"SELECT posts.key FROM posts {self.sql} posts.key")]
@@ -291,7 +291,7 @@ def test_filter_needs_few_requests_and_stops_at_the_limit(client):
         client.scan("n").page(20)
         assert ask.call_count == 1
         page = client.scan("n").page(2, where=lambda entry: entry.value)
-        assert (keys(page), ask.call_count) == ([b"n150", b"n300"], 7)
+        assert (keys(page), ask.call_count) == ([b"n150", b"n300"], 6)
     last = client.scan("n").page(2, after=page.next, where=lambda entry: entry.value)
     assert (keys(last), last.next) == ([], None)
     scan = client.scan("n", limit=100)

@@ -38,13 +38,13 @@ registry = Registry()
 
 @registry.command("store")
 def store(txn: CommandTxn, table: str, key: bytes, value: bytes) -> int:
-    txn.table(table).put(key, value)
+    (txn.table(table) if table else txn).put(key, value)
     return len(value)
 
 
 @registry.command("forget")
 def forget(txn: CommandTxn, table: str, low: bytes, high: bytes) -> None:
-    txn.table(table).clear(low, high)
+    (txn.table(table) if table else txn).clear(low, high)
 
 
 class Database:

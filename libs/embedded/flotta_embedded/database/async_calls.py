@@ -8,8 +8,10 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
+from flotta_replica.range_arguments import OMITTED, checked_prefix
+
 from flotta_embedded.database.commands.command_batches import stored_outcome
-from flotta_embedded.database.commands.command_txn import checked_key, checked_value
+from flotta_embedded.database.commands.command_txn import checked_key, checked_table, checked_value
 from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.request_ids import request_id_of
 from flotta_embedded.database.rounds import stored_result
@@ -58,38 +60,48 @@ class AsyncDatabaseCalls(ABC):
         """Return the result of an earlier command that wrote data, as a one-element tuple, or None if no result is
         stored for `request_id`. Results are kept for at least ten minutes."""
         number = request_id_of(request_id)
-        async with self.read("linearizable") as now:
+        async with self.read() as now:
             row = stored_outcome(now.row, number)
         return None if row is None else (stored_result(row),)
 
-    async def put(self, key: bytes, value: bytes, *, table: str = "") -> None:
+    async def put(self, key: bytes, value: bytes, *, table: str = OMITTED) -> None:
         """Store a value."""
-        await self.command("db.put", table, checked_key(key), checked_value(value))
+        await self.command("db.put", checked_table(table), checked_key(key), checked_value(value))
 
     async def put_many(
-        self, rows: Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]], *, table: str = "", timeout_ms: int = 60_000
+        self,
+        rows: Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]],
+        *,
+        table: str = OMITTED,
+        timeout_ms: int = 60_000,
     ) -> None:
         """Store all rows atomically. The fastest way to import data is a few thousand rows per call."""
         pairs = rows.items() if isinstance(rows, Mapping) else rows
         given = [[checked_key(key), checked_value(value)] for key, value in pairs]
-        await self.command("db.put_many", table, given, timeout_ms=timeout_ms)
+        await self.command("db.put_many", checked_table(table), given, timeout_ms=timeout_ms)
 
-    async def put_if_absent(self, key: bytes, value: bytes, *, table: str = "") -> bool:
+    async def put_if_absent(self, key: bytes, value: bytes, *, table: str = OMITTED) -> bool:
         """Store a value if the key does not exist. Returns whether it was stored."""
-        return bool(await self.command("db.put_if_absent", table, checked_key(key), checked_value(value)))
+        return bool(
+            await self.command("db.put_if_absent", checked_table(table), checked_key(key), checked_value(value))
+        )
 
-    async def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes, *, table: str = "") -> bool:
+    async def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes, *, table: str = OMITTED) -> bool:
         """Replace the value if it equals `expected`; if `expected` is None, store it only if the key does not exist.
         Returns whether the value was written."""
-        return bool(await self.command("db.compare_and_swap", table, checked_key(key), expected, checked_value(value)))
+        return bool(
+            await self.command(
+                "db.compare_and_swap", checked_table(table), checked_key(key), expected, checked_value(value)
+            )
+        )
 
-    async def compare_and_remove(self, key: bytes, expected: bytes, *, table: str = "") -> bool:
+    async def compare_and_remove(self, key: bytes, expected: bytes, *, table: str = OMITTED) -> bool:
         """Delete a row if its value is `expected`. Returns whether it was deleted."""
-        return bool(await self.command("db.compare_and_remove", table, checked_key(key), expected))
+        return bool(await self.command("db.compare_and_remove", checked_table(table), checked_key(key), expected))
 
-    async def remove(self, key: bytes, *, table: str = "") -> bool:
+    async def remove(self, key: bytes, *, table: str = OMITTED) -> bool:
         """Delete a row. Returns whether it existed."""
-        return bool(await self.command("db.remove", table, checked_key(key)))
+        return bool(await self.command("db.remove", checked_table(table), checked_key(key)))
 
     async def barrier(self) -> int:
         """Append an empty entry to the log and wait for it. Returns its revision; any state at or after that revision
@@ -97,12 +109,13 @@ class AsyncDatabaseCalls(ABC):
         return int(await self.command("db.barrier"))
 
     def read(
-        self, consistency: Consistency = "session", *, after: int = 0, timeout_ms: int = TIMEOUT_MS
+        self, consistency: Consistency = "linearizable", *, after: int = 0, timeout_ms: int = TIMEOUT_MS
     ) -> ReadContext:
         """Open a snapshot of this node's copy: `async with db.read() as now:`. `consistency` is one of:
 
-        - "session": includes every write acknowledged to this process.
-        - "linearizable": includes every write acknowledged to any process before this call.
+        - "linearizable": includes every write acknowledged to any process before this call. With several nodes, this
+          takes a round trip, and raises `Unavailable` without a majority.
+        - "session": includes every write acknowledged to this process, and contacts no other node.
         - "stale": the local copy as it is, without contacting another node.
 
         With `after`, the call waits until the copy has reached that revision.
@@ -119,6 +132,11 @@ class AsyncDatabaseCalls(ABC):
         progress = self._open().applied
         return progress.revision >= progress.required
 
+    def _can_read_now(self, consistency: Consistency) -> bool:
+        """Whether `snapshot_now` has this consistency. Callable from any thread."""
+        is_local = consistency == "session" or (consistency == "linearizable" and self._open().is_alone)
+        return is_local and self.is_caught_up
+
     def snapshot_now(self) -> Snapshot:
         """This node's copy as it is. Callable from any thread."""
         return self._open().snapshot_now()
@@ -129,7 +147,9 @@ class AsyncDatabaseCalls(ABC):
         complete. Watches call this automatically when they start."""
         return int(await self.command("db.keep_history", int(seconds * 1000)))
 
-    def watch(self, prefix: bytes = b"", *, table: str = "", after: int | None = None) -> AsyncIterator[Change]:
+    def watch(
+        self, prefix: bytes = OMITTED, *, table: str = OMITTED, after: int | None = None
+    ) -> AsyncIterator[Change]:
         """Iterate over changes in revision order, without gaps: `async for change in db.watch(b"user:")`.
 
         The watch starts after revision `after`, such as a snapshot's revision or the last one that an earlier watch
@@ -140,7 +160,7 @@ class AsyncDatabaseCalls(ABC):
         A timeout, a cancellation or Ctrl-C interrupts only the wait for the next change. You can keep iterating, and no
         change is lost or duplicated.
         """
-        return AsyncWatch(self._watch(prefix, table, after))
+        return AsyncWatch(self._watch(checked_prefix(prefix), checked_table(table), after))
 
     def _watch(self, prefix: bytes, table: str, after: int | None) -> Peek:
         async def keep(for_ms: int) -> int:

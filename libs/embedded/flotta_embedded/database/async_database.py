@@ -107,6 +107,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
         unsafe_survivor: bool = False,
     ) -> None:
         use_standard_logging()
+        if path == "":
+            raise ValueError('path is empty. Check the variable; pass "." for the working directory')
         members = checked_peers(node, peers, token, listen)
         if not isinstance(registry, Registry | None):
             raise TypeError(f"registry is of type {type(registry).__name__}; it must be a Registry")

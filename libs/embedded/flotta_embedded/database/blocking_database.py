@@ -1,7 +1,8 @@
 """The embedded database for ordinary programs and notebooks: the calls of `AsyncDatabase` without `await`, from any
 thread except its own. Its commands cannot make them.
 
-The database runs on an event loop in its own thread. Most reads of the local copy need no turn of that loop.
+The database runs on an event loop in its own thread. Session reads, and the reads of a single node, usually need no
+turn of that loop.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, Generic, Self, TypeVar
 
+from flotta_replica.range_arguments import OMITTED, checked_prefix
 from flotta_replica.registry import Registry
 from flotta_runtime.rpc.server import GrpcService
 from flotta_runtime.tls.process_tls import TlsFiles
@@ -30,6 +32,7 @@ from flotta_embedded.database.async_database import (
     AsyncDatabase,
     Member,
 )
+from flotta_embedded.database.commands.command_txn import checked_table
 from flotta_embedded.database.reruns import Opening
 from flotta_embedded.database.rounds import is_in_command
 from flotta_embedded.database.snapshots import Consistency, Snapshot
@@ -121,39 +124,47 @@ class Database:
     def outcome(self, request_id: str) -> tuple[Any] | None:
         return self._run(self._database.outcome(request_id))
 
-    def put(self, key: bytes, value: bytes, *, table: str = "") -> None:
+    def put(self, key: bytes, value: bytes, *, table: str = OMITTED) -> None:
         self._run(self._database.put(key, value, table=table))
 
     def put_many(
-        self, rows: Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]], *, table: str = "", timeout_ms: int = 60_000
+        self,
+        rows: Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]],
+        *,
+        table: str = OMITTED,
+        timeout_ms: int = 60_000,
     ) -> None:
         self._run(self._database.put_many(rows, table=table, timeout_ms=timeout_ms))
 
-    def put_if_absent(self, key: bytes, value: bytes, *, table: str = "") -> bool:
+    def put_if_absent(self, key: bytes, value: bytes, *, table: str = OMITTED) -> bool:
         return self._run(self._database.put_if_absent(key, value, table=table))
 
-    def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes, *, table: str = "") -> bool:
+    def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes, *, table: str = OMITTED) -> bool:
         return self._run(self._database.compare_and_swap(key, expected, value, table=table))
 
-    def compare_and_remove(self, key: bytes, expected: bytes, *, table: str = "") -> bool:
+    def compare_and_remove(self, key: bytes, expected: bytes, *, table: str = OMITTED) -> bool:
         return self._run(self._database.compare_and_remove(key, expected, table=table))
 
-    def remove(self, key: bytes, *, table: str = "") -> bool:
+    def remove(self, key: bytes, *, table: str = OMITTED) -> bool:
         return self._run(self._database.remove(key, table=table))
 
     def barrier(self) -> int:
         return self._run(self._database.barrier())
 
-    def read(self, consistency: Consistency = "session", *, after: int = 0, timeout_ms: int = TIMEOUT_MS) -> Snapshot:
-        if after or consistency != "session" or not self._database.is_caught_up:
+    def read(
+        self, consistency: Consistency = "linearizable", *, after: int = 0, timeout_ms: int = TIMEOUT_MS
+    ) -> Snapshot:
+        if after or not self._database._can_read_now(consistency):
             return self._run(self._database.snapshot(consistency, after, timeout_ms))
         return self._database.snapshot_now()
 
     def keep_history(self, seconds: float = KEEP_MS / 1000) -> int:
         return self._run(self._database.keep_history(seconds))
 
-    def watch(self, prefix: bytes = b"", *, table: str = "", after: int | None = None) -> Iterator[Change]:
+    def watch(self, prefix: bytes = OMITTED, *, table: str = OMITTED, after: int | None = None) -> Iterator[Change]:
         """See `AsyncDatabase`. Without `after` the watch starts at this call."""
+        prefix = checked_prefix(prefix)
+        table = checked_table(table)
         since = self.keep_history()
         behind = max(since, self._database.revision) if after is None else after
         peek = self._database._watch(prefix, table, behind)

@@ -102,15 +102,28 @@ class DatabaseCore:
     def tasks(self) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
         return {"commands": self.queue.run, "forwarding": self.client.run, "upkeep": self._upkeep}
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether this node is the only member, so that every write was acknowledged here. Callable from any thread.
+
+        A new member is a learner first, and votes only after the leader has applied that change."""
+        members = self.machine.members()
+        return len(members.voters) == 1 and not members.learners and not members.outgoing and self.role.is_leader
+
     async def snapshot(self, consistency: Consistency, after: int, timeout_ms: int) -> Snapshot:
         self.client.home.check()
         if consistency not in ("session", "linearizable", "stale"):
             raise ValueError(f"consistency {consistency!r} is not one of session, linearizable or stale")
-        if consistency == "linearizable":
+        if consistency == "linearizable" and not self.is_alone:
+            until_ms = self.groups.now_ms() + timeout_ms
             barrier = await self.groups.read_barrier(self._group, timeout_ms)
             if not isinstance(barrier, ReadReady):
-                raise Unavailable("no leader could confirm in time that this node's state is current")
-        needed = max(after, self.applied.required if consistency == "session" else 0)
+                raise Unavailable(
+                    "no leader could confirm in time that this node's state is current; "
+                    'read("session") needs no leader, but may miss the writes of other nodes'
+                )
+            timeout_ms = until_ms - self.groups.now_ms()
+        needed = max(after, 0 if consistency == "stale" else self.applied.required)
         if not await self.applied.wait_for(needed, timeout_ms):
             raise Unavailable(f"revision {needed} did not arrive in time; this node is at {self.applied.revision}")
         return self.snapshot_now()

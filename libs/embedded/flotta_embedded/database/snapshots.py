@@ -8,8 +8,9 @@ from typing import Final, Literal, NoReturn, Self
 
 from flotta_replica.api import FrozenView, Row
 from flotta_replica.keys import prefix_end
+from flotta_replica.range_arguments import OMITTED, checked_prefix
 
-from flotta_embedded.database.commands.command_txn import bounds, stripped
+from flotta_embedded.database.commands.command_txn import bounds, checked_table, stripped
 from flotta_embedded.database.layout import HEAD, DatabaseHead, prefix_of
 from flotta_embedded.errors import ReadOnlyError
 
@@ -43,15 +44,16 @@ class ReadTable:
         low: bytes = b"",
         high: bytes | None = None,
         *,
-        prefix: bytes = b"",
+        prefix: bytes = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Row]:
         """Rows with low <= key < high that begin with `prefix`, in key order. To continue after a page, scan from
-        `last_key + bytes(1)`, or with `reverse` up to `last_key`."""
+        `last_key + bytes(1)`, or with `reverse` up to `last_key`. An empty prefix, or a bound outside it, raises
+        ValueError."""
         if limit is not None and limit < 0:
             raise ValueError(f"limit is {limit}; it must be at least 0")
-        first, last = bounds(self._prefix, self._end, low, high, prefix)
+        first, last = bounds(self._prefix, self._end, low, high, checked_prefix(prefix, low, high))
         return stripped(self._view.scan(first, last, reverse=reverse, limit=limit), len(self._prefix))
 
     def put(self, *_: object, **__: object) -> NoReturn:
@@ -73,7 +75,7 @@ class Snapshot(ReadTable):
 
     def table(self, name: str) -> ReadTable:
         """Another table of the same snapshot."""
-        return ReadTable(self._view, prefix_of(name))
+        return ReadTable(self._view, prefix_of(checked_table(name)))
 
     def row(self, key: bytes) -> bytes | None:
         """One of the database's own rows, by its full key."""

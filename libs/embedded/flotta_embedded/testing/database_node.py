@@ -18,6 +18,7 @@ from flotta_replica.generations import current
 from flotta_replica.machine import Machine
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group import Founders, Role
+from flotta_replica.range_arguments import OMITTED, checked_prefix
 from flotta_sim.clock import US_PER_S
 from flotta_sim.cluster_node import ClusterContext, ClusterNode, supervised
 from flotta_sim.groups import SimGroups
@@ -27,6 +28,7 @@ from flotta_sim.observed import ObservedMachine
 
 from flotta_embedded.database.async_calls import TIMEOUT_MS, AsyncDatabaseCalls
 from flotta_embedded.database.async_database import BARRIER_MS, GROUP, SPACE, START_TIMEOUT_MS
+from flotta_embedded.database.commands.command_txn import checked_table
 from flotta_embedded.database.commands.registered_commands import RegisteredCommands
 from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.layout import FOUNDERS_MAX, HEAD, MEMBERS, encode_members
@@ -193,9 +195,13 @@ class NodeDatabase(AsyncDatabaseCalls):
             self._failures.explain(refusal)
             raise
 
-    def watch(self, prefix: bytes = b"", *, table: str = "", after: int | None = None) -> AsyncIterator[Change]:
+    def watch(
+        self, prefix: bytes = OMITTED, *, table: str = OMITTED, after: int | None = None
+    ) -> AsyncIterator[Change]:
         """See `AsyncDatabaseCalls`. Raises DatabaseClosed if the node goes down: watch again after the last
         revision."""
+        prefix = checked_prefix(prefix)
+        table = checked_table(table)
         begun: tuple[DatabaseCore, HistoryReader] | None = None
 
         async def peek(received: int, core: DatabaseCore) -> Change:

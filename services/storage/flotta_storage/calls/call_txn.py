@@ -21,6 +21,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import RANGES_MAX, STEPS_MAX
 from flotta_proto.flotta.calls_pb2 import CallRound, ReadRange
 from flotta_replica.api import View
+from flotta_replica.range_arguments import OMITTED, checked_prefix
 from flotta_replica.view import Row
 
 from flotta_storage.core import keys
@@ -174,12 +175,14 @@ class CallTxn:
         low: bytes = b"",
         high: bytes | None = None,
         *,
-        prefix: bytes = b"",
+        prefix: bytes = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Row]:
-        """Rows with low <= key < high that begin with `prefix`, in the order of their keys."""
+        """Rows with low <= key < high that begin with `prefix`, in the order of their keys. An empty prefix, or a
+        bound outside it, raises ValueError."""
         live_round = self._live()
+        prefix = checked_prefix(prefix, low, high)
         if live_round.before is not None:
             self.is_early = True
             raise TooEarly

@@ -185,7 +185,7 @@ class Run:
         while True:
             try:
                 if not is_whole:
-                    async with self.cluster[node].read() as now:
+                    async with self.cluster[node].read("session") as now:
                         self.seen[node] = [int(key) for key, _ in now.table("counted").scan()]
                         after, is_whole = now.revision, True
                 async for change in self.cluster[node].watch(table="counted", after=after):

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from flotta_replica.registry import Registry
 
-from flotta_embedded.database.commands.command_txn import CommandTxn
+from flotta_embedded.database.commands.command_txn import CommandTxn, TxnTable
 from flotta_embedded.database.layout import (
     HISTORY,
     HISTORY_END,
@@ -36,21 +36,26 @@ NAMED_AT_ONCE: Final = 1_000  # outcomes that one upkeep checks, of calls whose 
 built_in = Registry()
 
 
+def _table(txn: CommandTxn, name: str) -> TxnTable:
+    """Nodes of every release send "" for the default table."""
+    return txn if name == "" else txn.table(name)
+
+
 @built_in.command("db.put", quick=True)
 def put(txn: CommandTxn, table: str, key: bytes, value: bytes) -> None:
-    txn.table(table).put(key, value)
+    _table(txn, table).put(key, value)
 
 
 @built_in.command("db.put_many")
 def put_many(txn: CommandTxn, table: str, rows: list[list[bytes]]) -> None:
-    put = txn.table(table).put
+    put = _table(txn, table).put
     for key, value in rows:
         put(key, value)
 
 
 @built_in.command("db.put_if_absent", quick=True)
 def put_if_absent(txn: CommandTxn, table: str, key: bytes, value: bytes) -> bool:
-    rows = txn.table(table)
+    rows = _table(txn, table)
     if rows.get(key) is not None:
         return False
     rows.put(key, value)
@@ -59,7 +64,7 @@ def put_if_absent(txn: CommandTxn, table: str, key: bytes, value: bytes) -> bool
 
 @built_in.command("db.compare_and_swap", quick=True)
 def compare_and_swap(txn: CommandTxn, table: str, key: bytes, expected: bytes | None, value: bytes) -> bool:
-    rows = txn.table(table)
+    rows = _table(txn, table)
     if rows.get(key) != expected:
         return False
     rows.put(key, value)
@@ -68,13 +73,13 @@ def compare_and_swap(txn: CommandTxn, table: str, key: bytes, expected: bytes | 
 
 @built_in.command("db.compare_and_remove", quick=True)
 def compare_and_remove(txn: CommandTxn, table: str, key: bytes, expected: bytes) -> bool:
-    rows = txn.table(table)
+    rows = _table(txn, table)
     return rows.get(key) == expected and rows.delete(key)
 
 
 @built_in.command("db.remove", quick=True)
 def remove(txn: CommandTxn, table: str, key: bytes) -> bool:
-    return txn.table(table).delete(key)
+    return _table(txn, table).delete(key)
 
 
 @built_in.command("db.barrier", quick=True)

@@ -14,6 +14,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, VALUE_BYTES_MA
 from flotta_replica.api import Row
 from flotta_replica.keys import DATA, prefix_end
 from flotta_replica.overlay import Layer
+from flotta_replica.range_arguments import OMITTED, checked_clear, checked_prefix
 
 from flotta_embedded.database.layout import prefix_of
 from flotta_embedded.database.request_ids import text_of
@@ -70,10 +71,15 @@ class TxnTable:
         layer.delete(row_key)
         return True
 
-    def clear(self, low: bytes = b"", high: bytes | None = None, *, prefix: bytes = b"") -> None:
-        """Delete all rows with low <= key < high that start with `prefix`. The cost does not depend on the number of
-        rows, except for those that the command has already accessed."""
-        first, last = bounds(self._prefix, self._end, low, high, prefix)
+    def clear(
+        self, low: bytes = OMITTED, high: bytes = OMITTED, *, prefix: bytes = OMITTED, everything: bool = False
+    ) -> None:
+        """Delete all rows with low <= key < high that start with `prefix`; without arguments, all rows of the table.
+        The cost does not depend on the number of rows, except for those that the command has already accessed.
+
+        An empty argument, or a bound outside the prefix, raises ValueError. So does a single bound without a prefix,
+        unless `everything` is true."""
+        first, last = bounds(self._prefix, self._end, *checked_clear(low, high, prefix, everything=everything))
         if last is None or first < last:
             self._txn._count(len(first) + len(last or b""), 0)
             self._txn._live().clear(first, last or _LAST)
@@ -83,12 +89,13 @@ class TxnTable:
         low: bytes = b"",
         high: bytes | None = None,
         *,
-        prefix: bytes = b"",
+        prefix: bytes = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Row]:
-        """Rows with low <= key < high that begin with `prefix`, as they are when the scan begins."""
-        first, last = bounds(self._prefix, self._end, low, high, prefix)
+        """Rows with low <= key < high that begin with `prefix`, as they are when the scan begins. An empty
+        prefix, or a bound outside it, raises ValueError."""
+        first, last = bounds(self._prefix, self._end, low, high, checked_prefix(prefix, low, high))
         return stripped(self._txn._live().scan(first, last, reverse=reverse, limit=limit), len(self._prefix))
 
 
@@ -124,7 +131,7 @@ class CommandTxn(TxnTable):
         """Access another table. A table exists as long as it has rows."""
         if self._below is None:
             self._live()
-        prefix = prefix_of(name)
+        prefix = prefix_of(checked_table(name))
         return TxnTable(self, prefix, prefix_end(prefix))
 
     def own(self) -> OwnTable:
@@ -193,6 +200,17 @@ def checked_key(key: bytes) -> bytes:
     if not 0 < len(key) <= KEY_BYTES_MAX:
         raise ValueError(f"a key has {len(key)} bytes; it must have 1 to {KEY_BYTES_MAX}")
     return key
+
+
+def checked_table(name: str) -> str:
+    """The name, or "" for the default table if it is omitted."""
+    if name is OMITTED:
+        return ""
+    if not isinstance(name, str):
+        raise TypeError(f"a table name must be a str, not {type(name).__name__}")
+    if not name:
+        raise ValueError("the table's name is empty. Check the variable; name no table to use the default one")
+    return name
 
 
 def checked_value(value: bytes) -> bytes:
