@@ -86,6 +86,8 @@ class Feature(enum.Enum):
     SKIPPED_GROUPS = 33, "ids that a rollback does not reuse"  # the field `group_min` of all commands
     HELD_UPGRADES = 34, "held upgrades"  # finish_upgrade
     ORDERED_REJOINS = 35, "confirmations that outlast a split of the source"  # the field `orders_copy` of rejoin_mirror
+    # declare_index; `skips_invalid` in index definitions
+    DECLARED_INDEXES = 36, "changes to the strictness of an index"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

@@ -34,7 +34,7 @@ from flotta_storage.deletion.expire_command import (
     apply_expiries_with_timed_ids,
     sweep_held_shard,
 )
-from flotta_storage.indexes.build_commands import BUILD, DEFINE, build_index, define_indexes
+from flotta_storage.indexes.build_commands import BUILD, DEFINE, build_index, define_indexes, tighten_indexes
 from flotta_storage.indexes.maintenance import bulk_with_indexes, with_indexes
 from flotta_storage.merge.merge_source import END_HISTORY, SEAL, START_HISTORY, end_history, seal, start_history
 from flotta_storage.merge.merge_target import (
@@ -115,6 +115,7 @@ COMMANDS: Final = (
     # Indexes
     LogCommand(DEFINE, 1, Feature.INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
     LogCommand(DEFINE, 2, Feature.EXTENDED_INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
+    LogCommand(DEFINE, 3, Feature.DECLARED_INDEXES, Effect.CHANGES_SHARD, one_by_one(tighten_indexes)),
     LogCommand(BUILD, 1, Feature.INDEXES, Effect.NONE, one_by_one(build_index)),
     # Restores and recovery
     LogCommand(LOAD, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(load_rows)),

@@ -241,7 +241,7 @@ def index_spec(cluster: Cluster) -> Fields:
         return spec
     return spec | {
         "fields": [field, {"path": "tags", "type": 10, "default_part": "", "is_list": True}],
-        "strict": True,
+        "strict": cluster.random.random() < 0.5,
         "extraction": 2,
     }
 
@@ -253,6 +253,10 @@ def create_index(cluster: Cluster) -> Fields:
 def drop_index(cluster: Cluster) -> Fields:
     table = cluster.random.choice([record for record in cluster.records("table/") if "indexes" in record])
     return {"table_id": id_of(table), "index_id": cluster.random.choice(table["indexes"])["id"]}
+
+
+def declare_index(cluster: Cluster) -> Fields:
+    return drop_index(cluster) | {"strict": cluster.random.random() < 0.5}
 
 
 def finish_index(cluster: Cluster) -> Fields:
@@ -800,7 +804,7 @@ OFTEN = {
     remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
     recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
     cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16, rejoin_mirror: 3,
-    set_aside_mirror: 3, keep_rows: 3, drop_kept: 4,
+    set_aside_mirror: 3, keep_rows: 3, drop_kept: 4, declare_index: 4,
 }  # fmt: skip
 SELDOM = {recover_coordinators: 0.4, drain_node: 0.7}
 ASKED: list[Callable[[Cluster], Fields]] = [
@@ -815,7 +819,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
     mirror_indexes, expect_archive, mark_archive_stopped, end_archives, begin_roster_change, end_roster_change,
     set_all_replication_factors, identify_tables, note_source, set_aside_mirror, keep_rows, drop_kept, restore_kept,
-    finish_upgrade,
+    finish_upgrade, declare_index,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -577,6 +577,22 @@ def second_extraction(random: Random, folder: Path) -> Recorded:
     yield "second-extraction", shard.finish()
 
 
+def tightened_indexes(random: Random, folder: Path) -> Recorded:
+    """Two indexes with invalid rows become strict: one that is ready, and one that is being filled."""
+    shard = Shard(random, Clock(), start_of(0, 1, VOTERS, 50_000), folder / "tightened")
+    clients = Clients(random, 12)
+    for map_version, is_strict in enumerate((False, True), 1):
+        specs = [[number, f"i{number}", False, [["a", 2, b""]], [is_strict, None, True]] for number in (1, 2)]
+        catalog = [2, map_version, [[spec, 0, 0, b"", 0, b"", []] for spec in specs]]
+        shard.do(wire.command("kv.index", 0, encode_value(catalog), version=3))
+        for field in (b"1", b'"x"', b"null") * 20:
+            put = wire.Write(clients.key(shard), b'{"a": %s}' % field, epoch=1)
+            step = random.choice((1, 1 + is_strict)).to_bytes(8, "big") + (4).to_bytes(4, "big")
+            shard.do(wire.write(shard.stamp(), put), wire.command("kv.build_index", 0, step))
+        _transact(shard, clients, 3)
+    yield "tightened-indexes", shard.finish()
+
+
 def queues(random: Random, folder: Path) -> Recorded:
     """Takes meet changed markers, ended leases, locks and their own retries, and at last a merge."""
     clock = Clock()
@@ -693,5 +709,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     264: query_locks,
     280: merged_terms,
     320: named_terms,
+    360: tightened_indexes,
 }
 """By seed."""

@@ -72,7 +72,12 @@ def satisfies(existing: IndexDefinition, wanted: IndexDefinition) -> bool:
 def without_state(index: IndexDefinition) -> IndexDefinition:
     """The part of a definition that is the same in every cluster."""
     return IndexDefinition(
-        name=index.name, fields=index.fields, unique=index.unique, strict=index.strict, extraction=index.extraction
+        name=index.name,
+        fields=index.fields,
+        unique=index.unique,
+        strict=index.strict,
+        extraction=index.extraction,
+        skips_invalid=index.skips_invalid,
     )
 
 
@@ -111,6 +116,8 @@ def check_definition(index: IndexDefinition) -> None:
         raise InvalidArgument("fields has several lists; an index can have one")
     if index.extraction not in (FIRST_EXTRACTION, SECOND_EXTRACTION):
         raise InvalidArgument(f"index {index.name} is from a newer release: its extraction is {index.extraction}")
+    if index.skips_invalid and (index.strict or index.unique):
+        raise InvalidArgument(f"index {index.name} is strict or unique, so it cannot skip invalid rows")
     for field in index.fields:
         _check_field(field)
 

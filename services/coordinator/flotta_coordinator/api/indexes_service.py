@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flotta_cluster.errors import NotFound, Unfinished
+from flotta_cluster.errors import InvalidArgument, NotFound, Unfinished
 from flotta_cluster.features import Feature
 from flotta_cluster.indexes.definitions import (
     FIRST_EXTRACTION,
@@ -23,7 +23,7 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
 from flotta_coordinator import wire
 from flotta_coordinator.api import tables_service
-from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex
+from flotta_coordinator.core.commands.index_commands import CreateIndex, DeclareIndex, DropIndex
 from flotta_coordinator.core.state import ClusterState, Table
 from flotta_coordinator.member import Context, CoordinatorMember, MemberService, at_leader, reply_of, time_left_ms
 
@@ -71,6 +71,9 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         definition = without_state(request.index)
         check_definition(definition)
         table = await self._table(request.table, request.table_id, context)
+        if request.index_id:
+            return await self._declare(table, request.index_id, definition, context)
+        omit_unusable_options(member, [definition])
         known = table.index_named(definition.name)
         if known is not None and not known.error and satisfies(wire.index_definition(known), definition):
             definition = wire.index_definition(known)
@@ -82,6 +85,26 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
             check_index_level(member, [definition])
         return pb.ChangeIndexResponse(map_version=reply_of(await member.pipeline.submit(command)).map_version)
 
+    async def _declare(
+        self, table: Table, index_id: int, definition: IndexDefinition, context: Context
+    ) -> pb.ChangeIndexResponse:
+        member = self._member
+        if not definition.strict and not definition.skips_invalid:
+            raise InvalidArgument("index_id needs an index with strict or skips_invalid")
+        command = DeclareIndex(table.table_id, index_id, definition.strict)
+        if not tables_service.is_done(member, command):
+            _check_feature(member, Feature.DECLARED_INDEXES)
+        done = reply_of(await member.pipeline.submit(command))
+        while command.strict and not self._is_enforced(table, index_id):
+            if time_left_ms(context) <= tables_service.ANSWER_MS:
+                raise Unfinished(f"{done.message}, but some shards do not enforce that yet: retry to keep waiting")
+            await member.leadership.wait_turn(tables_service.LOOK_AGAIN_MS)
+        return pb.ChangeIndexResponse(map_version=done.map_version)
+
+    def _is_enforced(self, table: Table, index_id: int) -> bool:
+        reports = self._member.leadership.require().indexes.of_index(self._member.store.state(), table, index_id)
+        return sum(report.strict for report in reports) == table.num_shards
+
     async def _table(self, name: str, table_id: str, context: Context) -> Table:
         await self._member.ready_session()
         table = (await self._member.fresh(context)).table_named(name)
@@ -91,8 +114,18 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
 
 
 def check_index_level(member: CoordinatorMember, indexes: Iterable[IndexDefinition]) -> None:
-    """The planner may move a shard to any node, so all must know these indexes."""
-    feature = Feature.EXTENDED_INDEXES if needs_second_extraction(indexes) else Feature.INDEXES
+    _check_feature(member, Feature.EXTENDED_INDEXES if needs_second_extraction(indexes) else Feature.INDEXES)
+
+
+def omit_unusable_options(member: CoordinatorMember, indexes: Iterable[IndexDefinition]) -> None:
+    """Clears `skips_invalid` during an upgrade. That is safe: without it, a query that could miss a row raises."""
+    if member.level() < Feature.DECLARED_INDEXES.level:
+        for index in indexes:
+            index.skips_invalid = False
+
+
+def _check_feature(member: CoordinatorMember, feature: Feature) -> None:
+    """The planner may move a shard to any node, so all must have the feature."""
     tables_service.check_coordinators(member, feature)
     tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), feature)
 

@@ -22,7 +22,7 @@ from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
 from flotta_coordinator import wire
-from flotta_coordinator.api.indexes_service import check_index_level
+from flotta_coordinator.api.indexes_service import check_index_level, omit_unusable_options
 from flotta_coordinator.api.space_check import reserve_space
 from flotta_coordinator.api.tables_service import (
     ANSWER_MS,
@@ -89,6 +89,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
 
     async def _set_indexes(self, request: pb.SetMirrorIndexesRequest) -> pb.MirrorResponse:
         await self._member.ready_session()
+        omit_unusable_options(self._member, request.indexes)
         command = MirrorIndexes(request.table_id, wire.index_specs(request.indexes))
         if not is_done(self._member, command):
             check_index_level(self._member, request.indexes)

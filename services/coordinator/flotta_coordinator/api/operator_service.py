@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 
 from flotta_coordinator import wire
 from flotta_coordinator.api import split_switch
-from flotta_coordinator.api.indexes_service import check_index_level, has_restored_indexes
+from flotta_coordinator.api.indexes_service import check_index_level, has_restored_indexes, omit_unusable_options
 from flotta_coordinator.api.space_check import check_split_space, reserve_space
 from flotta_coordinator.api.tables_service import (
     check_coordinators,
@@ -275,6 +275,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
             check_option_levels(self._member, deprecated.read_options(table))
             if table.indexes:
                 check_index_level(self._member, table.indexes)
+                omit_unusable_options(self._member, table.indexes)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, Feature.CREDENTIALS)  # some tables may be closed
         if self._member.level() < Feature.TABLE_ORIGINS.level:

@@ -32,6 +32,7 @@ class TableIndexSpec:
     unique: bool = False
     strict: bool = later(False)
     extraction: int = later(FIRST_EXTRACTION)
+    skips_invalid: bool = later(False)  # only clients act on it
 
     @property
     def checks_writes(self) -> bool:

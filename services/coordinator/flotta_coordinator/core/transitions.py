@@ -95,6 +95,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "unstage_table.1": (table_commands.UnstageTable, staged_tables.unstage_table),
     "set_table_options.1": (table_commands.SetTableOptions, table_options.set_table_options),
     "create_index.1": (index_commands.CreateIndex, index_transitions.create_index),
+    "declare_index.1": (index_commands.DeclareIndex, index_transitions.declare_index),
     "drop_index.1": (index_commands.DropIndex, index_transitions.drop_index),
     "finish_index.1": (index_commands.FinishIndex, index_transitions.finish_index),
     "mirror_indexes.1": (index_commands.MirrorIndexes, index_transitions.mirror_indexes),

@@ -15,7 +15,9 @@ def offer_indexes(options: TableOptions | None) -> SourceIndexes:
     offered = SourceIndexes(exact=indexes if needs_second_extraction(indexes) else ())
     for index in indexes:
         if not is_extended(index):
-            offered.definitions.add(name=index.name, fields=index.fields, unique=index.unique)
+            offered.definitions.add(
+                name=index.name, fields=index.fields, unique=index.unique, skips_invalid=index.skips_invalid
+            )
     return offered
 
 

@@ -58,7 +58,7 @@ class SecondRules(NamedTuple):
 
 
 class IndexSpec(NamedTuple):
-    """The part of an index's definition that never changes."""
+    """An index's definition. It never changes, except that it may become strict."""
 
     id: int
     name: str
@@ -94,6 +94,12 @@ class IndexSpec(NamedTuple):
     @property
     def bounds(self) -> tuple[bytes, bytes]:
         return entry_prefix(self.id), entry_prefix(self.id) + POSITIONS_END
+
+    def tightens(self, other: IndexSpec) -> bool:
+        """Whether this is `other` made strict. Both have the same entries."""
+        if other.rules is None or other.is_strict:
+            return False
+        return self == other._replace(rules=other.rules._replace(is_strict=True))
 
     def entries(self, rows: Rows) -> list[bytes]:
         """The entries of those rows that exist."""

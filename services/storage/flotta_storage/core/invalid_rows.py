@@ -1,4 +1,4 @@
-"""Finds the entries of a shard's invalid rows, for reports and for the warnings of queries. Pure.
+"""Finds the entries of a shard's invalid rows, for reports and for the checks of queries. Pure.
 
 They may belong to expired or foreign rows. Rows of queues, to which the first extraction gives entries, never count.
 """

@@ -1,6 +1,7 @@
 """The commands `kv.index`, which sets a shard's indexes, and `kv.build_index@1`, one bounded step of a build. Pure.
 
-`kv.index@2` differs from version 1 only in that its indexes may have the second extraction.
+`kv.index@2` differs from version 1 only in that its indexes may have the second extraction. With version 3, an index
+that becomes strict keeps its entries.
 
 A step reads its rows when it is applied, from a replicated cursor, so it cannot race with writes or failovers.
 
@@ -49,6 +50,7 @@ VIOLATIONS_MAX: Final = 5  # the verification stops at this many, until one is r
 _BUILD_ARGS: Final = struct.Struct(">QI")
 _encode_define: Final = command_encoder(DEFINE, 1)
 _encode_define_second: Final = command_encoder(DEFINE, 2)
+_encode_tighten: Final = command_encoder(DEFINE, 3)
 _encode_build: Final = command_encoder(BUILD, 1)
 
 
@@ -58,14 +60,36 @@ def define_payload(map_version: int, specs: Iterable[IndexSpec]) -> bytes:
     return encode(0, catalog.encode())
 
 
+def tighten_payload(map_version: int, specs: Iterable[IndexSpec]) -> bytes:
+    return _encode_tighten(0, IndexCatalog(map_version, map(ShardIndex, specs)).encode())
+
+
 def build_payload(stamp_ms: int, index_id: int, rows_max: int = STEP_ROWS) -> bytes:
     return _encode_build(stamp_ms, _BUILD_ARGS.pack(index_id, rows_max))
 
 
 def define_indexes(overlay: Overlay, command: Command) -> bool:
     """Set the shard's indexes (`kv.index`). Returns whether it took effect."""
+    return _define(overlay, read_catalog(overlay), decode_catalog(command.args))
+
+
+def tighten_indexes(overlay: Overlay, command: Command) -> bool:
+    """Like `define_indexes`, but an index that becomes strict is only verified, not built again (`kv.index@3`)."""
     wanted = decode_catalog(command.args)
     current = read_catalog(overlay)
+    indexes = (_tightened(index, wanted, command.revision) for index in current.indexes)
+    return _define(overlay, IndexCatalog(current.map_version, indexes), wanted)
+
+
+def _tightened(index: ShardIndex, wanted: IndexCatalog, revision: int) -> ShardIndex:
+    declared = wanted.by_id.get(index.spec.id)
+    if declared is None or not declared.spec.tightens(index.spec):
+        return index
+    index = index._replace(spec=declared.spec)
+    return index if index.phase is IndexPhase.FILLING else index.filled(revision)
+
+
+def _define(overlay: Overlay, current: IndexCatalog, wanted: IndexCatalog) -> bool:
     state = read_state(overlay)
     if state is None or wanted.map_version <= current.map_version or holds_shard(overlay.get(keys.SPLIT_KEY)):
         return False

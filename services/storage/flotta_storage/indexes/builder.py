@@ -29,7 +29,7 @@ from flotta_storage.core.index_catalog import (
     has_second_extraction,
 )
 from flotta_storage.core.invalid_rows import count_invalid_rows
-from flotta_storage.indexes.build_commands import STEP_ROWS, build_payload, define_payload, is_repaired
+from flotta_storage.indexes.build_commands import STEP_ROWS, build_payload, define_payload, is_repaired, tighten_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
@@ -198,13 +198,17 @@ class IndexBuilder:
             return b""
         level = replica.level(parts.levels)
         needed = Feature.EXTENDED_INDEXES if has_second_extraction(specs) else Feature.INDEXES
+        define = define_payload
+        if any(spec.tightens(logged) for spec in specs for logged in catalog.specs):
+            needed = Feature.DECLARED_INDEXES
+            define = tighten_payload
         self._obstacles[replica] = ""
         if 0 <= level < needed.level:
             self._obstacles[replica] = f"a node of {replica.shard_id} runs a release without {needed.label}: upgrade it"
         if level < needed.level:
             return b""
         if specs != catalog.specs and self._map_version > catalog.map_version:
-            return b"" if replica.is_held_by_split() else define_payload(self._map_version, specs)
+            return b"" if replica.is_held_by_split() else define(self._map_version, specs)
         step_rows = self._step_rows(replica)
         for index in catalog.indexes:
             if index.phase is IndexPhase.FILLING:
@@ -253,7 +257,7 @@ def _specs(replica: Replica, options: TableOptions) -> tuple[IndexSpec, ...]:
 
 
 def _report(replica: Replica, index: ShardIndex) -> IndexReport:
-    report = IndexReport(group_id=replica.group, index_id=index.spec.id, rows=index.rows)
+    report = IndexReport(group_id=replica.group, index_id=index.spec.id, rows=index.rows, strict=index.spec.is_strict)
     report.phase = IndexReport.Phase.Value(index.phase.name)
     for entries in index.violations:
         row_keys = [index.spec.key_of(entry) for entry in entries]

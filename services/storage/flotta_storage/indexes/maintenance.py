@@ -112,7 +112,7 @@ def _apply_bulk(
     results = made.results
     if catalog.checking:
         has_distinct_keys = isinstance(results, WriteResults) and len(rows) == len(results) - len(results.others)
-        if not has_distinct_keys or decode_ledger(kept[keys.LEDGER_KEY]).parts:
+        if not has_distinct_keys or (catalog.unique and decode_ledger(kept[keys.LEDGER_KEY]).parts):
             return None
         if not is_uncontended(view, catalog.checking, rows, made.now_ms):
             return None

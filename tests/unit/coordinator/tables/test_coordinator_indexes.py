@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from flotta_cluster.error_info import ErrorReason
 from flotta_coordinator import wire
 from flotta_coordinator.api.cluster_service import too_old
-from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex, FinishIndex, MirrorIndexes
+from flotta_coordinator.core.commands.index_commands import (
+    CreateIndex,
+    DeclareIndex,
+    DropIndex,
+    FinishIndex,
+    MirrorIndexes,
+)
 from flotta_coordinator.core.commands.table_commands import ReplaceTable, SetShardCount, SetTableOptions
 from flotta_coordinator.core.index_records import IndexedField, TableIndexSpec
 from flotta_coordinator.core.indexes.index_reports import IndexReports
@@ -56,6 +64,21 @@ def test_late_commands_do_not_reach_a_newer_index(world):
     world.do(FinishIndex(table.table_id, first))
     assert refused(world, MirrorIndexes(table.table_id, ())).reason is ErrorReason.NOT_MIRROR
     assert world.state == before
+
+
+def test_declared_index_keeps_its_id_and_never_stops_being_strict(world):
+    table = make(world, "users", 1)
+    lenient = replace(spec(), extraction=2)
+    index_id = create(world, table, lenient)
+    world.do(FinishIndex(table.table_id, index_id))
+    for is_strict in (False, False, True, True):
+        world.do(DeclareIndex(table.table_id, index_id, is_strict))
+        (index,) = world.state.tables[table.table_id].indexes
+        assert (index.id, index.ready) == (index_id, True)
+        assert index.spec == replace(lenient, strict=is_strict, skips_invalid=not is_strict)
+    first_extraction = create(world, table, spec("old"))
+    for number, is_strict in ((index_id, False), (first_extraction, True), (first_extraction + 1, True)):
+        assert refused(world, DeclareIndex(table.table_id, number, is_strict)).reason is ErrorReason.INDEX_CONFLICT
 
 
 def test_definitions_of_all_tables_share_a_limit(world, monkeypatch):

@@ -14,7 +14,7 @@ from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import FORMAT_TIMED_IDS_LEDGER
 from flotta_storage.core.writes import WriteKind, write_payload
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
-from flotta_storage.indexes.build_commands import VIOLATIONS_MAX, build_payload, define_payload
+from flotta_storage.indexes.build_commands import VIOLATIONS_MAX, build_payload, define_payload, tighten_payload
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
 from flotta_storage.replicas.digest import digest
 from flotta_storage.split.child_machines import begin_children, complete_children
@@ -262,6 +262,31 @@ def test_strict_build_waits_for_a_part_from_before_the_index():
     assert shard.build() is IndexPhase.VERIFYING
     shard.finish(vote)
     assert shard.build() is IndexPhase.DUPLICATES
+
+
+def test_index_that_becomes_strict_keeps_serving_and_finds_earlier_invalid_rows():
+    shard = Shard(STRICT._replace(rules=SecondRules()))
+    shard.put("a", "x")
+    vote = shard.prepare(b=7).vote
+    assert shard.do(tighten_payload(2, [STRICT]))
+    assert shard.put("c", 7).kind is WriteKind.VIOLATION
+    assert shard.build() is IndexPhase.VERIFYING
+    shard.finish(vote)
+    assert shard.query().part.count == 1
+    assert shard.build() is IndexPhase.DUPLICATES
+    shard.put("b", "y")
+    assert shard.build() is IndexPhase.READY
+    check_entries(shard.machine)
+
+
+def test_index_that_becomes_strict_during_its_build_continues_it():
+    shard = Shard()
+    shard.load(a="x", b="y", c="z")
+    shard.do(define_payload(1, [STRICT._replace(rules=SecondRules())]), build_payload(0, PLAIN.id, 2))
+    shard.do(tighten_payload(2, [STRICT]))
+    assert (shard.index.phase, shard.index.rows) == (IndexPhase.FILLING, 2)
+    assert shard.build() is IndexPhase.READY
+    check_entries(shard.machine)
 
 
 def test_strict_index_accepts_restored_rows_and_reports_them():

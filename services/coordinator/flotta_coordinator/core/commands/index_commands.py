@@ -18,6 +18,15 @@ class CreateIndex(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
+class DeclareIndex(ClusterCommand):
+    """Make an index that is not strict either strict, or one whose queries skip invalid rows."""
+
+    table_id: str
+    index_id: int
+    strict: bool
+
+
+@dataclass(frozen=True, slots=True)
 class DropIndex(ClusterCommand):
     """Drop a secondary index of a table."""
 

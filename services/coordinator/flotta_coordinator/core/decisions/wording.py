@@ -44,6 +44,7 @@ SENTENCES: Final = {
     ),
     "credential-rotated": "{by} gave it a new token; earlier tokens stay valid for {keep_s} s",
     "index-created": "index {index} of {table} is being built",
+    "index-declared": "index {index} of {table} {treatment} invalid rows",
     "index-dropped": "index {index} of {table} is dropped",
     "index-failed": "index {index} of {table} failed, because of {violations}",
     "index-ready": "index {index} of {table} is ready",

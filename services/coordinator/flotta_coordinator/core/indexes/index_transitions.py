@@ -10,11 +10,17 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.indexes.definitions import INDEXES_MAX, TAG
+from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, INDEXES_MAX, TAG
 from flotta_cluster.tables.namespaces import is_of_namespace
 
 from flotta_coordinator.core import checks
-from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex, FinishIndex, MirrorIndexes
+from flotta_coordinator.core.commands.index_commands import (
+    CreateIndex,
+    DeclareIndex,
+    DropIndex,
+    FinishIndex,
+    MirrorIndexes,
+)
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.index_records import VIOLATIONS, IndexRecord, TableIndexSpec
 from flotta_coordinator.core.operation_progress import running
@@ -54,6 +60,27 @@ def create_index(draft: Draft, command: CreateIndex) -> Applied:
     return _decided(draft, table, "index-created", index=spec.name)
 
 
+def declare_index(draft: Draft, command: DeclareIndex) -> Applied:
+    """The index keeps its id and its entries, so queries continue."""
+    table = draft.existing_table(command.table_id)
+    index = next((index for index in table.indexes if index.id == command.index_id and not index.error), None)
+    if index is None:
+        raise checks.unmet(ErrorReason.INDEX_CONFLICT, "index_id", "the index was dropped, or its build has failed")
+    name = f"index {index.spec.name} of {table.name}"
+    spec = replace(index.spec, strict=command.strict, skips_invalid=not command.strict)
+    if spec == index.spec:
+        return draft.finish(f"{name} is already declared so")
+    _check_editable(draft, table)
+    if index.spec.checks_writes:
+        raise checks.unmet(ErrorReason.INDEX_CONFLICT, "strict", f"{name} is strict or unique, and stays so")
+    if command.strict and spec.extraction == FIRST_EXTRACTION:
+        text = f"{name} is too old to become strict: create an index with a new name"
+        raise checks.unmet(ErrorReason.INDEX_CONFLICT, "strict", text)
+    declared = replace(index, spec=spec)
+    draft.put_table(_with(table, (declared if other is index else other for other in table.indexes)))
+    return _decided(draft, table, "index-declared", index=spec.name, treatment="refuses" if spec.strict else "skips")
+
+
 def drop_index(draft: Draft, command: DropIndex) -> Applied:
     table = draft.existing_table(command.table_id)
     index = next((index for index in table.indexes if index.id == command.index_id), None)
@@ -89,12 +116,15 @@ def mirror_indexes(draft: Draft, command: MirrorIndexes) -> Applied:
 
 def inherit_indexes(draft: Draft, table: Table, specs: Iterable[TableIndexSpec]) -> Table:
     """The table with exactly these indexes. Those that it has already are not built again."""
-    known = {index.spec: index for index in table.indexes if not index.error}
+    known = {replace(index.spec, skips_invalid=False): index for index in table.indexes if not index.error}
     indexes = []
     for spec in specs:
         if obstacle := _why_impossible(table, spec):
             raise checks.unmet(ErrorReason.INDEX_CONFLICT, "indexes", obstacle)
-        indexes.append(known.get(spec) or IndexRecord(draft.new_sequence(), spec, inherited=True))
+        if built := known.get(replace(spec, skips_invalid=False)):
+            indexes.append(replace(built, spec=spec))
+        else:
+            indexes.append(IndexRecord(draft.new_sequence(), spec, inherited=True))
     return _with(table, indexes)
 
 
