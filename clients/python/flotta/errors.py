@@ -12,7 +12,6 @@ from flotta_cluster.error_info import Effect, ErrorReason
 
 from flotta._pickled_codes import State, with_enum_codes, with_plain_codes
 from flotta._warning_types import FlottaWarning as FlottaWarning
-from flotta._warning_types import WarningCode
 from flotta.changes import Change
 from flotta.rewrite_progress import RewriteProgress
 
@@ -139,20 +138,6 @@ class UpgradeRequiredError(PreconditionFailedError):
     """A gateway or storage node runs a release that would ignore the request. Nothing was written."""
 
     reason = ErrorReason.UPGRADE_REQUIRED
-
-
-class IndexWarning(FlottaWarning):
-    """Queries of the index named by `index` can miss or misplace rows, or are not protected by the transaction in
-    which they run. `key` is one such row, if any is known. `invalid_rows` is the number of invalid rows that were
-    counted, and 0 for other causes."""
-
-    def __init__(
-        self, message: str, *, index: str = "", key: bytes = b"", invalid_rows: int = 0, code: WarningCode | None = None
-    ) -> None:
-        super().__init__(message, code=code)
-        self.index = index
-        self.key = key
-        self.invalid_rows = invalid_rows
 
 
 class RateLimitedError(FlottaError):

@@ -205,6 +205,8 @@ class IndexInfo:
     """Why the build cannot continue now, such as a full disk."""
     strict: bool = False
     """Whether the cluster refuses to write a row that does not fit, and the build fails if one exists."""
+    skips_invalid: bool = False
+    """Whether it was declared with `strict=False`. Otherwise a query that could miss an invalid row raises."""
 
 
 @dataclass(frozen=True, slots=True)

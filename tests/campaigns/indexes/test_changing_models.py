@@ -112,7 +112,7 @@ async def serving(folder, gateway):
         if server.returncode is None:
             server.kill()
         await server.wait()
-    assert "IndexWarning" not in log.read_text()
+    assert "FlottaWarning" not in log.read_text()
 
 
 class Load:

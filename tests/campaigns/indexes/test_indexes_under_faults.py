@@ -58,7 +58,7 @@ INDEXES = {
     "tags": IndexRules((PAID, TAGS, RANK)),
 }
 
-pytestmark = [pytest.mark.timeout(SECONDS + 420), pytest.mark.filterwarnings("ignore::flotta.IndexWarning")]
+pytestmark = pytest.mark.timeout(SECONDS + 420)
 
 
 def to_sql(value):
@@ -222,7 +222,8 @@ async def test_queries_match_sqlite_through_kills_and_splits(tmp_path):
             reference.put_many(rows)
             await table.put_many(rows)
             for name, rules in INDEXES.items():
-                await table.create_index(name, list(rules.fields), unique=name == UNIQUE)
+                is_unique = name == UNIQUE
+                await table.create_index(name, list(rules.fields), unique=is_unique, strict=is_unique)
             async with asyncio.TaskGroup() as tasks:
                 faults = tasks.create_task(reshard_and_kill(cluster, Random(SEED), counts))
                 while not faults.done():

@@ -6,7 +6,7 @@ import re
 import shlex
 
 import pytest
-from flotta import Client, IndexField, IndexWarning
+from flotta import Client, IndexField
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
@@ -21,8 +21,7 @@ def citizens(cluster):
         table = client.table("citizens", dict)
         table.put_many({f"p{age}": {"city": "Oslo", "age": age} for age in range(105)})
         table.put_many({"nomad": {"age": -1}, "wrong": {"city": 5}, "<i>": {"city": '"><b>'}})
-        with pytest.warns(IndexWarning):
-            table.create_index("city", [IndexField("city", str), IndexField("age", int)])
+        table.create_index("city", [IndexField("city", str), IndexField("age", int)], strict=False)
         yield
         client.drop_table("citizens")
 
@@ -112,17 +111,15 @@ def test_form_explains_bad_input(signed_in, address, status, message):
 
 def test_invalid_rows_are_reported(signed_in, index):
     assert "which searches can miss" in signed_in.get(f"{PAGE}&value0=Rome").text
-    warning = "warning: index city of citizens has 1 invalid row, such as b'wrong' (field 'city' "
-    for line in ("scan city Oslo", "scan city --count", "create city city:str age:int"):
-        assert index(line).stderr.count(warning) == 1
-    assert index("scan city --invalid").stderr == ""
+    for line in ("scan city Oslo", "scan city --count", "scan city --invalid", "create city city:str age:int"):
+        assert index(line).stderr == ""
 
 
 def test_field_options_and_console_times(signed_in, index, cluster):
     with Client(cluster.endpoints()["gateway"], timeout_ms=60_000) as client:
         row = {"tags": ["Red", "blue"], "price": "1.50", "seen": "2026-01-31T09:00Z"}
         client.table("citizens", dict).put("tagged", row)
-        index("create tags tags:str:list:ignore_case price:decimal seen:datetime --strict")
+        index("create tags tags:str:list:ignore_case price:decimal seen:datetime")
         assert "tags:str:list:ignore_case" in index("list").stdout
         assert index("scan tags RED 1.5 --keys-only").stdout == "tagged\n"
         assert "(list of str, ignoring case)" in signed_in.get("indexes?table=citizens").text

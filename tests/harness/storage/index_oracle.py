@@ -244,6 +244,8 @@ class IndexQuery(NamedTuple):
         bounds = {"start": self.start, "end": self.end, "prefix": self.prefix}
         if self.prefix == "":
             bounds = {"start": ""}  # the same rows, but the SDK refuses an empty prefix
+        elif self.prefix and fields[len(values)].path == "$tag":  # which takes no prefix
+            bounds = {"start": self.prefix, "end": self.prefix + "\x7f"}
         given = {name: value for name, value in bounds.items() if value is not None}
         return values, {name: _as_typed(fields[len(values)], value) for name, value in given.items()}
 
@@ -273,6 +275,8 @@ def _sort_key(value: Any) -> tuple[Any, ...]:
 def _as_typed(field: IndexField, value: Any) -> Any:
     if isinstance(value, AnyOf):
         return AnyOf(_as_typed(field, choice) for choice in value.values)
+    if field.path == "$tag" and value is not None:
+        return f"{{{value}}}"
     return value.encode().upper().decode() if field.ignore_case and value is not None else value
 
 

@@ -3,13 +3,11 @@
 import asyncio
 import json
 from datetime import date
-from unittest import mock
 from uuid import UUID
 
 import flotta
 import pytest
-from flotta import AnyOf, FlottaWarning, IndexField, IndexWarning, InvalidArgumentError, key
-from flotta._sync.indexes import index_audits
+from flotta import AnyOf, FlottaWarning, IndexField, InvalidArgumentError, key
 from flotta._sync.queues import job_markers
 
 from tests.harness.client.built_command_line import run_main
@@ -32,8 +30,7 @@ def address(tmp_path_factory):
 
 
 @pytest.fixture
-def client(address, monkeypatch):
-    monkeypatch.setattr(index_audits, "FOREIGN_LOOKUP_S", 20)  # for a loaded machine
+def client(address):
     with flotta.Client(address, timeout_ms=40_000) as client:
         yield client
 
@@ -70,42 +67,29 @@ def command(address, *words):
 def test_tag_query_takes_the_values_that_keys_take(find):
     for tag in TAGS[1:]:
         assert find(tag) == find(tag, "pear") == [key(1, tag=tag)]
-    assert set(find(AnyOf([key(tag="north"), *TAGS[1:], "8"]))) == {b"{8}1", *(key(1, tag=tag) for tag in TAGS)}
+    assert set(find(AnyOf([key(tag="north"), *TAGS[1:], "{8}"]))) == {b"{8}1", *(key(1, tag=tag) for tag in TAGS)}
     for tag in (True, 7.0):
         with pytest.raises(InvalidArgumentError, match="it must be str"):
             find(tag)
 
 
-def test_tag_in_another_form_finds_nothing_and_warns(find):
-    advice = {"north": "tag='north'", AnyOf(["east", "north"]): "tag='north'", "7": "tag=7", 8: "the string '8'"}
-    advice |= {key(tag="7"): "tag=7", key(tag=8): "the string '8'"}
-    for tag, text in advice.items():
-        with pytest.warns(IndexWarning, match=text):
-            assert find(tag, "pear") == []
-    assert find("north", "plum") == find("east") == find("007") == []
-
-
-def test_only_a_few_empty_queries_look_for_other_tags(products):
-    index = products.index("name")
-    with mock.patch.object(index_audits, "send_query", wraps=index_audits.send_query) as lookup:
-        assert [index.count(tag) for tag in ("8", 7, None)] == [1, 1, 0]
-        assert lookup.call_count == 0
-        for _ in range(index_audits.TAG_LOOKUPS_BURST + 1):
-            with pytest.warns(IndexWarning):
-                index.count("north")
-        lookup.reset_mock()
-        with mock.patch.object(index_audits, "INTERVAL_S", 3_600):
-            for number in range(20):
-                assert index.get(f"tenant {number}", "pear") is None
-        assert 0 < lookup.call_count <= index_audits.TAG_LOOKUPS_BURST
+def test_text_that_could_mean_two_tags_is_refused(products, find):
+    advice = r"write flotta.key\(tag='north'\) .* or '{north}'"
+    for tag in ("north", AnyOf([7, "north"])):
+        with pytest.raises(InvalidArgumentError, match=advice):
+            find(tag, "pear")
+    with pytest.raises(InvalidArgumentError, match=advice):
+        products.index("name").count(start="north")
+    with pytest.raises(InvalidArgumentError, match="prefix cannot select"):
+        products.index("name").count(prefix="no")
+    assert find(b"{8}") == find("{8}1") == [b"{8}1"]
 
 
 def test_command_reads_the_type_of_a_tag(address, client):
     scan = ("index", "scan", "name", "7", "--table", "products", "--keys-only")
     assert command(address, *scan, "--tag-type", "int") == ("{i:a7#}i:a1#\n", "")
-    output, errors = command(address, *scan)
-    assert output == ""
-    assert errors.startswith("warning: index name of products has no matching rows")
+    code, output, errors = run_main(scan, {"FLOTTA_GATEWAY": address})
+    assert (code, output) == (2, b"") and b"--tag-type" in errors
 
 
 def test_scan_has_no_truth_value_and_first_is_none(client, products):

@@ -54,8 +54,9 @@ async def test_restore_keeps_each_extraction_and_omits_a_build_that_may_fail(tmp
         await cluster.client.create_table("users")
         users = cluster.client.table("users", dict)
         with mock.patch.object(cluster.leader.member, "level", lambda: 23):
-            await users.create_index("first", [IndexField("n", int)])
-        await users.create_index("second", [IndexField("n", int)], strict=True)
+            await users.create_index("first", [IndexField("n", int)], strict=False)
+        await users.create_index("first", [IndexField("n", int)], strict=False, exist_ok=True)
+        await users.create_index("second", [IndexField("n", int)])
         await users.put_many({"a": {"n": 3}, "b": {"n": 3}, "c": {"n": 3.0}})
         with mock.patch.object(IndexReports, "finished_builds", return_value=()):
             await users.create_index("failing", [IndexField("n", int)], unique=True, wait=False)
@@ -75,6 +76,7 @@ async def test_restore_keeps_each_extraction_and_omits_a_build_that_may_fail(tmp
             copy = cluster.client.table(name, dict)
             assert [index.name for index in await copy.indexes()] == ["first", "second"]
             assert [entry.key async for entry in copy.index("first").invalid()] == [b"c"]
+            assert await copy.index("first").count(3) == 2
             assert await copy.index("second").count(3) == 3
             with pytest.raises(InvalidArgumentError, match="does not fit index 'second'"):
                 await copy.put("d", {"n": "3"})

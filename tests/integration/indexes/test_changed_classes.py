@@ -2,14 +2,13 @@
 
 import asyncio
 from dataclasses import dataclass
-from datetime import datetime
 from unittest import mock
 
 import flotta
 import pytest
-from flotta import AnyOf, DuplicateError, IndexField, IndexWarning, InvalidArgumentError, Put
+from flotta import AnyOf, DuplicateError, FlottaWarning, IndexField, InvalidArgumentError, Put
 from flotta._async.indexes import index_calls as async_index_calls
-from flotta._sync.indexes import class_checks, default_checks, index_audits, index_calls
+from flotta._sync.indexes import class_checks, default_checks, index_calls
 from flotta_gateway.faces.flotta.indexes import FlottaIndexesService
 from pydantic import BaseModel, Field
 from pydantic.alias_generators import to_camel
@@ -51,8 +50,7 @@ def address(tmp_path_factory):
 
 @pytest.fixture
 def client(address, monkeypatch):
-    for module in (index_audits, class_checks):
-        monkeypatch.setattr(module, "LOOKUP_S", 20)  # for a loaded machine
+    monkeypatch.setattr(class_checks, "LOOKUP_S", 20)  # for a loaded machine
     with flotta.Client(address, timeout_ms=40_000) as made:
         yield made
 
@@ -112,11 +110,15 @@ def test_check_needs_no_coordinator(client):
         client.table("users", Renamed).put("2", ANN)
 
 
-def test_failed_lookup_stops_only_a_class_with_aliases(client):
-    with mock.patch.object(index_calls, "list_definitions", side_effect=flotta.UnavailableError("down")):
-        assert client.table("default", Post).put("1", Post())
-        with pytest.raises(flotta.UnavailableError):
-            client.table("users", Renamed).put("2", ANN)
+def test_failed_lookup_stops_only_the_first_write(client, monkeypatch):
+    monkeypatch.setattr(class_checks, "INTERVAL_S", 0)
+    posts = client.table("default", Post)
+    failing = mock.patch.object(index_calls, "list_definitions", side_effect=flotta.UnavailableError("down"))
+    with failing, pytest.raises(flotta.UnavailableError):
+        posts.put("1", Post())
+    assert posts.put("1", Post())
+    with failing:
+        assert posts.put("1", Post())
 
 
 def test_handle_follows_the_index_changes_of_other_clients(address, client, name, monkeypatch):
@@ -140,22 +142,27 @@ def test_by_alias_keeps_the_stored_name(client):
 
 
 USES = {
-    "put": lambda users: users.put("2", Unrelated("bob")) and users.delete("2"),
+    "put": lambda users: users.put("2", Unrelated("bob")),
     "query": lambda users: users.index("email").count("bob"),
     "transact": lambda users: users.transact(lambda t: t.index("email").count("bob")),
 }
 
 
-@pytest.mark.parametrize("first", USES)
-def test_class_without_the_field_warns_once(client, first):
-    with pytest.warns(IndexWarning, match="covers 'email', which Unrelated does not store") as caught:
-        USES[first](client.table("users", Unrelated))
-    assert [warning.filename for warning in caught] == [__file__]
+@pytest.mark.parametrize("use", USES)
+def test_class_without_the_field_is_refused(client, use):
+    with pytest.raises(InvalidArgumentError, match="covers 'email', which Unrelated does not store"):
+        USES[use](client.table("users", Unrelated))
+
+
+def test_index_that_skips_rows_admits_another_class_but_no_rename(client, name):
+    client.table(name).create_index("email", EMAIL, strict=False)
     for use in USES.values():
-        use(client.table("users", Unrelated))
+        use(client.table(name, Unrelated))
+    with pytest.raises(InvalidArgumentError, match=RENAMED):
+        client.table(name, Renamed).put("2", ANN)
 
 
-def test_new_default_stops_only_the_queries_that_a_row_affects(client, name, monkeypatch):
+def test_new_default_stops_only_the_queries_that_a_row_affects(address, client, name, monkeypatch):
     rows = client.table(name, dict)
     rows.create_index("status", [IndexField("status", str)])
     rows.put_many({"1": {"status": "draft"}, "2": {"status": "sent"}})
@@ -172,10 +179,12 @@ def test_new_default_stops_only_the_queries_that_a_row_affects(client, name, mon
     with pytest.raises(InvalidArgumentError, match="b'4'"):
         posts.transact(lambda t: t.index("status").count("draft"))
     with (
-        mock.patch.object(default_checks, "send_query", side_effect=flotta.UnavailableError("down")),
-        pytest.warns(IndexWarning, match="Not all rows have been checked"),
+        mock.patch.object(default_checks, "SEARCH_SHARE", 0),
+        mock.patch.object(default_checks, "takes_default", return_value=False),
+        flotta.Client(address, timeout_ms=40_000) as other,
+        pytest.raises(InvalidArgumentError, match="too many rows to rule that out"),
     ):
-        assert index.count("draft") == 1
+        other.table(name, Post).index("status").count("draft")
 
     with pytest.raises(flotta.AlreadyExistsError, match=r"default=None.*asks for.*default='new'"):
         posts.create_index("status", [IndexField("status", default="new")], exist_ok=True)
@@ -190,10 +199,10 @@ def test_rows_without_a_required_field_are_reported(client, name):
         team: str
 
     client.table(name, dict).put_many({"another class": {"cents": 1}, "old": {"title": "One"}})
-    with pytest.warns(IndexWarning, match="lack 'team', such as b'old'"):
+    with pytest.warns(FlottaWarning, match=r"lack 'team', such as b'old'.*index-incomplete-rows") as caught:
         index = client.table(name, Ticket).create_index("team", ["team"])
-    with pytest.warns(IndexWarning, match="lack 'team', such as b'old'"):
-        assert index.count("red") == 0
+    assert [warning.filename for warning in caught] == [__file__]
+    assert index.count("red") == 0
 
 
 def test_alias_stops_an_index_only_if_a_row_is_stored_under_it(client, name):
@@ -202,17 +211,7 @@ def test_alias_stops_an_index_only_if_a_row_is_stored_under_it(client, name):
 
     accounts = client.table(name, Account)
     client.table(name).put("old", '{"userName": "ann"}')
-    with pytest.raises(InvalidArgumentError, match="row b'old' lacks 'user_name'"):
+    with pytest.raises(InvalidArgumentError, match="'user_name' than row b'old'"):
         accounts.create_index("name", ["user_name"])
     accounts.update("old", lambda account: account)
     assert accounts.create_index("name", ["user_name"]).get("ann").key == b"old"
-
-
-def test_warning_says_why_a_row_is_invalid(client, name):
-    @dataclass
-    class Visit:
-        at: datetime
-
-    client.table(name).put("1", '{"at": "2026-01-01T12:00:00"}')
-    with pytest.warns(IndexWarning, match=r"must have a time zone.*IndexField\('at', 'naive_datetime'\)"):
-        client.table(name, Visit).create_index("at", ["at"])

@@ -65,8 +65,8 @@ QUERIES = (
     Query("tags", ("a",), {}, f"JOIN {ITEMS} WHERE value = 'a' ORDER BY score,"),
     Query("tags", (AnyOf(TAGS),), {"end": 1}, "WHERE tags != '[]' AND score < 1 ORDER BY score,"),
     Query("tags", (AnyOf(TAGS), AnyOf([0, 1])), {}, "WHERE tags != '[]' AND score IN (0, 1) ORDER BY"),
-    Query("recent", ("t1",), {}, "WHERE tenant = 't1' ORDER BY created,"),
-    Query("recent", (AnyOf(["t0", "t2"]),), {}, "WHERE tenant IN ('t0', 't2') ORDER BY created,"),
+    Query("recent", ("{t1}",), {}, "WHERE tenant = 't1' ORDER BY created,"),
+    Query("recent", (AnyOf(["{t0}", "{t2}"]),), {}, "WHERE tenant IN ('t0', 't2') ORDER BY created,"),
 )
 
 
@@ -239,7 +239,7 @@ def test_cursor_of_another_scan_is_refused(client, table):
     tags = table.index("tags")
     scans = [table.scan("{t1}"), table.scan("{t2}"), table.scan(), table.index("author").scan(), tags.scan()]
     scans += [tags.scan(value) for value in ("a", "b", AnyOf(["a", "b"]), AnyOf(TAGS))]
-    scans += [table.index("recent").scan(tenant) for tenant in ("t1", "t2")]
+    scans += [table.index("recent").scan(tenant) for tenant in ("{t1}", "{t2}")]
     for scan in scans:
         cursor = scan.page(1).next
         for other in {*scans, client.scan("{t1}"), tags.invalid()} - {scan}:

@@ -12,7 +12,6 @@ import pytest
 from flotta import (
     DuplicateError,
     IndexField,
-    IndexWarning,
     InvalidArgumentError,
     NoIndexError,
     PreconditionFailedError,
@@ -82,8 +81,7 @@ def test_queries_merge_shards_in_the_order_of_the_index(client, new_table, reque
     users, progress = new_table(shards=3), []
     users.put_many({"a": User("x", 2.5), "b": User("x", -1), "c": User("x"), "d": User("xy", 0), "e": User(None)})
     client.table(request.node.name).put("f", "not JSON")
-    with pytest.warns(IndexWarning):
-        index = users.create_index("best", ["email", "score"], on_progress=progress.append)
+    index = users.create_index("best", ["email", "score"], strict=False, on_progress=progress.append)
     assert [entry.value for entry in index.invalid()] == [b"not JSON"]
     users.delete("f")
     assert (progress[-1].state, progress[-1].shards_ready, progress[-1].rows) == ("ready", 3, 6)
@@ -116,8 +114,8 @@ def test_bad_queries_and_values_are_refused(new_table):
         (lambda: list(index.scan("y", token=token)), "from another scan"),
         (lambda: list(other.scan("x", token=token)), "from another index"),
         (lambda: users.index("a b"), "index name"),
-        (lambda: users.put("c", User("x", seen=naive)), "field 'seen' of index seen must have a time zone"),
-        (lambda: users.update("a", lambda _: User("x" * 600)), "the limit is 512"),
+        (lambda: users.put("c", User("x", seen=naive)), "does not fit index 'seen' at the field 'seen'"),
+        (lambda: users.update("a", lambda _: User("x" * 600)), "at most 512 encoded bytes"),
     ):
         with pytest.raises(InvalidArgumentError, match=message):
             call()
@@ -198,14 +196,14 @@ def test_half_upgraded_cluster_refuses_an_index(cluster, new_table):
                 check=has_reason(ErrorReason.UPGRADE_REQUIRED),
             ),
         ):
-            users.create_index("email", ["email"])
+            users.create_index("email", ["email"], strict=False)
     assert not users.indexes()
 
 
 def test_query_within_a_tag_reads_one_shard(new_table):
     users = new_table(shards=3, tags=True)
     index = users.create_index("email", ["$tag", "email"], unique=True)
-    rows = {"a": b"{a}1", "é b": "{é b}1".encode(), b"\xff": b"{\xff}1", flotta.key(tag=7): flotta.key(1, tag=7)}
+    rows = {"{a}": b"{a}1", "{é b}": "{é b}1".encode(), b"\xff": b"{\xff}1", flotta.key(tag=7): flotta.key(1, tag=7)}
     users.put_many(dict.fromkeys(rows.values(), User("x")))
     for tag, key in rows.items():
         (page,) = index.scan(tag).pages()

@@ -4,7 +4,7 @@ from unittest import mock
 
 import flotta
 import pytest
-from flotta import AlreadyExistsError, IndexField, InvalidArgumentError, PreconditionFailedError
+from flotta import IndexField, InvalidArgumentError, PreconditionFailedError
 
 from tests.harness.cluster.whole_cluster import running_in_thread
 
@@ -31,17 +31,20 @@ def half_upgraded(cluster):
 def test_index_from_before_the_upgrade_keeps_the_first_extraction(cluster, client):
     rows = client.table(client.create_table("upgraded").name)
     with half_upgraded(cluster):
-        first = rows.create_index("first", NUMBER)
+        first = rows.create_index("first", NUMBER, strict=False)
         with pytest.raises(PreconditionFailedError, match="a release without strict indexes"):
-            rows.create_index("strict", NUMBER, strict=True)
+            rows.create_index("strict", NUMBER)
     second = rows.create_index("second", NUMBER)
     rows.create_index("first", NUMBER, exist_ok=True)
-    with pytest.raises(AlreadyExistsError):
+    with pytest.raises(PreconditionFailedError, match="too old to become strict"):
         rows.create_index("first", NUMBER, strict=True, exist_ok=True)
     rows.put("a", '{"n": 12.0}')
     assert second.count(12) == 1
-    with pytest.warns(UserWarning, match="invalid"):
-        assert first.count(12) == 0
+    assert first.count(12) == 0
+    with flotta.Client(f"127.0.0.1:{cluster.gateway.port}", timeout_ms=20_000) as other:
+        assert other.table("upgraded").index("first").count(13) == 0
+        with pytest.raises(InvalidArgumentError, match="row b'a' does not fit"):
+            other.table("upgraded").index("first").count(12)
 
 
 @pytest.mark.parametrize("shards", [1, 3])
@@ -49,7 +52,7 @@ def test_neither_extraction_shows_the_rows_of_queues(cluster, client, shards):
     name = client.create_table(f"shop{shards}", shards=shards, tags=True).name
     rows = client.table(name, dict)
     with half_upgraded(cluster):
-        rows.create_index("first", NUMBER)
+        rows.create_index("first", NUMBER, strict=False)
     rows.create_index("second", NUMBER, strict=True)
     queue = client.queue("jobs", dict, table=name)
     queue.put_many([{"n": 1}] * 300)

@@ -106,7 +106,7 @@ def test_any_of_in_all_fields_orders_by_key(table):
 
 
 def test_any_of_tags_asks_only_their_shards(table):
-    values = (AnyOf(["t1", "t2"]), AnyOf(TAGS))
+    values = (AnyOf(["{t1}", "{t2}"]), AnyOf(TAGS))
     check(table.index("both"), by_time(lambda key, row: key[2:4] in (b"t1", b"t2") and row.tags), *values)
     assert len(next(table.index("both").scan(*values).pages()).revisions) <= 2
 

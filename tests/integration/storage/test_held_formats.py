@@ -12,6 +12,7 @@ import re
 
 import grpc.aio
 import pytest
+from flotta import IndexField
 from flotta_cluster.features import Feature
 from flotta_coordinator import store
 from flotta_coordinator.core import codec
@@ -106,7 +107,7 @@ async def follow_another_cluster(paris, name):
         return await MirrorsStub(channel).Rejoin(request, metadata=token_metadata("token"))
 
 
-async def work(sites, name):
+async def work(sites, name, *, is_finished=False):
     """Use everything that stores something. Extend this until it reaches a new format."""
     rome = sites.rome
     await rome.leader.stop()
@@ -120,6 +121,8 @@ async def work(sites, name):
             txn.put(f"key-{number}", json.dumps({"number": number}))
 
     await table.transact(write_two_shards)
+    for strict in (False, None, True) if is_finished else (False, None):
+        await table.create_index("number", [IndexField("number", int)], strict=strict, exist_ok=True)
     await table.put("brief", "{}", ttl_ms=1)
     await sites.shown(name)
     for shards in (4, 2):
@@ -160,7 +163,7 @@ async def test_held_cluster_stores_only_what_the_previous_release_reads(tmp_path
             for site in sites:
                 await finish(site)
                 assert identity_formats(site) == {2} and not await is_held(site)
-            assert not await work(sites, "finished")
+            assert not await work(sites, "finished", is_finished=True)
             reachable = (text for element, text in later.items() if not element.startswith(ARCHIVE))  # need a rollback
             gated = {Feature[text] for text in reachable if not text.startswith(READABLE)}
             assert {Feature[later[element]] for element in stored() - readable} == gated

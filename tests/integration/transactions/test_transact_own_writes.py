@@ -27,7 +27,7 @@ def client(tmp_path_factory):
         with Client(f"127.0.0.1:{cluster.gateway.port}", timeout_ms=30_000) as client:
             client.create_table("bookings", shards=2, tags=True)
             for name, fields in INDEXES.items():
-                client.table("bookings", dict).create_index(name, fields)
+                client.table("bookings", dict).create_index(name, fields, strict=False)
             yield client
 
 
@@ -89,6 +89,8 @@ def write_randomly(writer, rng):
 def read_randomly(reader, rng, has_any_of):
     name = rng.choice(["by_room", "by_guest", "by_day", "by_tag"])
     domains = [range(4), NAMES] if name == "by_day" else [NAMES, range(4)]
+    if name == "by_tag":
+        domains[0] = [f"{{{tag}}}" for tag in NAMES]
     values = [
         AnyOf(rng.sample(domain, rng.randrange(4))) if has_any_of and rng.random() < 0.7 else rng.choice(domain)
         for domain in domains[: rng.choice((0, 1, 1, 2))]
@@ -247,7 +249,6 @@ def test_unique_index_shows_own_puts_and_still_refuses_duplicates(client):
     assert keys_of(users.scan()) == "a"
 
 
-@pytest.mark.filterwarnings("ignore::flotta.IndexWarning")
 def test_own_invalid_rows_and_counters_match_as_stored_ones_do(table):
     def read(reader):
         index = reader.index("by_room")

@@ -45,11 +45,11 @@ def client(address):
         yield client
 
 
-def new_table(client, fields=("room", "day"), *, unique=False, **options):
+def new_table(client, fields=("room", "day"), *, unique=False, strict=None, **options):
     name = next(NAMES)
     client.create_table(name, **options)
     table = client.table(name, Booking)
-    table.create_index("by_room", fields, unique=unique)
+    table.create_index("by_room", fields, unique=unique, strict=strict)
     return table
 
 
@@ -360,7 +360,7 @@ def test_a_tag_confines_a_query_to_its_shard_and_jobs_may_precede_it(client):
 
     def count(t):
         t.enqueue(queue, b"sent")
-        return t.index("by_room").count("ritz", "blue")
+        return t.index("by_room").count("{ritz}", "blue")
 
     assert results_of_runs(table, count, lambda: table.put("{ritz}:1", Booking("blue", 1))) == [0, 1]
     assert results_of_runs(table, count, lambda: table.put("{savoy}:1", Booking("blue", 1))) == [1]
@@ -377,7 +377,7 @@ def test_a_tag_confines_the_lookup_of_the_deciding_table_to_its_shard(client, mo
         return get_request(key=key, **options)
 
     monkeypatch.setattr(cross_shard, "GetRequest", record_key)
-    client.transact(lambda t: t.put("rooms", str(t.table(hotels).index("by_room").count("ritz"))))
+    client.transact(lambda t: t.put("rooms", str(t.table(hotels).index("by_room").count("{ritz}"))))
     assert client.get("rooms").value == b"0"
     assert asked_keys == [b"{ritz}"]
 
@@ -401,11 +401,12 @@ def test_a_duplicate_from_an_outdated_query_is_a_conflict(client, bookings):
         bookings.transact(lambda t: (count_blue(t), t.table(guests).put("bob", Booking("blue", 1))))
 
 
-@pytest.mark.filterwarnings("ignore::flotta.IndexWarning")
 @pytest.mark.parametrize(
     ("bounds", "counts"), [({}, [0, 1]), ({"start": 0}, [0])], ids=["valid field", "invalid field"]
 )
-def test_an_invalid_row_is_a_conflict_only_where_a_query_finds_it(client, bookings, bounds, counts):
+def test_an_invalid_row_is_a_conflict_only_where_a_query_finds_it(client, bounds, counts):
+    bookings = new_table(client, shards=2, strict=False)
+
     def put_invalid_row():
         with outside_transaction():
             client.table(name_of(bookings)).put("invalid", json.dumps({"room": "blue", "day": "today"}))

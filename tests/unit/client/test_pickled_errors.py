@@ -5,7 +5,7 @@ import io
 import pickle
 
 import pytest
-from flotta import Effect, ErrorReason, FlottaError, FlottaWarning, IndexWarning, RewriteError, WarningCode, errors
+from flotta import Effect, ErrorReason, FlottaError, FlottaWarning, RewriteError, WarningCode, errors
 
 ERROR_CLASSES = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, FlottaError)]
 ENUMS = {kind.__name__ for kind in (Effect, ErrorReason, WarningCode)}
@@ -44,9 +44,8 @@ def test_errors_inside_an_error():
         assert restored.failures[b"key"].reason is ErrorReason.TOO_LONG
 
 
-@pytest.mark.parametrize("kind", [FlottaWarning, IndexWarning])
-def test_warning_keeps_its_code(kind):
-    warning = kind("doubtful", code=WarningCode.ALWAYS_TRUE)
+def test_warning_keeps_its_code():
+    warning = FlottaWarning("doubtful", code=WarningCode.ALWAYS_TRUE)
     for restored in copies_of(warning):
         assert str(restored) == str(warning)
         assert restored.code is WarningCode.ALWAYS_TRUE

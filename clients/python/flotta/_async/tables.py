@@ -189,7 +189,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         fields: Sequence[str | IndexField],
         *,
         unique: bool = False,
-        strict: bool = False,
+        strict: bool | None = None,
         exist_ok: bool = False,
         wait: bool = True,
         on_progress: Callable[[IndexInfo], object] | None = None,
@@ -198,22 +198,25 @@ class AsyncTable(AsyncKeyCalls[V]):
         """Create a secondary index over one to four fields of the table's JSON values. The table keeps serving.
 
         A field is a path such as `address.city`, or `$created`, `$updated` or `$tag`. If the table's type does not
-        declare it, pass an `IndexField`. From now on, this typed handle refuses values that the index cannot hold.
+        declare it, pass an `IndexField`.
 
         With `unique`, a write that repeats another row's values raises DuplicateError; nulls are exempt. The table must
         have one shard, or the index must begin with `$tag`.
 
-        With `strict`, the cluster refuses a row that does not fit the index, from any client, and the build fails if
-        one exists. Both raise InvalidArgumentError. A new unique index is always strict.
+        A new index is strict: the cluster refuses a row that does not fit it, from any client, and the build fails if
+        one exists. Both raise InvalidArgumentError. With `strict=False`, such rows are accepted, and queries skip them.
 
-        Raises AlreadyExistsError if the name is taken, unless `exist_ok` is set and the definition is the same. With
-        `wait`, the call ends with `AsyncIndex.wait`, which gets `on_progress` and `timeout_ms`, and gives an
-        IndexWarning if the index has invalid rows.
+        Raises AlreadyExistsError if the name is taken, unless `exist_ok` is set and the definition is the same. Then an
+        index that is not strict takes the given `strict` in place. Without `strict`, one from release 0.10.0 or earlier
+        becomes strict if all rows fit it. With `wait`, the call ends with `AsyncIndex.wait`, which gets `on_progress`
+        and `timeout_ms`.
 
-        If the class also reads a field through an alias, the call first scans the table, and raises for a row that is
-        stored under the alias: rewrite it. An `IndexField` with the type skips the scan. Pass an `IndexField` with the
-        stored type if a serializer stores another type, or the rows are invalid. You also need one if a field such as
-        `address.city` has one default when `address` is missing, and another when only `city` is.
+        If a validator, an alias or a default factory can supply an indexed field, the call first scans the table, also
+        with `exist_ok`. It raises InvalidArgumentError for a row that the class reads differently than it is stored:
+        run `rewrite`. It also refuses to index a number or a time as text.
+
+        Pass an `IndexField` with the stored type if a serializer stores another type. You also need one if a field such
+        as `address.city` has one default when `address` is missing, and another when only `city` is.
         """
         index = self.index(name)
         attempts = self._calls.attempts(timeout_ms)

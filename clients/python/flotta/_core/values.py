@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flotta._core.typed.json_codec import JsonCodec
 
 T = TypeVar("T")
-WriteCheck = Callable[[object, object, bytes], None]
-"""Takes a key, a value and its encoding, and raises if they must not be written."""
 _PROBLEMS_MAX = 3  # in one message
 
 
@@ -33,7 +31,6 @@ class Values:
         self._encode: Callable[[Any], Any]
         self._decode: Callable[[bytes], Any]
         self.json: JsonCodec | None = None
-        self.index_checks: dict[str, WriteCheck] = {}  # by index; replaced, since threads iterate it
         self.class_check: Any = None  # of `class_checks`, so that a put need not look it up
         self.is_ordered = kind is str or kind is int  # whether conditions can compare its values with < and >
         if kind is str:
@@ -60,10 +57,7 @@ class Values:
         return Values, (self.kind,)
 
     def encode(self, key: object, value: object) -> bytes:
-        data = arguments.value(self._convert(key, value, self._encode))
-        for check in self.index_checks.values():
-            check(key, value, data)
-        return data
+        return arguments.value(self._convert(key, value, self._encode))
 
     def update(self, key: bytes, stored: bytes, function: Callable[[Any], Any]) -> tuple[Any, bytes]:
         """Apply `function` to a stored value. Returns the result, and its bytes with the unknown fields of `stored`."""
@@ -73,8 +67,6 @@ class Values:
             encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
         value = arguments.new_value(function, value)
         data = arguments.value(self._convert(key, value, encode))
-        for check in self.index_checks.values():
-            check(key, value, data)
         return value, data
 
     def matches(self, value: object, data: bytes) -> bool:

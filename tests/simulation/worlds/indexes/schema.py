@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import patch
 
 from flotta import IndexField
+from flotta._async.indexes import indexes
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, SECOND_EXTRACTION
 from flotta_coordinator.api import indexes_service
 
@@ -72,5 +73,9 @@ def extraction_by_name() -> Iterator[None]:
     def extraction_for(member: Any, definition: Any) -> int:
         return FIRST_EXTRACTION if INDEXES[definition.name].is_first_extraction else SECOND_EXTRACTION
 
-    with patch.object(indexes_service, "_extraction_for", extraction_for):
+    # The oracle knows the exact page of an index with invalid rows, so the SDK need not refuse one.
+    with (
+        patch.object(indexes_service, "_extraction_for", extraction_for),
+        patch.object(indexes, "needs_check", lambda *_: False),
+    ):
         yield

@@ -11,7 +11,7 @@ _DEMANDED = (
     "invalid_rows_rejected", "pages", "snapshot_pages", "counts", "rows_read", "invalid_rows_listed",
     "scans_across_resharding", "children_compared", "merges", "move_ordered", "crashes", "partitions",
     "snapshots_installed", "queries_without_python", "queries_over_open_parts", "strict_builds",
-    "first_extraction_builds", "builds_failed_on_invalid_rows", "rows_repeated_by_lists", "warnings_of_invalid_rows",
+    "first_extraction_builds", "builds_failed_on_invalid_rows", "rows_repeated_by_lists",
     "rows_at_offsets", "rows_of_several_values", "counts_compared",
 )  # fmt: skip
 

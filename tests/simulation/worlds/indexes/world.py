@@ -8,13 +8,12 @@ throughout, so that the checks know which rows have expired.
 from __future__ import annotations
 
 import asyncio
-import warnings
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from flotta import AsyncClient, DuplicateError, IndexWarning, InvalidArgumentError
+from flotta import AsyncClient, DuplicateError, InvalidArgumentError
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -107,11 +106,9 @@ class IndexWorld:
         cluster.nemesis.wait()
         for node in cluster.world.nodes.values():
             node.wall_offset_ms = node.right_offset_ms = 0
-        with simulated_sdk(cluster, [self._process]), warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always", IndexWarning)
+        with simulated_sdk(cluster, [self._process]):
             cluster.spawn(self._process, self._program())
             cluster.pass_until(lambda: self._waits_for, "still waiting")
-        self._transcript.count("warnings_of_invalid_rows", sum(item.category is IndexWarning for item in caught))
         for check in self._workload.checks:
             check()
         for node in cluster.storages:
@@ -190,7 +187,7 @@ class IndexWorld:
             workload.once_strict.add(table)
         create = partial(self._clients[1].table(table).create_index, name, list(INDEXES[name].fields))
         try:
-            await self._retry(partial(create, unique=unique, strict=name == STRICT, exist_ok=True))
+            await self._retry(partial(create, unique=unique, strict=unique or name == STRICT, exist_ok=True))
         except (DuplicateError, InvalidArgumentError) as error:
             history = workload.histories[table]
             has_duplicates = isinstance(error, DuplicateError)

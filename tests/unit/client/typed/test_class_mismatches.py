@@ -16,6 +16,7 @@ from flotta._core.indexes.missing_fields import rows_under_default
 from flotta._core.indexes.written_fields import find_mismatches
 from flotta._core.rewrite_plan import Converter
 from flotta._core.values import Values
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from pydantic import (
     AfterValidator,
     AliasChoices,
@@ -57,38 +58,45 @@ class Serialized(BaseModel):
         return {"email": self.address}
 
 
-def outcome(values, field, unique):
-    index = WantedIndex("i", [field], unique, False, None).definition()
-    mismatches = find_mismatches(values.json, values.name, [index])
-    return "".join("raises" if mismatch.refuses_writes else "warns" for mismatch in mismatches)
+def is_refused(values, field, **options):
+    index = WantedIndex("i", [field], False, None, None).definition()
+    index.strict = False
+    index.MergeFrom(IndexDefinition(**options))
+    return any(find_mismatches(values.json, values.name, [index]))
+
+
+def outcome(values, field):
+    """An index that skips invalid rows objects only to a rename."""
+    if is_refused(values, field, skips_invalid=True):
+        return "renamed"
+    return "lacks" if is_refused(values, field, strict=True) else ""
 
 
 @pytest.mark.parametrize(
     ("kind", "path", "by_name", "by_alias"),
     [
-        (Contact, "email", "raises", ""),
-        (Contact, "address", "", "raises"),
-        (Contact, "other", "warns", "warns"),
-        (Team, "boss.email", "raises", ""),
-        (Team, "owner.email", "raises", "raises"),
-        (dict[str, Contact], "home.email", "warns", ""),
-        (model(address=Field(validation_alias=AliasChoices("address", "email"))), "email", "raises", "raises"),
-        (model(address=Field(validation_alias=AliasPath("home", "email"))), "home.email", "raises", "raises"),
-        (model(address=Field(serialization_alias="email", validation_alias="email")), "email", "raises", ""),
+        (Contact, "email", "renamed", ""),
+        (Contact, "address", "", "renamed"),
+        (Contact, "other", "lacks", "lacks"),
+        (Team, "boss.email", "renamed", ""),
+        (Team, "owner.email", "renamed", "renamed"),
+        (dict[str, Contact], "home.email", "renamed", ""),
+        (model(address=Field(validation_alias=AliasChoices("address", "email"))), "email", "renamed", "renamed"),
+        (model(address=Field(validation_alias=AliasPath("home", "email"))), "home.email", "renamed", "renamed"),
+        (model(address=Field(serialization_alias="email", validation_alias="email")), "email", "renamed", ""),
         (model(address=Field(validation_alias="email"), email=Field()), "email", "", ""),
-        (model(email=Field("", exclude=True)), "email", "warns", "warns"),
-        (Open, "email", "raises", ""),
+        (model(email=Field("", exclude=True)), "email", "lacks", "lacks"),
+        (Open, "email", "renamed", ""),
         (Open, "other", "", ""),
-        (Serialized, "email", "warns", ""),
-        (Contact | model(email=Field()), "email", "warns", ""),
+        (Serialized, "email", "", ""),
+        (Contact | model(email=Field()), "email", "", ""),
         (Team | model(email=Field()), "email", "", ""),
     ],
 )
-def test_only_a_certain_rename_under_a_constraint_is_refused(kind, path, by_name, by_alias):
+def test_class_must_store_each_indexed_field(kind, path, by_name, by_alias):
     field = IndexField(path, str)
-    assert outcome(Values(kind), field, unique=True) == by_name
-    assert outcome(Values(kind, by_alias=True), field, unique=True) == by_alias
-    assert outcome(Values(kind), field, unique=False) == (by_name and "warns")
+    assert outcome(Values(kind), field) == by_name
+    assert outcome(Values(kind, by_alias=True), field) == by_alias
 
 
 def test_attribute_with_the_stored_name_of_another_is_refused():
@@ -97,10 +105,11 @@ def test_attribute_with_the_stored_name_of_another_is_refused():
         Values(kind, by_alias=True)
 
 
-def test_another_stored_type_warns():
-    assert outcome(Values(Contact), IndexField("address", int), unique=False) == "warns"
-    assert outcome(Values(Contact), IndexField("address", str, is_list=True), unique=False) == "warns"
-    assert outcome(Values(Contact), IndexField("address", "date"), unique=False) == ""
+def test_another_stored_type_is_refused_unless_the_cluster_does_that():
+    assert is_refused(Values(Contact), IndexField("address", int))
+    assert is_refused(Values(Contact), IndexField("address", str, is_list=True))
+    assert not is_refused(Values(Contact), IndexField("address", "date"))
+    assert not is_refused(Values(Contact), IndexField("address", int), strict=True)
 
 
 def test_alias_that_the_class_does_not_read_is_refused():
@@ -108,7 +117,7 @@ def test_alias_that_the_class_does_not_read_is_refused():
         address: str = Field("", alias="email")
 
     write_only = model(address=Field("", serialization_alias="email"))
-    assert outcome(Values(write_only), IndexField("email", str), unique=True) == "raises"
+    assert outcome(Values(write_only), IndexField("email", str)) == "renamed"
     for kind in (write_only, list[write_only], ByName):
         with pytest.raises(InvalidArgumentError, match="'address' under 'email', which its class does not read"):
             Values(kind, by_alias=True)
@@ -209,6 +218,6 @@ def test_only_a_query_that_includes_a_default_checks_rows(values, bounds, checke
     fields = [IndexField("team", str), IndexField("plan", str, "trial", ignore_case=True)]
     index = WantedIndex("i", fields, False, False, None).definition()
     codec = Values(model(team=Field(), plan=Field("free"))).json
-    (conflict,) = review_class(codec, "Model", index.SerializeToString()).conflicts
+    (conflict,) = review_class(codec, "Model", index).conflicts
     expected = None if checked is None else query_of("t", "i", checked)
     assert rows_under_default(index, query_of("t", "i", values, **bounds), conflict) == expected

@@ -1,7 +1,8 @@
-"""A row that a typed table reads is indexed under its decoded values, or the program is notified."""
+"""A row that a typed table reads is indexed under its decoded values, or the call is refused."""
 
 import enum
 import json
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -12,10 +13,11 @@ import pydantic
 import pytest
 from flotta import AlreadyExistsError, DecodeError, IndexField, InvalidArgumentError
 from flotta._core.indexes.class_fields import review_class
-from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, public_field
+from flotta._core.indexes.index_queries import query_of
+from flotta._core.indexes.invalid_rows import invalid_reason, refuse_missed_rows
+from flotta._core.indexes.misplaced_rows import misplaced_field
 from flotta._core.indexes.stored_fields import parse_row, stored_member, stored_parts
-from flotta._core.indexes.written_fields import find_mismatches
 from flotta._core.values import Values
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.definitions import SECOND_EXTRACTION, part_for
@@ -23,6 +25,7 @@ from flotta_cluster.indexes.queries import range_of, set_prefix
 from flotta_cluster.indexes.values import NULL, TYPE_NAMES, encode_field_part
 from flotta_native import IndexEncoder
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.core.rows import encode_row
 from hypothesis import event, example, given, settings
 from hypothesis import strategies as st
@@ -39,7 +42,7 @@ class Plan(enum.Enum):
 
 
 def define(fields, values=None, extraction=SECOND_EXTRACTION):
-    index = WantedIndex("i", fields, False, False, values).definition()
+    index = WantedIndex("i", fields, False, None, values).definition()
     index.extraction = extraction
     return index
 
@@ -53,16 +56,12 @@ def native_parts(index, data):
     return {entry.removesuffix(KEY) for entry in entries}
 
 
-def is_refused(index, values, value, data):
-    try:
-        write_check(index, values.json)(KEY, value, data)
-    except InvalidArgumentError:
-        return True
-    return False
+def is_invalid(index, data):
+    return bool(invalid_reason(index, KeyValue(key=KEY, value=data)))
 
 
 def review(index, values):
-    return review_class(values.json, values.name, index.SerializeToString())
+    return review_class(values.json, values.name, index)
 
 
 NUMBER_TEXTS = st.from_regex(r"-?(0|[1-9][0-9]{0,27})(\.[05]{1,3})?([eE][-+]?[0-9]{1,4})?", fullmatch=True)
@@ -226,7 +225,7 @@ def test_row_is_indexed_by_its_decoded_values_or_reported(case):
     reviewed = review(index, values)
     assert not reviewed.conflicts
     if case.is_plain:
-        assert not reviewed.warnings
+        assert not reviewed.text_fields
         assert not any(suspect.if_present or suspect.if_missing for suspect in reviewed.suspects)
     rows = [json.dumps(row).encode() for row in case.foreign_rows]
     try:
@@ -234,7 +233,7 @@ def test_row_is_indexed_by_its_decoded_values_or_reported(case):
     except InvalidArgumentError:
         event("no round trip")
     else:
-        assert is_refused(index, values, case.value, written) == (INVALID in native_parts(index, written))
+        assert is_invalid(index, written) == (INVALID in native_parts(index, written))
         rows.append(written)
     for data in rows:
         try:
@@ -242,7 +241,7 @@ def test_row_is_indexed_by_its_decoded_values_or_reported(case):
         except DecodeError:
             continue
         parts = native_parts(index, data)
-        if INVALID in parts or reviewed.warnings or misplaced_field(reviewed.suspects, values, data):
+        if INVALID in parts or reviewed.text_fields or misplaced_field(reviewed.suspects, values, data):
             event("row reported")
             continue
         event("row found")
@@ -299,7 +298,7 @@ class Serialized(pydantic.BaseModel):
 
 
 @pytest.mark.parametrize(
-    ("given_field", "current", "earlier", "is_warned"),
+    ("given_field", "current", "earlier", "is_doubted"),
     [
         ("plan", IndexField("plan", "str", "free"), IndexField("plan", "str"), True),
         ("starts", IndexField("starts", "datetime"), IndexField("starts", "str"), True),
@@ -310,14 +309,12 @@ class Serialized(pydantic.BaseModel):
         (IndexField("tags", str), IndexField("tags", "str", is_list=True), IndexField("tags", "str"), False),
     ],
 )
-def test_indexes_of_release_0_6_still_match(given_field, current, earlier, is_warned):
+def test_indexes_of_release_0_6_still_match(given_field, current, earlier, is_doubted):
     values = Values(Serialized)
-    wanted = WantedIndex("i", [given_field], False, False, values)
+    wanted = WantedIndex("i", [given_field], False, None, values)
     existing = define([earlier], extraction=0)
     wanted.check_matches(existing)
-    assert wanted.would_create(existing) == (current == earlier)
-    assert not review(existing, values).conflicts
-    assert bool(review(existing, values).warnings) == is_warned
+    assert bool(review(existing, values).conflicts or review(existing, values).text_fields) == is_doubted
     if current is not None:
         assert public_field(wanted.definition().fields[0]) == current
         assert not any(review(wanted.definition(), values)._replace(required=[]))
@@ -339,22 +336,43 @@ class Note:
         (["text", "tags"], *(Note("x" * 400, [f"{n:03}" for n in range(count)]) for count in (639, 640))),
     ],
 )
-def test_write_check_has_the_limits_of_storage_nodes(fields, fitting, too_large):
+def test_invalid_rows_have_the_limits_of_storage_nodes(fields, fitting, too_large):
     values = Values(Note)
     index = define(fields, values)
     for note in (fitting, too_large):
         data = values.encode(KEY, note)
         assert (INVALID in native_parts(index, data)) == (note is too_large)
-        assert is_refused(index, values, note, data) == (note is too_large)
-        assert not is_refused(define(fields, values, extraction=0), values, note, data)
-        write_check(index, values.json, is_from_older_sdk=True)(KEY, note, data)
+        assert is_invalid(index, data) == (note is too_large)
 
 
-def test_dict_may_store_other_types():
-    values = Values(dict)
-    index = define([IndexField("age", int, 7)], values)
-    assert not is_refused(index, values, {"age": "old"}, b'{"age":"old"}')
-    assert not any(review(index, values))
+def test_dict_agrees_with_every_index():
+    assert not any(review(define([IndexField("age", int, 7)], Values(dict)), Values(dict)))
+
+
+@pytest.mark.parametrize(
+    ("row", "values", "bounds", "is_whole", "is_missed"),
+    [
+        ({"a": "x", "b": "12"}, ["x", 12], {}, True, True),
+        ({"a": "x", "b": "12"}, ["x"], {"start": 0}, True, True),
+        ({"a": "x", "b": "12"}, ["x"], {}, True, False),
+        ({"a": "x", "b": "12"}, ["x"], {}, False, True),
+        ({"a": "x", "b": "12"}, ["y", 12], {}, False, False),
+        ({"a": "x", "b": "12"}, [], {"start": "y"}, False, False),
+        ({"a": 1, "b": 12}, [], {}, True, True),
+        ({"a": 1, "b": 12}, ["1"], {}, True, True),
+        ({"a": 1, "b": 12}, ["1", 13], {}, True, False),
+        ({"a": "x" * 600, "b": 1}, ["x"], {}, True, False),
+        ({"a": "x" * 600, "b": 1}, [], {"prefix": "x"}, True, True),
+        (7, ["x"], {}, True, False),
+        (7, [], {}, True, True),
+    ],
+)
+def test_query_is_refused_only_if_it_could_miss_the_row(row, values, bounds, is_whole, is_missed):
+    index = define([IndexField("a", str), IndexField("b", int)])
+    data = json.dumps(row).encode()
+    assert INVALID in native_parts(index, data)
+    with pytest.raises(InvalidArgumentError, match="could miss rows") if is_missed else nullcontext():
+        refuse_missed_rows(index, query_of("t", "i", values, **bounds), [KeyValue(key=KEY, value=data)], is_whole)
 
 
 LETTERS = st.text("\0#%&az{\x7f\x80\ud7ff\ue000\U0010ffff", max_size=3)
@@ -371,14 +389,3 @@ def test_prefix_and_its_range_for_older_gateways_match_the_same_strings(prefix, 
         for text in (other, prefix + other):
             position = encode_field_part("a", text) + KEY
             assert (start <= position and (not end or position < end)) == text.startswith(prefix)
-
-
-@pytest.mark.parametrize(("default", "outcome"), [(None, "neither finds"), (1, "under that field's default")])
-def test_warning_says_where_the_rows_of_an_older_class_are_indexed(default, outcome):
-    @dataclass
-    class Issue:
-        title: str
-
-    index = WantedIndex("i", [IndexField("sprint", int, default=default)], False, False, None).definition()
-    (mismatch,) = find_mismatches(Values(Issue).json, "Issue", [index])
-    assert outcome in mismatch.message

@@ -24,7 +24,7 @@ NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
 
 def definition_of(name, fields, unique, values):
-    return WantedIndex(name, fields, unique, False, values).definition()
+    return WantedIndex(name, fields, unique, None, values).definition()
 
 
 class Plan(enum.Enum):

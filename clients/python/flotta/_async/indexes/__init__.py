@@ -1,4 +1,4 @@
-"""Secondary indexes: queries, management and audits."""
+"""Secondary indexes: queries, their checks, and management."""
 
 from typing import TYPE_CHECKING
 

@@ -13,6 +13,7 @@ from typing import Any, Generic, NamedTuple
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.indexes.page_checks import check_own_puts
 from flotta._async.observed_methods import observed, on_index, one_row
 from flotta._async.open_calls import OpenCalls, tracked_read
 from flotta._async.transactions.queried_rows import AsyncQueryReader
@@ -125,6 +126,7 @@ class AsyncTransactionIndex(Generic[V]):
         if reader.has_positions:
             cache = table.written_rows.setdefault(stored.definition.id, {})
             puts = await locate_puts(self._calls, stored.definition, written, cache, run.new_attempts())
+            check_own_puts(self._calls, stored.definition, query, puts)
             result = merged_result(query, needed, stored, written, puts)
         else:
             result = stored_result(query, needed, stored)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -13,8 +12,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta._core.indexes.decoded_fields import ABSENT, UNKNOWN, DecodedField, decoded_field, plain_value
 from flotta._core.indexes.field_types import DeclaredField, declared_field
-from flotta._core.indexes.written_fields import unstored_message
-from flotta._warning_types import WarningCode
+from flotta._core.indexes.written_fields import find_mismatches
 from flotta.errors import InvalidArgumentError
 from flotta.models import IndexField
 
@@ -53,10 +51,10 @@ class ClassReview(NamedTuple):
     """The result of comparing an index with the class of a typed table."""
 
     conflicts: list[DefaultConflict]
-    warnings: list[tuple[WarningCode, str]]
+    text_fields: dict[int, str]  # by place, with a message: indexed as text, which has another order than the values
     suspects: list[SuspectField]
     required: list[str]  # the paths without which a row does not decode
-    unstored: list[str]  # a message for each field that the class does not store
+    mismatches: list[str]
 
 
 def complete_field(field: IndexField, codec: JsonCodec, owner: str) -> IndexField:
@@ -97,26 +95,22 @@ def complete_field_from_schema(field: IndexField, codec: JsonCodec, owner: str) 
     return replace(field, type=kind, default=default)
 
 
-def review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassReview:
-    """Compares a serialised definition with the class that reads the rows."""
-    index = pb.IndexDefinition.FromString(definition)
-    review = ClassReview([], [], [], [], [])
-    for field in index.fields:
+def review_class(codec: JsonCodec, owner: str, index: pb.IndexDefinition) -> ClassReview:
+    """Compares an index with the class that reads the rows."""
+    review = ClassReview([], {}, [], [], list(find_mismatches(codec, owner, [index])))
+    for place, field in enumerate(index.fields):
         if field.path.startswith("$"):
             continue
         decoded = decoded_field(codec, field.path)
-        if message := unstored_message(index.name, field, decoded, owner):
-            review.unstored.append(message)
         if not decoded.may_be_stored:
             continue
         if decoded.type and not decoded.defaults:
             review.required.append(field.path)
         if type_name(field) == "str" and _missorts_as_text(decoded):
-            message = (
+            review.text_fields[place] = (
                 f"index {index.name} compares {field.path!r} as text, but {owner} reads it as {decoded.type}, which "
-                "has another order. Create an index with a new name, and leave the type to the class"
+                "has another order. Leave the field's type to the class, in a new index"
             )
-            review.warnings.append((WarningCode.INDEX_TEXT_ORDER, message))
         parts = _default_parts(field, decoded)
         is_certain = len(parts) <= 1 and None not in parts and not decoded.has_alias
         if_missing = not is_certain or (decoded.has_validator and not field.default_part)
@@ -128,36 +122,14 @@ def review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassReview
                 )
             )
         if len(parts) == 1 and any(default is not ABSENT for default in decoded.defaults):
-            _review_default(review, index, field, parts.pop(), codec, owner)
+            _review_default(review, index, place, parts.pop(), owner)
     return review
 
 
-def aliased_fields(codec: JsonCodec, owner: str, fields: Iterable[pb.IndexField]) -> list[SuspectField]:
-    """The fields that the class also reads under another name than it stores."""
-    suspects = []
-    for field in fields:
-        if declared_field(codec, owner, field.path).aliases:
-            decoded = decoded_field(codec, field.path)
-            suspect = SuspectField(
-                field,
-                if_present=False,
-                if_missing=True,
-                if_long_number=False,
-                class_defaults=decoded.defaults,
-                attributes=decoded.attributes,
-            )
-            suspects.append(suspect)
-    return suspects
-
-
 def _review_default(
-    review: ClassReview,
-    index: pb.IndexDefinition,
-    field: pb.IndexField,
-    class_part: bytes | None,
-    codec: JsonCodec,
-    owner: str,
+    review: ClassReview, index: pb.IndexDefinition, place: int, class_part: bytes | None, owner: str
 ) -> None:
+    field = index.fields[place]
     index_part = field.default_part or NULL
     if class_part is None or class_part == index_part:
         return
@@ -167,21 +139,7 @@ def _review_default(
         f"index {index.name} finds rows that lack {field.path!r} under {index_default!r:.80}, but {owner} reads "
         f"them as {class_default!r:.80}. Rewrite such rows, or create an index with a new name"
     )
-    if index_part == NULL and _is_missing_from_schema(field.path, codec, owner):
-        # Release 0.6 made this index from this class, and its programs must still run.
-        review.warnings.append((WarningCode.INDEX_OTHER_DEFAULT, message))
-    else:
-        place = list(index.fields).index(field)
-        review.conflicts.append(DefaultConflict(place, field.path, index_part, class_part, message))
-
-
-def _is_missing_from_schema(path: str, codec: JsonCodec, owner: str) -> bool:
-    """Whether a serializer hides the field's default from the JSON Schema."""
-    try:
-        defaults = declared_field(codec, owner, path).defaults
-    except InvalidArgumentError:  # the class does not store the field
-        return False
-    return len(defaults) != 1 or defaults[0] is None
+    review.conflicts.append(DefaultConflict(place, field.path, index_part, class_part, message))
 
 
 def _derived_type(stored: DeclaredField, decoded: DecodedField) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from enum import Enum
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.definitions import (
@@ -15,7 +15,6 @@ from flotta_cluster.indexes.definitions import (
     check_index_name,
     is_strict,
     part_for,
-    satisfies,
     type_name,
 )
 from flotta_cluster.indexes.values import NULL, TYPE_NAMES, decode_field_part, encode_field_part
@@ -27,9 +26,6 @@ from flotta._core.indexes.decoded_fields import ABSENT, decoded_field
 from flotta._core.values import Values
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import IndexField, IndexInfo
-
-if TYPE_CHECKING:
-    from flotta._core.indexes.class_fields import SuspectField
 
 _PYDANTIC_TYPES: Final = {"awaredatetime": "datetime", "naivedatetime": "naive_datetime"}
 
@@ -61,14 +57,16 @@ class WantedIndex:
     """The arguments of `create_index`. Raises InvalidArgumentError if they can neither create nor match an index."""
 
     def __init__(
-        self, name: str, fields: Sequence[str | IndexField], unique: bool, strict: bool, values: Values | None
+        self, name: str, fields: Sequence[str | IndexField], unique: bool, strict: bool | None, values: Values | None
     ) -> None:
         if isinstance(fields, str | bytes) or not isinstance(fields, Sequence):
             kind = type(fields).__name__
             raise InvalidArgumentError(f'fields is of type {kind}; it must be a list, such as ["email"]')
-        self._name = name
+        self.name = name
         self._unique = arguments.flag("unique", unique)
-        self._strict = arguments.flag("strict", strict)
+        self.strict = None if strict is None else arguments.flag("strict", strict)
+        if self._unique and self.strict is False:
+            raise InvalidArgumentError("a unique index cannot skip rows, which could hide a duplicate: omit strict")
         self._values = values
         self._fields = [_checked_field(field) for field in fields]
         self.paths_with_default = {field.path for field in self._fields if field.default is not None}
@@ -87,11 +85,12 @@ class WantedIndex:
         return self._define(lambda field: complete_field(field, codec, values.name))
 
     def check_matches(self, existing: pb.IndexDefinition) -> None:
-        if self._earlier is not None and satisfies(existing, self._earlier):
-            return
-        if not satisfies(existing, self._definition_like(existing)):
+        """An index that is not strict matches in any case, because it can be declared again."""
+        is_same = self._earlier is not None and _has_same_fields(existing, self._earlier)
+        is_same = is_same or _has_same_fields(existing, self._definition_like(existing))
+        if not is_same or (self.strict is False and is_strict(existing)):
             raise AlreadyExistsError(
-                f"index {self._name} has another definition: {_describe(existing)}, but this call asks for "
+                f"index {self.name} has another definition: {_describe(existing)}, but this call asks for "
                 f"{_describe(self.definition())}; drop it, or use another name"
             )
 
@@ -108,25 +107,6 @@ class WantedIndex:
                 field.default_part = other.default_part
         return wanted
 
-    def aliased_fields(self) -> list[SuspectField]:
-        """The fields that rows may have under another name, unless the caller has stated their type."""
-        values = self._values
-        if values is None or values.json is None:
-            return []
-        from flotta._core.indexes.class_fields import aliased_fields  # imports pydantic
-
-        paths = {field.path for field in self._fields if not field.type}
-        return aliased_fields(
-            values.json, values.name, (field for field in self.definition().fields if field.path in paths)
-        )
-
-    def would_create(self, existing: pb.IndexDefinition) -> bool:
-        """False for an index that matches only by the rules of release 0.6, or has another default."""
-        try:
-            return satisfies(existing, self.definition())
-        except InvalidArgumentError:
-            return False
-
     def _earlier_definition(self) -> pb.IndexDefinition | None:
         """The one that release 0.6 takes from the table's class, if it accepts the arguments."""
         values = self._values
@@ -140,13 +120,18 @@ class WantedIndex:
         return None
 
     def _define(self, complete: Callable[[IndexField], IndexField]) -> pb.IndexDefinition:
-        index = pb.IndexDefinition(name=self._name, unique=self._unique, strict=self._strict)
+        index = pb.IndexDefinition(name=self.name, unique=self._unique, skips_invalid=self.strict is False)
+        index.strict = not self._unique if self.strict is None else self.strict  # `unique` implies it
         with client_errors():
             for field in self._fields:
                 is_built_in = field.path.startswith("$")
                 index.fields.append(_field_message(field if is_built_in else complete(field)))
             check_definition(index)
         return index
+
+
+def _has_same_fields(existing: pb.IndexDefinition, wanted: pb.IndexDefinition) -> bool:
+    return existing.fields == wanted.fields and existing.unique == wanted.unique
 
 
 def _describe(index: pb.IndexDefinition) -> str:
@@ -202,6 +187,7 @@ def info_of(status: IndexStatus) -> IndexInfo:
         invalid_rows=status.invalid_rows,
         waits_for=status.waits_for,
         strict=is_strict(index),
+        skips_invalid=index.skips_invalid,
     )
 
 

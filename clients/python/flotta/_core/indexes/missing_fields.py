@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.indexes.queries import ranges_of
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
+from flotta._core.indexes.query_rules import ranges_at
 from flotta._core.indexes.stored_fields import MISSING, parse_row, stored_member
 from flotta._core.values import Values
 from flotta.errors import DecodeError
@@ -25,22 +25,11 @@ def rows_under_default(index: IndexDefinition, query: QueryRequest, conflict: De
     rows.any_of.extend(any_of for any_of in query.any_of if any_of.field < place)
     if place > len(query.values):
         return rows
-    ranges = ranges_of(IndexDefinition(fields=[index.fields[place]]), _condition_at(query, place))
+    ranges = ranges_at(index, query, place)
     if ranges.tail_of(conflict.index_part) is None and ranges.tail_of(conflict.class_part) is None:
         return None
     rows.values.append(conflict.index_part)
     return rows
-
-
-def _condition_at(query: QueryRequest, place: int) -> QueryRequest:
-    """The query's condition on one field, as a query of an index with only that field."""
-    if place == len(query.values):
-        return QueryRequest(start=query.start, end=query.end, prefix=query.prefix)
-    condition = QueryRequest(values=[query.values[place]])
-    for any_of in query.any_of:
-        if any_of.field == place:
-            condition.any_of.add(values=any_of.values)
-    return condition
 
 
 def takes_default(path: str, values: Values, data: bytes) -> bool:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-from flotta_cluster.indexes.definitions import type_name
+from flotta_cluster.indexes.definitions import is_strict, type_name
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
 
 from flotta._core.indexes.decoded_fields import DecodedField, decoded_field
@@ -16,48 +16,36 @@ if TYPE_CHECKING:
 _JSON_TYPES: Final = {"int": "number", "float": "number", "bool": "boolean"}  # all others are strings
 
 
-class Mismatch(NamedTuple):
-    """A difference between what a class stores and the fields of an index."""
-
-    index_name: str
-    message: str
-    refuses_writes: bool
-
-
-def find_mismatches(codec: JsonCodec, owner: str, indexes: Iterable[IndexDefinition]) -> Iterator[Mismatch]:
-    """Writes are refused only if every row would certainly evade a constraint."""
+def find_mismatches(codec: JsonCodec, owner: str, indexes: Iterable[IndexDefinition]) -> Iterator[str]:
+    """A message for each field by which an index would neither find nor check the rows that the class writes."""
     for index in indexes:
-        is_constraint = index.unique or index.strict
         for field in index.fields:
             if index.error or field.path.startswith("$"):
                 continue
-            decoded = decoded_field(codec, field.path)
-            if message := unstored_message(index.name, field, decoded, owner):
-                is_renamed = bool(decoded.stored_instead) and not decoded.may_be_stored
-                yield Mismatch(index.name, message, refuses_writes=is_constraint and is_renamed)
-            elif not is_constraint and _has_other_type(field, decoded):  # otherwise the cluster refuses the rows
-                indexed = _describe(type_name(field), field.is_list)
-                stored = _describe(decoded.type, decoded.is_list)
-                message = (
-                    f"index {index.name} needs {field.path!r} as {indexed}, but {owner} stores it as {stored}, so "
-                    "queries can miss the rows that it writes"
-                )
-                yield Mismatch(index.name, message, refuses_writes=False)
+            if message := _mismatch(index, field, decoded_field(codec, field.path), owner):
+                yield message
 
 
-def unstored_message(index: str, field: IndexField, decoded: DecodedField, owner: str) -> str:
-    """Empty if the class may store the field under its path."""
-    path = field.path
-    outcome = "so the index neither finds nor checks the rows that it writes by that field"
-    if field.default_part:
-        outcome = "so the index has the rows that it creates under that field's default"
-    if decoded.stored_instead:
+def _mismatch(index: IndexDefinition, field: IndexField, decoded: DecodedField, owner: str) -> str:
+    """An index that skips invalid rows is for a table with several classes, so it objects only to a rename."""
+    covers = f"index {index.name} covers {field.path!r}"
+    may_store_both = decoded.may_be_stored and (decoded.type or decoded.has_serializer)
+    if decoded.stored_instead and not may_store_both:
         return (
-            f"index {index} covers {path!r}, but {owner} stores that under {decoded.stored_instead!r}, {outcome}. "
+            f"{covers}, but {owner} stores that under {decoded.stored_instead!r}. "
             "To keep the stored name, make it the field's `alias`, and pass by_alias=True to `table`"
         )
+    if index.skips_invalid:
+        return ""
     if not decoded.may_be_stored:
-        return f"index {index} covers {path!r}, which {owner} does not store, {outcome}"
+        return (
+            f"{covers}, which {owner} does not store. Add the field to the class, or drop the index. "
+            "If the index is for another class, open the table with the union of both"
+        )
+    if not is_strict(index) and _has_other_type(field, decoded):  # otherwise the cluster refuses the rows
+        indexed = _describe(type_name(field), field.is_list)
+        stored = _describe(decoded.type, decoded.is_list)
+        return f"{covers} as {indexed}, but {owner} stores it as {stored}. Change the class, or replace the index"
     return ""
 
 

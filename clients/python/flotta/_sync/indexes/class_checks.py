@@ -4,9 +4,8 @@
 The result belongs to the client, because programs make a new handle for each request. One write at a time refreshes it
 (single-flight). Threads share it without a lock: a race only repeats a lookup.
 
-Invariants:
-- Only a class with aliases can be refused. Its first writes wait for the comparison, and fail if the cluster does.
-- No other write fails because a lookup does.
+Invariant: the first writes wait for the comparison, and fail if the cluster does. No later write fails because a lookup
+does.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, Permi
 from flotta.models import Duration
 
 if TYPE_CHECKING:
-    from flotta._core.indexes.written_fields import Mismatch
     from flotta._core.typed.json_codec import JsonCodec
     from flotta._sync.calls import Calls
 
@@ -39,7 +37,7 @@ class _ClassCheck:
     """The last comparison of a typed table's class with the table's indexes."""
 
     due_s: float = 0  # until then, writes proceed
-    mismatches: list[Mismatch] | None = None  # None before the first comparison
+    mismatches: list[str] | None = None  # None before the first comparison
     lookups: dict[object, Event] = field(default_factory=dict)  # those in flight, by event loop or process
 
 
@@ -69,21 +67,18 @@ def expire_checks(calls: Calls) -> None:
 
 
 def check_class(calls: Calls, timeout_ms: Duration | None) -> Duration | None:
-    """Returns what is left of the timeout. Raises InvalidArgumentError if the class would evade a unique or strict
-    index, and warns once of any other mismatch."""
+    """Returns what is left of the timeout. Raises InvalidArgumentError if an index would miss the class's rows."""
     values = calls.values
     if values is None or values.json is None or not is_check_due(calls):
         return timeout_ms
-    from flotta._core.indexes.index_warnings import indexes_of
-
     attempts = calls.attempts(timeout_ms)
     check = _check_of(calls, values.json)
     owner = current_owner()
-    while owner in check.lookups and _needs_result(check, values.json):
+    while owner in check.lookups and check.mismatches is None:
         lookup = check.lookups.get(owner)
         if lookup is not None and not lookup.wait(attempts.left_s()):
             raise UnavailableError(f"nothing was done: the indexes of {calls.table} were not listed in time")
-    is_refreshing = _needs_result(check, values.json) or (owner not in check.lookups and is_check_due(calls))
+    is_refreshing = check.mismatches is None or (owner not in check.lookups and is_check_due(calls))
     if is_refreshing:
         ended = check.lookups[owner] = Event()
         try:
@@ -91,13 +86,9 @@ def check_class(calls: Calls, timeout_ms: Duration | None) -> Duration | None:
         finally:
             check.lookups.pop(owner, None)
             ended.set()
-    mismatches = check.mismatches or []
-    for mismatch in mismatches:
-        if mismatch.refuses_writes:
-            raise InvalidArgumentError(f"nothing was written to table {calls.table}: {mismatch.message}")
-    for mismatch in mismatches:
-        indexes_of(calls.connections).warn_once(calls.table, mismatch.index_name, mismatch.message)
-    if is_refreshing and not _needs_result(check, values.json):
+    if check.mismatches:
+        raise InvalidArgumentError(f"nothing was written to table {calls.table}: {check.mismatches[0]}")
+    if is_refreshing and check.mismatches is not None:
         check.due_s = time.monotonic() + INTERVAL_S
     return attempts.left_s() * 1000
 
@@ -109,19 +100,16 @@ def _check_of(calls: Calls, codec: JsonCodec) -> _ClassCheck:
     return checks.get((calls.table, codec)) or checks.setdefault((calls.table, codec), _ClassCheck())
 
 
-def _needs_result(check: _ClassCheck, codec: JsonCodec) -> bool:
-    return check.mismatches is None and codec.names.has_aliases
-
-
 def _refresh(calls: Calls, check: _ClassCheck, codec: JsonCodec, class_name: str, attempts: Attempts) -> None:
+    from flotta._core.indexes.client_indexes import indexes_of
     from flotta._core.indexes.written_fields import find_mismatches
     from flotta._sync.indexes.index_calls import list_definitions  # programs without typed tables need neither
 
-    timeout_s = attempts.left_s() if _needs_result(check, codec) else min(LOOKUP_S, attempts.left_s() / 4)
+    timeout_s = attempts.left_s() if check.mismatches is None else min(LOOKUP_S, attempts.left_s() / 4)
     try:
         indexes = list_definitions(calls, Attempts(timeout_s * 1000))
     except CLUSTER_FAILURES as error:
-        if _needs_result(check, codec):
+        if check.mismatches is None:
             raise
         _LOG.debug("the indexes of %s were not listed: %s", calls.table, error)
     except (NoTableError, PermissionDeniedError):
@@ -130,4 +118,6 @@ def _refresh(calls: Calls, check: _ClassCheck, codec: JsonCodec, class_name: str
         _LOG.debug("the gateway does not support indexes: %s", error)
         check.mismatches = []
     else:
-        check.mismatches = list(find_mismatches(codec, class_name, indexes))
+        known = indexes_of(calls.connections)
+        declared = [known.as_declared(calls.table, index) for index in indexes]
+        check.mismatches = list(find_mismatches(codec, class_name, declared))

@@ -4,7 +4,7 @@
 The rows under the index's default are usually few, and each affected query reads them. If they fill several pages, the
 queries of a client continue one search, and reuse its result for a time in proportion to its cost.
 
-Invariant: a query without a complete search gives a warning.
+Invariant: a query without a complete search raises.
 """
 
 from __future__ import annotations
@@ -15,16 +15,13 @@ from typing import TYPE_CHECKING, Final
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
-from flotta._core.caller_warnings import warn
-from flotta._core.indexes.index_warnings import DefaultSearch, indexes_of
+from flotta._core.indexes.client_indexes import DefaultSearch, indexes_of
 from flotta._core.indexes.missing_fields import rows_under_default, takes_default
-from flotta._core.messages import raise_unless_read
 from flotta._core.requests.attempts import Attempts
 from flotta._core.values import Values
 from flotta._sync.calls import Calls
-from flotta._sync.indexes.index_calls import send_query
-from flotta._warning_types import WarningCode
-from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
+from flotta._sync.indexes.index_calls import read_rows
+from flotta.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from flotta._core.indexes.class_fields import DefaultConflict
@@ -32,39 +29,32 @@ if TYPE_CHECKING:
 FIRST_PAGE_ROWS: Final = 100
 PAGE_ROWS: Final = 1_000
 REUSE_S_PER_PAGE: Final = 5
+SEARCH_SHARE: Final = 0.5  # of a query's time
 
 
 def check_default(
     calls: Calls,
     values: Values,
     query: QueryRequest,
-    definition: bytes,
+    index: IndexDefinition,
     conflict: DefaultConflict,
     attempts: Attempts,
 ) -> None:
-    """Raises InvalidArgumentError if a row that lacks the field can affect the query."""
-    rows = rows_under_default(IndexDefinition.FromString(definition), query, conflict)
+    """Raises InvalidArgumentError if a row that lacks the field can affect the query, or half of its time has not
+    sufficed to rule that out."""
+    rows = rows_under_default(index, query, conflict)
     if rows is None:
         return
-    if query.HasField("snapshot"):
-        rows.snapshot.CopyFrom(query.snapshot)
     known = indexes_of(calls.connections)
-    subject = (values.json, definition, conflict.path, rows.SerializeToString())
-    rows.scan.options.CopyFrom(query.scan.options)
+    subject = (values.json, index.id, conflict.path, rows.SerializeToString(), query.snapshot.SerializeToString())
     search = known.searches.get(subject, DefaultSearch())
     if time.monotonic() < search.due_s:
         return
-    problem = "there are too many for one query"
-    while not attempts.is_over():
+    until_s = time.monotonic() + attempts.left_s() * SEARCH_SHARE
+    while True:
         rows.scan.page_token = search.token
         rows.scan.limit = PAGE_ROWS if search.pages else FIRST_PAGE_ROWS
-        try:
-            reply = send_query(calls, rows, attempts)
-            raise_unless_read(reply.status)
-        except FlottaError as error:
-            problem = type(error).__name__
-            break
-        page = reply.response
+        page = read_rows(calls, query, rows, attempts)
         for entry in page.entries:
             if takes_default(conflict.path, values, entry.value):
                 raise InvalidArgumentError(f"{conflict.message}. One such row is {entry.key!r:.200}")
@@ -74,10 +64,5 @@ def check_default(
             return
         search = DefaultSearch(page.next_page_token, search.pages + 1)
         known.keep_search(subject, search)
-    warn(
-        IndexWarning(
-            f"{conflict.message}. Not all rows have been checked yet ({problem})",
-            index=query.index,
-            code=WarningCode.INDEX_OTHER_DEFAULT,
-        )
-    )
+        if time.monotonic() >= until_s:
+            raise InvalidArgumentError(f"{conflict.message}. There are too many rows to rule that out in one query")

@@ -3,15 +3,18 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import is_extended
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
+from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta._core.messages import raise_unless_read
 from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
@@ -39,6 +42,18 @@ def send_query(calls: Calls, query: pb.QueryRequest, attempts: Attempts) -> Scan
     if reply.status.code == _NOT_FOUND:
         raise NoIndexError(reply.status.message)
     return reply
+
+
+def read_rows(calls: Calls, like: pb.QueryRequest, conditions: pb.QueryRequest, attempts: Attempts) -> ScanResponse:
+    """One unchecked page, from the index and the snapshot of the query `like`, and with its consistency."""
+    query = pb.QueryRequest(table=like.table, index=like.index)
+    query.MergeFrom(conditions)
+    query.scan.options.CopyFrom(like.scan.options)
+    if like.HasField("snapshot"):
+        query.snapshot.CopyFrom(like.snapshot)
+    reply: ScanReply = calls.retry_on_overload(partial(send_query, calls, query, attempts), attempts)
+    raise_unless_read(reply.status)
+    return reply.response
 
 
 def list_statuses(calls: Calls, attempts: Attempts) -> dict[str, pb.IndexStatus]:
@@ -70,9 +85,10 @@ def get_status(calls: Calls, name: str, attempts: Attempts) -> pb.IndexStatus:
     return statuses[name]
 
 
-def send_create(calls: Calls, index: IndexDefinition, attempts: Attempts) -> None:
+def send_create(calls: Calls, index: IndexDefinition, attempts: Attempts, index_id: int = 0) -> None:
+    """With `index_id`, declares that index again."""
     method = _CREATE_EXTENDED if is_extended(index) else _METHODS["Create"]
-    request = pb.CreateIndexRequest(table=calls.table, index=index)
+    request = pb.CreateIndexRequest(table=calls.table, index=index, index_id=index_id)
     calls.cluster.exchange(method, request, attempts, changes=True, outlasts_overload=True)
 
 

@@ -6,22 +6,17 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, overload
+from typing import Any, Final, Generic, Literal, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
-from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core import arguments
-from flotta._core.error_fields import in_steps
-from flotta._core.indexes.index_checks import misplaced_field, write_check
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
-from flotta._core.indexes.index_warnings import indexes_of
 from flotta._core.key_ranges import checked_limit
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.pages import ScanReply
@@ -29,16 +24,14 @@ from flotta._core.requests.attempts import Attempts
 from flotta._core.transactions.outside_calls import check_call
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import expire_checks
-from flotta._sync.indexes.index_audits import IndexAudit, is_empty_tag_query, needs_audit
-from flotta._sync.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
+from flotta._sync.indexes.declarations import declare_index, warn_of_incomplete_rows
+from flotta._sync.indexes.index_calls import get_status, list_statuses, send_drop, send_query
+from flotta._sync.indexes.page_checks import checked_page, needs_check
 from flotta._sync.observed_methods import observed, on_index, one_row
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
-from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
+from flotta.errors import DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
-
-if TYPE_CHECKING:
-    from flotta._core.indexes.class_fields import SuspectField
 
 POLL_S_MIN: Final = 0.02
 POLL_S_MAX: Final = 0.5
@@ -72,18 +65,15 @@ class IndexPager(Pager):
         reply.dropped = dropped
         if reply.status.code != _OK or query.invalid:
             return reply
-        if needs_audit(self._calls, query, reply):
-            IndexAudit(self._calls, query, attempts.deadline_s - time.monotonic()).check_page(reply)
-        if is_empty_tag_query(query, reply):
-            audit = IndexAudit(self._calls, query, attempts.deadline_s - time.monotonic())
-            audit.check_tag(reply.columns.index_definition)
+        if needs_check(self._calls, query, reply):
+            return checked_page(self._calls, query, reply, attempts)
         return reply
 
 
 class Index(Generic[V]):
     """A secondary index, returned by a table's `index` and `create_index`. Queries raise NoIndexError if it does not
-    exist, PreconditionFailedError until it is ready, and InvalidArgumentError if they depend on a row that lacks a
-    field for which the table's class has another default. They give an IndexWarning if they may miss rows."""
+    exist, and PreconditionFailedError until it is ready. They raise InvalidArgumentError if they could miss a row that
+    the table's class reads or stores differently, or one that does not fit an index without `strict=False`."""
 
     def __init__(self, calls: Calls, name: str, snapshot: Snapshot | None = None) -> None:
         self._calls = calls
@@ -174,8 +164,8 @@ class Index(Generic[V]):
         be null. With `prefix`, it must be a string that begins so. For these three, None sets no bound. The other
         arguments are as in the table's `scan`.
 
-        The value for `$tag` is a key with that tag, such as `flotta.key(tag="ann")`. An int, a UUID or a date stands
-        for `flotta.key(tag=value)`, but a string is the text between the braces, as in `{ann}:1`.
+        The value for `$tag` is a key with that tag, such as `flotta.key(tag="ann")` or `"{ann}"`. An int, a UUID or a
+        date stands for `flotta.key(tag=value)`. A string without braces could mean either, and is refused.
 
         An `AnyOf` in place of a value matches any of its values. The fields after `values` then give the order.
 
@@ -249,8 +239,8 @@ class Index(Generic[V]):
         token: bytes | str | None = b"",
         timeout_ms: Duration | None = None,
     ) -> Scan[bytes]:
-        """Scan the rows that queries can miss, with their values as bytes: those that are not JSON objects, or whose
-        fields have the wrong type or take more than 512 bytes.
+        """Scan the rows that do not fit the index, with their values as bytes: those that are not JSON objects, or
+        whose fields have the wrong type or take more than 512 bytes.
 
         If only some items of a list are too long, the row has both valid and invalid entries, and an `AnyOf` can find
         it in both places.
@@ -295,7 +285,8 @@ class Index(Generic[V]):
             if info.state == "failed":
                 message = f"{info.error}; repair them, then create the index again"
                 if status.error_kind == pb.IndexStatus.INVALID_ROWS:
-                    raise InvalidArgumentError(message)
+                    skip = "" if info.unique else ". To skip such rows instead, pass strict=False (--no-strict)"
+                    raise InvalidArgumentError(message + skip)
                 raise DuplicateError(message, index=self.name)
             if info.state == "ready":
                 return status
@@ -321,68 +312,18 @@ class Index(Generic[V]):
         return query
 
     def _create(
-        self, fields: Sequence[str | IndexField], unique: bool, strict: bool, exist_ok: bool, attempts: Attempts
+        self, fields: Sequence[str | IndexField], unique: bool, strict: bool | None, exist_ok: bool, attempts: Attempts
     ) -> None:
-        """The index is looked up first, because creating it needs another permission."""
-        calls = self._calls
-        wanted = WantedIndex(self.name, fields, unique, strict, calls.values)
-        known = (list_statuses(calls, attempts)).get(self.name)
-        is_new = known is None or bool(known.index.error)
-        if known is None or is_new:
-            if aliased := wanted.aliased_fields():
-                self._refuse_rows_under_aliases(aliased, attempts.timeout_s * 1000)
-                attempts = Attempts(attempts.timeout_s * 1000)
-            is_new = self._start_build(wanted, attempts)
-            with in_steps():
-                known = get_status(calls, self.name, attempts)
-        wanted.check_matches(known.index)
-        if not is_new and not exist_ok:
-            raise AlreadyExistsError(f"index {self.name} of {calls.table} already exists")
-        self._remember(wanted, known.index)
-        expire_checks(calls)
-
-    def _refuse_rows_under_aliases(self, aliased: Sequence[SuspectField], page_timeout_ms: float) -> None:
-        """Reads the whole table."""
-        values = self._calls.values
-        assert values is not None
-        pager = Pager(self._calls.of_table(self._calls.table), page_timeout_ms)
-        for page in Scan[bytes](pager, scan_request(b"", b"", b""), 0, 0).pages():
-            for entry in page.entries:
-                if path := misplaced_field(aliased, values, entry.value):
-                    raise InvalidArgumentError(
-                        f"row {entry.key!r:.200} lacks {path!r}, which {values.name} also reads through an alias, so "
-                        "the index would miss it. Rewrite such rows, or index the alias with by_alias=True"
-                    )
-
-    def _start_build(self, wanted: WantedIndex, attempts: Attempts) -> bool:
-        """False if another client has just taken the name, perhaps with a definition that matches too."""
-        try:
-            send_create(self._calls, wanted.definition(), attempts)
-        except AlreadyExistsError:
-            return False
-        return True
-
-    def _remember(self, wanted: WantedIndex, index: IndexDefinition) -> None:
-        values = self._calls.values
-        if values is None or values.json is None:
-            return
-        check = write_check(index, values.json, is_from_older_sdk=not wanted.would_create(index))
-        values.index_checks = values.index_checks | {self.name: check}
-        chosen_defaults = indexes_of(self._calls.connections).chosen_defaults
-        for field in index.fields:
-            if field.path in wanted.paths_with_default:
-                chosen_defaults.add((self._calls.table, self.name, values.name, field.path, field.default_part or NULL))
+        wanted = WantedIndex(self.name, fields, unique, strict, self._calls.values)
+        declare_index(self._calls, wanted, exist_ok, attempts)
+        expire_checks(self._calls)
 
     def _finish_creation(self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None) -> None:
-        attempts = self._calls.attempts(timeout_ms)
         status = self._wait(on_progress, timeout_ms)
         expire_checks(self._calls)
-        left_s = self._calls.timeout_ms / 1000 if timeout_ms is None else attempts.deadline_s - time.monotonic()
-        IndexAudit(self._calls, query_of(self._calls.table, self.name, ()), left_s).check_index(status)
+        warn_of_incomplete_rows(self._calls, status.index, self._calls.attempts(timeout_ms))
 
     def _drop(self, attempts: Attempts) -> None:
-        if (values := self._calls.values) is not None:
-            values.index_checks = {name: check for name, check in values.index_checks.items() if name != self.name}
         status = get_status(self._calls, self.name, attempts)
         send_drop(self._calls, status.index, attempts)
         expire_checks(self._calls)

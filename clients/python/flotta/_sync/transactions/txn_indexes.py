@@ -21,6 +21,7 @@ from flotta._core.transactions.txn_accesses import RunAccesses
 from flotta._core.transactions.txn_queries import merged_result, record_query, stored_result
 from flotta._core.transactions.txn_scans import rows_needed
 from flotta._sync.calls import Calls
+from flotta._sync.indexes.page_checks import check_own_puts
 from flotta._sync.observed_methods import observed, on_index, one_row
 from flotta._sync.open_calls import OpenCalls, tracked_read
 from flotta._sync.transactions.queried_rows import QueryReader
@@ -126,6 +127,7 @@ class TransactionIndex(Generic[V]):
         if reader.has_positions:
             cache = table.written_rows.setdefault(stored.definition.id, {})
             puts = locate_puts(self._calls, stored.definition, written, cache, run.new_attempts())
+            check_own_puts(self._calls, stored.definition, query, puts)
             result = merged_result(query, needed, stored, written, puts)
         else:
             result = stored_result(query, needed, stored)

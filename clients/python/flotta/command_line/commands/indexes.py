@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 import typer
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.hashing import DEFAULT_TABLE, tag_of
 from flotta_cluster.indexes.definitions import TAG
 from flotta_cluster.indexes.values import NULL_TEXT, parse_value
 from typer import Argument, Option
@@ -32,7 +32,6 @@ from flotta.command_line.support import (
     fail,
     find,
     gateway_hint,
-    printed_warnings,
     token_bytes,
 )
 from flotta.errors import InvalidArgumentError
@@ -63,7 +62,9 @@ def create(
     name: Name,
     fields: Annotated[list[str], Argument(metavar="FIELD...", help="One to four of PATH:TYPE or PATH:TYPE=DEFAULT.")],
     unique: Annotated[bool, Option("--unique", help="Reject rows with the same values as another.")] = False,
-    strict: Annotated[bool, Option("--strict", help="Reject rows that do not fit the index.")] = False,
+    strict: Annotated[
+        bool | None, Option("--strict/--no-strict", help="Reject rows that do not fit (the default), or skip them.")
+    ] = None,
     no_wait: Annotated[bool, Option("--no-wait", help="Return as soon as the build has started.")] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
@@ -74,6 +75,8 @@ def create(
 
     The types are str, int, float, decimal, bool, date, datetime, naive_datetime and uuid. The fields `$created`,
     `$updated` and `$tag` need none. Add `:list` to the type for a list, and `:ignore_case` to treat A to Z as a to z.
+
+    An existing index that is not strict becomes so if all rows fit it, unless it was declared with --no-strict.
 
     If you interrupt the command, the build continues; run it again to wait. --timeout applies to each request.
 
@@ -114,7 +117,7 @@ def list_(table: Table = DEFAULT_TABLE, gateway: Gateway = None, timeout: Timeou
     listing = tables.table("index", "fields", "unique", "state", "details")
     for info in indexes:
         fields = " ".join(map(_format_field, info.fields))
-        details = "; ".join(filter(None, ("strict" if info.strict else "", _details(info))))
+        details = "; ".join(filter(None, (_strictness(info), _details(info))))
         listing.add_row(info.name, fields, "yes" if info.unique else "no", info.state, details)
     tables.console().print(listing)
 
@@ -163,8 +166,8 @@ def scan(
     Prints rows as `flotta scan` does, in index order. --start, --end and --prefix apply to the field after the last
     VALUE, or after that of --any-of. The VALUE `\N` matches null. Put `--` before negative values.
 
-    The value for `$tag` is the text between the braces. For keys from `flotta.key` or `flotta load --tag`, add
-    --tag-type.
+    For keys from `flotta.key` or `flotta load --tag`, the value for `$tag` needs --tag-type. For other keys, write it
+    with its braces, as in `{ann}`.
 
     Examples:
         flotta index scan recent ann --reverse --limit 20
@@ -211,7 +214,6 @@ def _open_table(name: str, gateway: str | None, timeout: str) -> Iterator[TableH
     with (
         explained(gateway_hint(where), "run the command again", INDEX_HINT),
         client_of(where, timeout) as client,
-        printed_warnings(),
     ):
         yield client.table(name)
 
@@ -244,6 +246,9 @@ def _parse(field: IndexField, text: str, tag_type: str | None = None) -> Any:
     try:
         if field.path == TAG and tag_type is not None:
             return key(tag=parse_value(tag_type, text))
+        if field.path == TAG and tag_of(text.encode()) == text.encode():
+            advice = f"add --tag-type for keys from flotta.key or flotta load --tag, or write {{{text}}} for other keys"
+            fail(f"the value {text!r:.80} for {TAG} could mean two tags", Exit.USAGE, printable(advice))
         return parse_value(str(field.type), text)
     except InvalidArgument as error:
         raise InvalidArgumentError(f"{field.path}: {error.message}") from None
@@ -251,6 +256,12 @@ def _parse(field: IndexField, text: str, tag_type: str | None = None) -> Any:
 
 def _parse_or_null(field: IndexField, text: str, tag_type: str | None) -> Any:
     return None if text == NULL_TEXT else _parse(field, text, tag_type)
+
+
+def _strictness(info: IndexInfo) -> str:
+    if info.skips_invalid:
+        return "skips invalid rows"
+    return "strict" if info.strict else ""
 
 
 def _details(info: IndexInfo) -> str:

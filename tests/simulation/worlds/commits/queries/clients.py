@@ -310,7 +310,11 @@ class QueryClients:
             entry = await t.table(read.key[0]).get(read.key[1])
             return entry and writer_of(entry.value)
         index = self._index_of(client, t, read)
-        values = [AnyOf(value) if isinstance(value, tuple) else value for value in read.values]
+        values = list(read.values)
+        if read.index == BY_TAG and values:
+            tags = values[0]
+            values[0] = tuple(f"{{{tag}}}" for tag in tags) if isinstance(tags, tuple) else f"{{{tags}}}"
+        values = [AnyOf(value) if isinstance(value, tuple) else value for value in values]
         options = {"start": read.start, "end": read.end, "limit": read.limit or None}
         if read.method == "count":
             return await index.count(*values, **options)

@@ -1,0 +1,124 @@
+"""Makes a page of a query complete, or raises.
+
+A page carries the definition and a hint of invalid rows, so a query needs no further request unless the index has such
+rows, or another default than the class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_proto.kvdb.gateway_pb2 import KeyValue
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.indexes.default_checks import check_default
+from flotta._async.indexes.index_calls import read_rows, send_query
+from flotta._core.indexes.client_indexes import indexes_of
+from flotta._core.indexes.invalid_rows import incomplete_query, refuse_missed_rows
+from flotta._core.indexes.misplaced_rows import refuse_misplaced_rows
+from flotta._core.indexes.query_rules import QueryRules, depends_on_order, refuse_ambiguous_tag, rules_for
+from flotta._core.messages import raise_unless_read
+from flotta._core.paging.pages import ScanReply
+from flotta._core.requests.attempts import Attempts
+from flotta._core.transactions.txn_accesses import WrittenRow
+from flotta.errors import InvalidArgumentError
+
+if TYPE_CHECKING:
+    from flotta._core.indexes.class_fields import ClassReview
+
+INVALID_ROWS_MAX: Final = 1_000  # that a query reads to rule them out
+_INVALID_POSITION: Final = b"!"
+
+
+def needs_check(calls: AsyncCalls, query: QueryRequest, reply: ScanReply) -> bool:
+    """Applies the rules that need no request. Each page comes here, so this is no coroutine."""
+    columns = reply.columns
+    rules = _rules(calls, columns.index_definition)
+    if rules.tag_place is not None:
+        refuse_ambiguous_tag(query, rules.tag_place)
+    return rules.review is not None or (columns.has_invalid_rows and not rules.index.skips_invalid)
+
+
+async def checked_page(calls: AsyncCalls, query: QueryRequest, reply: ScanReply, attempts: Attempts) -> ScanReply:
+    """The page, which may have been read again. Raises InvalidArgumentError if it could lack a row."""
+    stored = _rules(calls, reply.columns.index_definition).index
+    index = indexes_of(calls.connections).as_declared(calls.table, stored)
+    if reply.columns.has_invalid_rows and not index.skips_invalid:
+        reply = await _rule_out_invalid_rows(calls, index, query, reply, attempts)
+    review = _rules(calls, index.SerializeToString()).review
+    if review is not None:
+        await _check_class(calls, index, review, query, reply, attempts)
+    return reply
+
+
+def check_own_puts(calls: AsyncCalls, index: IndexDefinition, query: QueryRequest, puts: Sequence[WrittenRow]) -> None:
+    """Raises InvalidArgumentError if a transaction's query could miss a row that the transaction has written."""
+    invalid = [put.entry for put in puts if any(position.startswith(_INVALID_POSITION) for position in put.positions)]
+    if invalid and not indexes_of(calls.connections).as_declared(calls.table, index).skips_invalid:
+        rows = [KeyValue(key=entry.key, value=entry.value) for entry in invalid]
+        refuse_missed_rows(index, query, rows, is_whole=False)
+
+
+def _rules(calls: AsyncCalls, definition: bytes) -> QueryRules:
+    values = calls.values
+    return rules_for(definition, None, "") if values is None else rules_for(definition, values.json, values.name)
+
+
+async def _rule_out_invalid_rows(
+    calls: AsyncCalls, index: IndexDefinition, query: QueryRequest, reply: ScanReply, attempts: Attempts
+) -> ScanReply:
+    """A row may be repaired after the page has missed it, and before the lookup. So without a snapshot, the page is
+    read again, between two lookups."""
+    await _look_up_invalid_rows(calls, index, query, reply, attempts)
+    if query.HasField("snapshot"):
+        return reply
+    repeated: ScanReply = await calls.retry_on_overload(partial(send_query, calls, query, attempts), attempts)
+    raise_unless_read(repeated.status)
+    repeated.dropped = reply.dropped
+    if repeated.columns.has_invalid_rows:
+        await _look_up_invalid_rows(calls, index, query, repeated, attempts)
+    return repeated
+
+
+async def _look_up_invalid_rows(
+    calls: AsyncCalls, index: IndexDefinition, query: QueryRequest, reply: ScanReply, attempts: Attempts
+) -> None:
+    scan = query.scan
+    is_paged = reply.columns.next_page_token or scan.page_token or scan.skip or scan.HasField("seek")
+    lookup = QueryRequest(invalid=True)
+    count = 0
+    while count < INVALID_ROWS_MAX:
+        lookup.scan.limit = INVALID_ROWS_MAX - count
+        page = await read_rows(calls, query, lookup, attempts)
+        refuse_missed_rows(index, query, page.entries, is_whole=scan.count_only or not is_paged)
+        if not page.next_page_token:
+            return
+        count += len(page.entries)
+        lookup.scan.page_token = page.next_page_token
+    raise incomplete_query(index, query, f"{count:,} or more rows do not fit the index, which is too many to check")
+
+
+async def _check_class(
+    calls: AsyncCalls,
+    index: IndexDefinition,
+    review: ClassReview,
+    query: QueryRequest,
+    reply: ScanReply,
+    attempts: Attempts,
+) -> None:
+    values = calls.values
+    assert values is not None, "only a class has a review"
+    misordered = [message for place, message in review.text_fields.items() if depends_on_order(query, place)]
+    if problems := review.mismatches or misordered:
+        raise InvalidArgumentError(f"table {calls.table or DEFAULT_TABLE}: {problems[0]}")
+    chosen_defaults = indexes_of(calls.connections).chosen_defaults
+    for conflict in review.conflicts:
+        if (calls.table, index.name, values.name, conflict.path, conflict.index_part) not in chosen_defaults:
+            await check_default(calls, values, query, index, conflict, attempts)
+    if review.suspects and not query.scan.keys_only:
+        refuse_misplaced_rows(index.name, review.suspects, values, reply.response.entries[reply.dropped :])
