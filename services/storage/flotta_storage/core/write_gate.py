@@ -41,6 +41,7 @@ class GateFacts:
     has_tags: bool
     has_unique_index: bool
     index_checks_writes: bool  # a unique or strict index may refuse any put
+    is_corrupt: bool  # conditional writes need a check (`requests/lost_rows.py`)
     is_paused: bool  # for a strict view
     is_draining: bool  # its open parts, before a split, a seal or a cut
     reserved_keys: frozenset[bytes] | None  # None: the reservations may delay any write
@@ -121,7 +122,7 @@ def _no_takes(facts: GateFacts, rule: TableRule, read_only: Refusal | None) -> R
 
 
 def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule | None:
-    if facts.is_paused or facts.reserved_keys is None:
+    if facts.is_paused or facts.is_corrupt or facts.reserved_keys is None:
         return None
     takes_txns = facts.level >= Feature.TRANSACTIONS.level
     knows_parts = facts.level >= Feature.WAITING_PARTS.level

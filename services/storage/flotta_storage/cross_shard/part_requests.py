@@ -48,6 +48,7 @@ from flotta_storage.replicas.stamps import upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.lost_rows import needs_lost_row
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all
 from flotta_storage.txns.txn_replies import txn_reply
@@ -122,7 +123,7 @@ class PartRequests:
             return _Entry(request, finish_payload(upkeep_stamp_ms(stamps.of, replica), asked.SerializeToString()))
         if refusal := _malformed(request, asked):
             return replies.refused(request, refusal)
-        declined = _declined(request, gate, asked)
+        declined = _declined(request, replica, gate, asked)
         if declined is None and gate.is_held and not self._passes_holds(request, replica):
             declined = Verdict(kind=Verdict.STALE, is_held=True)
         version = _version_of(asked, gate)
@@ -238,7 +239,7 @@ def _claim_of(asked: Prepare | Decide, replica: Replica, gate: WriteGate) -> Foo
     return claim if isinstance(asked, Prepare) else claim._replace(queries=())
 
 
-def _declined(request: Operation, gate: WriteGate, asked: Prepare | Decide) -> Verdict | None:
+def _declined(request: Operation, replica: Replica, gate: WriteGate, asked: Prepare | Decide) -> Verdict | None:
     """The verdict if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
     try:
         effects = check_part(asked.txn, RequestLimits(gate.limits.value_bytes_max), has_queries=bool(asked.queries))
@@ -253,6 +254,8 @@ def _declined(request: Operation, gate: WriteGate, asked: Prepare | Decide) -> V
         return _refusal(replies.refused(request, gate.read_only))
     if gate.no_space is not None and effects.makes_rows:
         return _refusal(replies.refused(request, gate.no_space))
+    if needs_lost_row(replica, asked.txn):
+        return _refusal(replies.unreadable(request, replica))
     return None
 
 

@@ -50,6 +50,7 @@ class Replica:
     machine: Machine
     time: GroupTime = field(default_factory=GroupTime)
     reads: int = 0  # gets, scan pages and read transactions served here, for size reports
+    is_corrupt: bool = False  # a read has failed, and the rows have not been replaced since
     holds: LeaderHolds = field(default_factory=LeaderHolds)
     renewed_ms: dict[bytes, int] = field(default_factory=dict)  # by attempt id: recovery counts a part's age from then
     _without_invalid_rows: dict[int, int] = field(default_factory=dict)  # by index id: the applied index that had none

@@ -79,6 +79,7 @@ class ShardAccess:
             has_tags=has_tags(state.table),
             has_unique_index=bool(indexes.unique),
             index_checks_writes=bool(indexes.checking),
+            is_corrupt=replica.is_corrupt,
             is_paused=holds.pause is not None,
             is_draining=holds.is_held(now_ms) or self.hints.is_sealing(replica.group),
             reserved_keys=self.parking.reserved_keys(replica),

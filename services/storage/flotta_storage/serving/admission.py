@@ -20,6 +20,7 @@ from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import FrameStamps
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted
+from flotta_storage.requests.lost_rows import is_lost
 from flotta_storage.requests.shard_access import ShardAccess
 
 _NO_CONDITIONS: Final = (0, 0, False)
@@ -132,6 +133,8 @@ class Admission:
                 result.refused.append(reply)
             elif gate.no_space is not None and kind == PUT:
                 result.refused.append(replies.refused(request, gate.no_space))
+            elif replica.is_corrupt and (request.if_version_equals or request.if_not_exists) and is_lost(replica, key):
+                result.refused.append(replies.unreadable(request, replica))
             elif not shards.budget.take(size):
                 result.refused.append(replies.rate_limited(request))
             else:

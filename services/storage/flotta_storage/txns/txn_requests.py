@@ -31,6 +31,7 @@ from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.locked_requests import LockedRequests
+from flotta_storage.requests.lost_rows import needs_lost_row
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.read_txns import Overdue, read_txn
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all, txn_payload
@@ -199,6 +200,8 @@ class Transactions:
             return replies.refused(request, gate.no_space)
         if effects.has_extended_puts and not gate.knows(Feature.EXTENDED_PUTS):
             return replies.needs_upgrade(request, Feature.EXTENDED_PUTS.label)
+        if needs_lost_row(replica, txn):
+            return replies.unreadable(request, replica)
         request.value = txn.SerializeToString()
         version = 2 if effects.has_extended_puts else 1
         return _CheckedTxn(replica, effects.writes or bool(request.request_id), version)

@@ -95,6 +95,8 @@ class ReplicaRepairs:
     async def poll(self) -> None:
         """One round."""
         corrupt = self._corrupt()
+        for group in {*corrupt, *self._cases}:
+            self._mark(group, is_corrupt=group in corrupt)
         for group, (space, reason) in corrupt.items():
             replica = self._replicas.kept(group)
             if replica is not None:
@@ -110,6 +112,12 @@ class ReplicaRepairs:
                 self._log.info("replica repaired", shard=case.shard_id)
             elif now_s - case.ended_s > NOTICE_KEPT_S:
                 del self._cases[group]
+
+    def _mark(self, group: int, *, is_corrupt: bool) -> None:
+        replica = self._replicas.kept(group)
+        if replica is not None and replica.is_corrupt != is_corrupt:
+            replica.is_corrupt = is_corrupt
+            self._replicas.gate_changed(replica)
 
     def _corrupt(self) -> Mapping[int, tuple[str, str]]:
         """The corrupt spaces and their errors, by group. A space that was replaced since is left out; an old view of it

@@ -5,17 +5,20 @@ from __future__ import annotations
 import contextlib
 import gc
 from pathlib import Path
+from typing import Any
 
 import grpc.aio
 import pytest
 from flotta_cluster.error_info import ErrorReason
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
+from flotta_proto.flotta.cross_shard_pb2 import Prepare, Verdict
+from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_storage.upkeep.repairs import ReplicaRepairs
 
 from tests.harness.refusals import code_and_reason, has_reason, refused_for
 from tests.harness.refusals import refusal_transcript as refusal_transcript
 from tests.integration.storage.replica_steps import THREE, equal_digests, fill
-from tests.integration.storage.storage_cluster import METADATA, OK, Cluster, Code, get, put
+from tests.integration.storage.storage_cluster import METADATA, OK, Cluster, Code, delete, get, put
 
 ROWS = 400
 
@@ -87,6 +90,37 @@ async def test_a_replica_that_cannot_be_opened_waits_for_a_snapshot(cluster: Clu
     await equal_digests(cluster, "shard-0", THREE)
 
 
+def txn(**fields: Any) -> storage_pb2.Operation:
+    value = Txn(**fields).SerializeToString()
+    return storage_pb2.Operation(kind=storage_pb2.TXN, shard_id="shard-0", key=b"other", value=value)
+
+
+async def check_conditions_fail(cluster: Cluster, lost: bytes) -> None:
+    """No write that depends on a corrupt row takes it for absent."""
+    other = [{"put": {"key": b"other"}}]
+    replies = await cluster.execute(
+        "node-1",
+        put(lost, b"v", shard_id="shard-0", if_not_exists=True),
+        delete(lost, shard_id="shard-0", if_version_equals=1),
+        txn(compares=[{"key": lost, "relation": "NOT_EQUAL"}], success=other),
+        txn(compares=[{"key": lost, "range_end": lost + b"0", "relation": "NOT_EQUAL"}], success=other),
+        txn(success=[{"add": {"key": lost, "number": 1}}]),
+    )
+    assert [(reply.code, reply.info.reason) for reply in replies] == [(Code.INTERNAL, ErrorReason.CORRUPT)] * 5
+    part = Txn(compares=[{"key": lost, "relation": "NOT_EQUAL"}], success=other)
+    prepare = Prepare(
+        attempt={"id": bytes(16)}, group=cluster.coordinator.state.shards["shard-0"].detail.group_id, txn=part
+    ).SerializeToString()
+    (reply,) = await cluster.execute(
+        "node-1", storage_pb2.Operation(kind=storage_pb2.PREPARE, shard_id="shard-0", value=prepare)
+    )
+    assert Verdict.FromString(reply.value).refusal.info.reason == ErrorReason.CORRUPT
+    assert [reply.code for reply in await cluster.settle_all(get(lost), get(b"other"))] == [
+        Code.INTERNAL,
+        Code.NOT_FOUND,
+    ]
+
+
 async def test_corrupt_sole_replica_still_serves_its_readable_rows(cluster: Cluster) -> None:
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])
@@ -102,11 +136,18 @@ async def test_corrupt_sole_replica_still_serves_its_readable_rows(cluster: Clus
         Code.INTERNAL,
         ErrorReason.CORRUPT,
     )
+    notices = cluster.coordinator.notices
+    await cluster.until(lambda: "no other replica has them" in notices["node-1"].get("rows-unreadable", ""))
+    await check_conditions_fail(cluster, lost[0])
+    readable, entry = next((key, reply) for key, reply in zip(keys, replies, strict=True) if reply.code == OK)
+    accepted = (
+        put(readable, b"v", shard_id="shard-0", if_version_equals=entry.version),
+        txn(success=[{"put": {"key": lost[0]}}]),
+    )
+    assert [reply.code for reply in await cluster.execute("node-1", *accepted)] == [OK, OK]
     written = await cluster.settle_all(*(put(key, b"new") for key in keys))
     assert {reply.code for reply in written} == {OK}
     assert {reply.value for reply in await cluster.settle_all(*(get(key) for key in lost))} == {b"new"}
-    notices = cluster.coordinator.notices
-    await cluster.until(lambda: "no other replica has them" in notices["node-1"].get("rows-unreadable", ""))
 
 
 async def test_shard_with_both_replicas_corrupt_accepts_writes(cluster: Cluster) -> None:

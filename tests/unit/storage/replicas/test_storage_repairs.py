@@ -44,9 +44,9 @@ class Setup:
         self.corrupt_peers: set[int] = set()  # replicas that have unreadable rows, and are to get no copy
         self.now_s = 100.0
         self.view = LeaderView(7, MINE, Members((MINE, OTHER)), 9, {OTHER: 9}, {OTHER: True})
-        self.replica = replica = SimpleNamespace(group=7, shard_id="shard-0", replica=MINE)
+        self.replica = replica = SimpleNamespace(group=7, shard_id="shard-0", replica=MINE, is_corrupt=False)
         model = SimpleNamespace(view=SimpleNamespace(shards={7: SimpleNamespace(members=members)}), address=str)
-        table = SimpleNamespace(kept={7: replica}.get)
+        table = SimpleNamespace(kept={7: replica}.get, gate_changed=lambda replica: None)
         asker, directory = SimpleNamespace(nodes=self), SimpleNamespace(path=folder)
         parts: Any = SimpleNamespace(replicas=table, model=model, asker=asker, directory=directory)
         node: Any = self
@@ -104,8 +104,10 @@ async def test_a_leader_hands_over_first_and_is_then_copied(setup: Setup) -> Non
     setup.is_leader = False
     await setup.poll()
     assert setup.renewed == [7] and "are being copied again" in setup.repairs.problem()
+    assert setup.replica.is_corrupt
     setup.corrupt_spaces.clear()
     await setup.poll()
+    assert not setup.replica.is_corrupt
     assert setup.repairs.renewed == 0, "the snapshot is not in place yet"
     setup.is_renewing = False
     await setup.poll()
