@@ -13,8 +13,10 @@ import pytest
 from flotta import (
     AlreadyExistsError,
     AsyncClient,
+    BatchError,
     Client,
     DecodeError,
+    Effect,
     Get,
     InvalidArgumentError,
     PayloadTooLargeError,
@@ -103,7 +105,9 @@ def test_undecodable_value_is_kept_and_blocks_no_others(client, name):
                 list(read("bad"))
     assert type(orders.batch([Get("bad")], return_errors=True)[0]) is DecodeError
     assert raw.get("bad").value == b"{}"
-    assert type(orders.conditional().delete("bad", previous=True).commit().results[0]) is DecodeError
+    with pytest.raises(BatchError, match=r"carried out, but results\[0\] is a DecodeError") as caught:
+        orders.conditional().delete("bad", previous=True).commit()
+    assert caught.value.effect is Effect.PARTIAL and raw.get("bad") is None
 
 
 def test_scan_skips_undecodable_rows_on_request(client, name):
@@ -320,17 +324,55 @@ def test_conditional_commit_runs_one_branch(client, name):
     old, total, new, touched, scanned, *counts = outcome.results
     assert (old.value, total, new.value, touched, values(scanned), counts) == (1, 7, 7, True, [7], [2, False, 1, 0])
     assert table.get("a").version == outcome.version
-    with pytest.raises(InvalidArgumentError, match="values of int do not sort"):
-        table.conditional().if_value("a", 10, "<")
+    with pytest.raises(InvalidArgumentError, match="values of float do not sort"):
+        client.table(name, float).conditional().if_value("a", 10, "<")
     assert client.table(name, str).conditional().if_value("a", "8", "<").commit()
     with pytest.raises(InvalidArgumentError, match="must come first"):
         steps.if_exists("a")
 
 
+@pytest.mark.parametrize(("kind", "ten"), [(bytes, "10"), (int, 10), (str, "10")])
+def test_conditions_compare_a_counter_as_a_number(client, name, kind, ten):
+    raw, table = client.table(name), client.table(name, kind)
+    raw.increment("pears", 9)
+    take = table.conditional().if_value("pears", ten, ">").increment("pears", -11).otherwise().increment("pears", 91)
+    assert [(outcome.succeeded, outcome.results) for outcome in (take.commit(), take.commit())] == [
+        (False, [100]),
+        (True, [89]),
+    ]
+
+
+def test_concurrent_commits_never_overdraw_a_counter(client, name):
+    stock = client.table(name, int)
+    stock.put("pears", 21)
+    take = stock.conditional().if_value("pears", 1, ">").increment("pears", -2)
+    taken = at_once(8, lambda _: sum(take.commit().succeeded for _ in range(3)))
+    assert (sum(taken), stock.get("pears").value) == (10, 1)
+
+
+def test_persist_removes_a_ttl(client, name):
+    table = client.table(name)
+    removals = (
+        lambda: table.persist("a"),
+        lambda: table.conditional().persist("a").commit().results[0],
+        lambda: table.update("a", bytes, persist=True),
+        lambda: table.transact(lambda t: t.update("a", bytes, persist=True)),
+    )
+    for remove in removals:
+        assert not remove()
+        table.put("a", "v", ttl_ms=3_600_000)
+        assert remove()
+        assert table.pop("a").expire_time_ms == 0
+
+
 def test_scan_in_a_conditional_commit_is_never_silently_truncated(client, name):
     table = client.table(name)
     table.put_many({key: bytes(600_000) for key in "abc"})
-    whole, first = table.conditional().scan().scan(limit=1).commit().results
+    scans = table.conditional().scan().scan(limit=1)
+    with pytest.raises(BatchError, match="return_errors=True") as caught:
+        scans.commit()
+    assert caught.value.effect is Effect.NONE
+    whole, first = scans.commit(return_errors=True).results
     assert type(whole) is PayloadTooLargeError and len(first) == 1
 
 

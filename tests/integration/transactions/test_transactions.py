@@ -282,6 +282,19 @@ def test_a_transaction_from_a_file(cluster: WholeCluster, client: Client, tmp_pa
     assert [(row["key"], row["value"], row["version"]) for row in results["results"][0]["rows"]] == [
         ("order:7", "paid", paid.version)
     ]
+    debit = {"if": [{"key": "paid", "value": "50", "relation": "greater"}], "then": [{"add": "paid", "number": -50}]}
+    file.write_text(json.dumps(debit))
+    for balance, exit_code, left in (("9", 3, b"9"), ("100", 0, b"50")):
+        orders.put("paid", balance)
+        assert shell.invoke(command_line(), words).exit_code == exit_code
+        assert [entry.value for entry in orders.scan("paid")] == [left]
+    client.create_table("with-jobs", shards=1, tags=True)
+    queue = client.queue("mail", table="with-jobs")
+    queue.put("job")
+    client.table("with-jobs").put("!row", "v")
+    file.write_text(json.dumps({"then": [{"delete": "!", "prefix": True}]}))
+    deleted = shell.invoke(command_line(), [*words[:3], "with-jobs", *words[4:], "--json"])
+    assert (json.loads(deleted.stdout)["results"], queue.stats().ready) == ([{"count": 1}], 1)
     file.write_text(json.dumps({"then": [{"get": "a"}, {"get": "k" * 2_000}]}))
     refused = shell.invoke(command_line(), words)
     assert refused.exit_code == 2

@@ -13,7 +13,7 @@ import pytest
 from flotta import AsyncClient, Call, Client, Consistency, Delete, Get, InvalidArgumentError, OutcomeUnknownError, Put
 from flotta._core import token_file
 from flotta._core.addresses import AddressError, parse
-from flotta._core.arguments import auth_metadata, token_of
+from flotta._core.arguments import as_ttl, auth_metadata, token_of
 from flotta._core.requests.rpc_failures import raise_transport, unreachable_error
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb import gateway_pb2 as gw
@@ -67,7 +67,24 @@ class Array:
         (lambda c: c.put("\ud800", "v"), "key holds a lone surrogate at 0"),
         (lambda c: c.put("k", "v", ttl_ms=-1), "ttl_ms is -1; it must be 0 or more"),
         (lambda c: c.put("k", "v", ttl_ms=0.5), "ttl_ms is 0.5; it must be a whole number of milliseconds"),
-        (lambda c: c.touch("k", ttl_ms=None), "ttl_ms is None"),
+        (lambda c: c.touch("k", ttl_ms=None), "ttl_ms is None; it must be more than 0. To remove a TTL, call persist"),
+        (lambda c: c.touch("k", ttl_ms=0), "ttl_ms is 0; it must be more than 0. To remove a TTL, call persist(key)"),
+        (lambda c: c.put("k", "v", ttl_ms=0), "ttl_ms is 0; it must be more than 0, or None for no expiry"),
+        (lambda c: c.put_many({"k": "v"}, ttl_ms=0.0), "ttl_ms is 0; it must be more than 0"),
+        (lambda c: c.batch([Put("k", "v", 0)]), "operations[0]: ttl_ms is 0"),
+        (lambda c: c.increment("k", ttl_ms=0), "ttl_ms is 0"),
+        (lambda c: c.conditional().put("k", "v", ttl_ms=0), "ttl_ms is 0"),
+        (lambda c: c.conditional().touch("k", ttl_ms=0), "ttl_ms is 0; it must be more than 0. To remove a TTL"),
+        (lambda c: c.update("k", bytes, ttl_ms=0), "ttl_ms is 0; it must be more than 0, or None to keep the expiry"),
+        (lambda c: c.update("k", bytes, ttl_ms=5, persist=True), "ttl_ms sets a TTL, and persist=True removes it"),
+        (lambda c: c.put("k", "v", ttl_ms=1_800_000_000_000), "ttl_ms is 1800000000000, which is a point in time"),
+        (lambda c: c.touch("k", ttl_ms=1.8e12), "ttl_ms is 1800000000000, which is a point in time"),
+        (lambda c: c.lock("report", ttl_ms=0), "ttl_ms is 0; it must be more than 0, or None for the default"),
+        (lambda c: c.get("k", max_staleness_ms=0), "max_staleness_ms is 0; it must be more than 0, or None"),
+        (lambda c: c.count(max_staleness_ms=0), "max_staleness_ms is 0"),
+        (lambda c: c.queue("jobs").put("v", dedup="k", dedup_ms=0), "dedup_ms is 0"),
+        (lambda c: c.queue("jobs").consume(run_ms_max=0), "run_ms_max is 0"),
+        (lambda c: c.queue("jobs").handler(run_ms_max=0), "run_ms_max is 0"),
         (lambda c: c.put("k", "v", ttl_ms=-datetime.timedelta(days=1)), "ttl_ms is -1 day, 0:00:00; it must be more"),
         (lambda c: c.queue("q").put("v", delay_ms=datetime.timedelta.max), "delay_ms is 86400000000000000"),
         (lambda c: c.put("k", "v", ttl_ms=datetime.timedelta(0)), "ttl_ms is 0:00:00; it must be more than 0"),
@@ -169,6 +186,13 @@ async def test_all_bytes_and_time_types_are_accepted(client, gateway):
     assert third.ctx.request_id.startswith("flotta:")
     assert (read.options.max_staleness_ms, read.options.consistency) == (500, gw.EVENTUAL)
     assert [entry.value async for entry in client.scan(bytearray(b"a"), timeout_ms=math.inf)] == [b"1"]
+
+
+@pytest.mark.parametrize("years", [0, 50, 60, 100])
+async def test_long_ttls_reach_the_cluster(client, gateway, years):
+    ttl_ms = years * 365 * 86_400_000
+    await client.put("k", "v", ttl_ms=as_ttl(ttl_ms))
+    assert gateway.seen[-1].options.ttl_ms == ttl_ms
 
 
 async def test_version_0_means_the_key_is_absent(client, gateway):

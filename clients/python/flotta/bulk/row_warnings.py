@@ -14,8 +14,6 @@ TTL_MS_LOW: Final = 1_000
 TIMESTAMP_MS_LOW = 10**11
 TIMESTAMP_MS_HIGH = 10**14
 """The years 1973 and 5138. Any current time in seconds is below this range, and in microseconds above it."""
-TTL_MS_HIGH: Final = 10**12
-"""Over 31 years: this is a timestamp."""
 _INVISIBLE: Final = "\ufeff\u200b\0"  # not white space to `str.isspace`
 _COMMA_ADVICE: Final = "; if these are the decimals of the value, put the value in quotes"
 
@@ -35,8 +33,6 @@ def expiry_warnings(ttl_ms: int, expire_time_ms: int, *, is_csv: bool) -> Iterat
     advice = _COMMA_ADVICE if is_csv else ""
     if 0 < ttl_ms < TTL_MS_LOW:
         yield "short-ttl", f"ttl_ms is {ttl_ms}, so the row expires in less than a second{advice}"
-    elif ttl_ms >= TTL_MS_HIGH:
-        yield "long-ttl", f"ttl_ms is {ttl_ms}, which looks like a timestamp; use expire_time_ms for that"
     elif 0 < expire_time_ms < TIMESTAMP_MS_LOW:
         advice = advice if expire_time_ms < TTL_MS_LOW else "; it must be in milliseconds since 1970, not seconds"
         yield "early-expiry", f"expire_time_ms is {expire_time_ms}, so the row has already expired{advice}"

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 
+from flotta._core.arguments import EXPIRY_TIMES_MS
 from flotta.bulk.fields import BadInput, UnknownColumns, bytes_of
 from flotta.bulk.mangled_cells import is_mangled, whole_number
 from flotta.bulk.row_warnings import RowWarning, cell_warnings, expiry_warnings, key_warnings
@@ -48,6 +49,8 @@ def row_of(fields: Mapping[str, object], line: int) -> Row:
     if ttl_ms > TTL_MS_MAX:
         raise BadInput(f"line {line}: ttl_ms is {ttl_ms}; the limit is {TTL_MS_MAX}")
     expire_time_ms = _number(fields, "expire_time_ms", line)
+    if ttl_ms in EXPIRY_TIMES_MS:
+        raise BadInput(f"line {line}: ttl_ms is {ttl_ms}, which is a point in time; use expire_time_ms for that")
     if ttl_ms and expire_time_ms:
         raise BadInput(f"line {line}: ttl_ms and expire_time_ms are mutually exclusive; omit one of them")
     value = bytes_of(fields, "value", where)

@@ -36,7 +36,7 @@ from tests.simulation.worlds.sdk.process import ClientProcess
 
 FAULTS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
 REFUSALS = (flotta.NoIndexError, flotta.PreconditionFailedError)  # an index is dropped or building, a snapshot is lost
-TTLS_MS = (0, 0, 0, 0, 100, 600)
+TTLS_MS = (None, None, None, None, 100, 600)
 Rows = Mapping[str, Mapping[bytes, bytes | None]]  # by table
 
 

@@ -14,7 +14,12 @@ from typer import Argument
 from flotta._core import arguments
 from flotta._core.plain_text import shown, single_line
 from flotta._core.request_ids import WriteIds
+from flotta._core.requests.retries import nothing_written
+from flotta._core.transactions.queue_gaps import QueueGaps
+from flotta._sync.calls import Calls
 from flotta._sync.commits.value_conditions import commit
+from flotta._sync.range_counts import may_hold_queues
+from flotta._sync.scans import Pager
 from flotta.bulk.fields import BadInput
 from flotta.bulk.text_lines import encoding_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
@@ -57,7 +62,7 @@ def txn(
         fail(f"{source}: {error}", Exit.USAGE, FILE_HINT)
     with gateway_calls(gateway, timeout, UNKNOWN_HINT, CONDITION_HINT, WriteIds()) as calls:
         try:
-            done = commit(calls.of_table(arguments.table_name(table)), None, transaction, calls.attempts(None))
+            done = _commit(calls.of_table(arguments.table_name(table)), transaction)
         except (InvalidArgumentError, PreconditionFailedError) as error:  # not Exit.CONDITION: that is for `else`
             raise InvalidArgumentError(with_file_field_names(str(error))) from error
     steps = transaction.success if done.succeeded else transaction.failure
@@ -72,6 +77,18 @@ def txn(
     if not done.succeeded:
         outcome = "the else steps were run" if steps else "nothing was done"
         fail(f"a condition did not hold; {outcome}", Exit.CONDITION)
+
+
+def _commit(calls: Calls, transaction: pb.Txn) -> pb.CommitResponse:
+    """Like a conditional commit of the SDK, it compares numbers as numbers, and spares the rows of queues."""
+    attempts = calls.attempts(None)
+    gaps = QueueGaps(transaction, is_typed=False)
+    with nothing_written():
+        has_gaps = gaps.is_needed() and may_hold_queues(Pager(calls, attempts=attempts))
+    if not has_gaps:
+        return commit(calls, None, transaction, attempts)
+    response = commit(calls, None, gaps.txn(), attempts)
+    return pb.CommitResponse(succeeded=response.succeeded, version=response.version, results=gaps.results(response))
 
 
 def _text_of(source: Path) -> str:
