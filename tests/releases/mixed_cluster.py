@@ -55,7 +55,7 @@ EARLIER = ("coordinator-2", "coordinator-3", "node-1", "node-2", "node-3", "gate
 NODES = ("node-1", "node-2", "node-3")
 WRITERS = 8
 NUMBERS = struct.Struct("=qq")
-TTLS_MS = (0, 0, 0, 500, 40_000, 400_000, 2_000_000)
+TTLS_MS = (None, None, None, 500, 40_000, 400_000, 2_000_000)
 
 
 class Clock:
