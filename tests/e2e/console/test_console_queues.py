@@ -144,9 +144,25 @@ def test_commands_find_the_table_of_their_queue(client, command):
     assert [info.name for info in client.queue("elsewhere", table=TABLE).schedules()] == ["digest"]
     assert "digest" in command("schedules elsewhere", table=None)
     command("unschedule elsewhere digest", table=None)
-    assert "this queue is in jobs; choose with --table" in command("purge elsewhere", 2, table=None)
-    assert command("purge elsewhere --yes", table=None) == "deleted 0 jobs\n"
+    for line in ("put elsewhere lost", "purge elsewhere --yes", "move elsewhere other"):
+        assert "as in --table jobs" in command(line, 2, table=None)
     command(f"cancel elsewhere {job_id}", table=None)
+
+
+def test_moved_job_keeps_its_tick(client, command):
+    months = client.queue("months", table=TABLE)
+    months.schedule("close", "* * * * * *", "scheduled", overlap=False)
+    with months.consume() as consumer:
+        (scheduled,) = consumer.take(timeout_ms=60_000)
+        months.unschedule("close")
+        scheduled.release()
+    months.put("plain")
+    assert command("move months billing") == "moved 2 jobs\n"
+    with client.queue("billing", table=TABLE).consume() as consumer:
+        jobs = consumer.take(2)
+        consumer.ack(jobs)
+    assert scheduled.tick_ms
+    assert {job.value: job.tick_ms for job in jobs} == {b"scheduled": scheduled.tick_ms, b"plain": 0}
 
 
 @pytest.mark.parametrize(("host", "shown"), [("p" * 63, "p" * 63), ("<b>ö/\x1b", "_b____")])
@@ -187,7 +203,7 @@ def test_commands_show_redrive_and_purge_dead_jobs(client, command):
         ("stats {a}", 2, "braces"),
         ("peek mail --state lost", 2, "ready, delayed, blocked, running, dead"),
         ("put mail ann --priority 101", 2, "100"),
-        ("redrive mail ''", 2, "32 hexadecimal digits"),
+        ("redrive mail ''", 2, "it is empty"),
         (f"redrive mail {NO_JOB}", 1, "no dead job"),
         (f"cancel mail {NO_JOB}", 1, "running, finished or unknown"),
     ],

@@ -38,6 +38,8 @@ def checked_group(group: str, priority: object) -> str:
 class QueueSpec:
     """The validated arguments of `client.queue`, and the encoding of its jobs."""
 
+    _tick_ms = 0
+
     def __init__(
         self,
         name: str,
@@ -67,6 +69,12 @@ class QueueSpec:
         untyped = copy.copy(self)
         untyped._values = None
         return untyped
+
+    def for_tick(self, tick_ms: int) -> QueueSpec:
+        """A copy of this spec for moving a schedule's job, whose id must keep its tick. It adds one job at a time."""
+        ticked = copy.copy(self)
+        ticked._tick_ms = tick_ms
+        return ticked
 
     def retry_delay_ms(self, attempt: int, jitter: float) -> int:
         """The delay after this attempt has failed. `jitter`, from 0 to 1, shortens it by up to a quarter."""
@@ -99,7 +107,8 @@ class QueueSpec:
         if ttl_ms and not marker.dedup:
             raise InvalidArgumentError("dedup_ms needs a dedup key")
         unique = secrets.token_hex(7)
-        bodies = {layout.new_job_id(priority, *next_position(), unique): self.encode(v) for v in values}
+        tick = (self._tick_ms, layout.TICK_COUNTER) if self._tick_ms else None
+        bodies = {layout.new_job_id(priority, *(tick or next_position()), unique): self.encode(v) for v in values}
         return list(bodies), enqueue_txn(self.keys, bodies, marker, ttl_ms)
 
     def encode(self, value: object, bytes_max: int = layout.BODY_BYTES_MAX) -> bytes:

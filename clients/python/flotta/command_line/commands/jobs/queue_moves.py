@@ -35,9 +35,10 @@ def move(
 ) -> None:
     """Move the ready jobs to another queue.
 
-    A job keeps its body, priority, group and limit of attempts. It gets a new id, fresh attempts and the default
-    backoff. The command takes jobs as a consumer does, so delays, pauses and limits apply. Dead jobs and schedules
-    stay where they are. Between queues on different shards, jobs over 3 MiB can exceed the limit of a transaction.
+    A job keeps its body, priority, group, tick and limit of attempts. It gets a new id, fresh attempts and the
+    default backoff. The command takes jobs as a consumer does, so delays, pauses and limits apply. Dead jobs and
+    schedules stay where they are. Between queues on different shards, jobs over 3 MiB can exceed the limit of a
+    transaction.
 
     Examples:
         flotta queue move mail newsletter
@@ -70,10 +71,12 @@ def move(
 
 def _move_jobs(client: Client, jobs: Sequence[Job[bytes]], target: Queue[bytes]) -> None:
     from flotta._observers.observed_jobs import keep_trace_of  # other commands start without the SDK
+    from flotta._sync.queues.queues import Queue, calls_of, spec_of
 
     def replace_with_copies(t: Transaction[bytes]) -> None:
         for job in jobs:
             queue = client.queue(target.name, table=target.table, attempts_max=job.attempts_max)
+            queue = Queue(calls_of(queue), spec_of(queue).for_tick(job.tick_ms))
             with keep_trace_of(job):
                 t.enqueue(queue, job.value, priority=job.priority, group=job.group)
             t.ack(job)

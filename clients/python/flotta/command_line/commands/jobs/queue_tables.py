@@ -5,6 +5,7 @@ The default table wins if it has the queue. A search that fails only warns, beca
 
 from __future__ import annotations
 
+import shlex
 from typing import Annotated, Final
 
 import typer
@@ -15,6 +16,7 @@ from flotta._sync.client import Client
 from flotta._sync.queues.queues import Queue
 from flotta.command_line.hidden_tables import note_hidden_tables
 from flotta.command_line.queue_search import FoundQueues, locate_queue, read_settings
+from flotta.command_line.support import Exit, fail
 from flotta.errors import FlottaError, InvalidArgumentError, PermissionDeniedError
 
 AnyTable = Annotated[
@@ -26,7 +28,7 @@ OwnTable = Annotated[
 DefaultTable = Annotated[
     str | None, typer.Option("--table", metavar="NAME", help=f"Table to use. Default: {DEFAULT_QUEUE_TABLE}.")
 ]
-ADVICE_TIMEOUT_MS: Final = 2_000  # for each request of a search that can only lead to a warning
+SEARCH_TIMEOUT_MS: Final = 2_000  # for each request, so that an unavailable table does not stop the queues of others
 
 
 def queue_in_own_table(client: Client, name: str, table: str | None) -> Queue[bytes]:
@@ -37,16 +39,17 @@ def queue_in_own_table(client: Client, name: str, table: str | None) -> Queue[by
     if len(others) == 1:
         typer.echo(printable(f"note: using the table {others[0]}, which has this queue"), err=True)
         return client.queue(name, table=others[0])
-    _warn_of_other_tables(others)
+    _require_table_if_in(others)
     return default
 
 
 def queue_in_default_table(client: Client, name: str, table: str | None) -> Queue[bytes]:
-    """For adding and purging jobs. An idle queue has no rows, so one of its name elsewhere may be another program's."""
+    """For adding, moving and purging jobs. An idle queue has no rows, so one of its name elsewhere may or may not be
+    another program's, and only the user can choose."""
     if table is not None:
         return client.queue(name, table=table)
     default = client.queue(name)
-    _warn_of_other_tables(_find_other_tables(client, name, ADVICE_TIMEOUT_MS))
+    _require_table_if_in(_find_other_tables(client, name, SEARCH_TIMEOUT_MS))
     return default
 
 
@@ -85,9 +88,10 @@ def _is_in_default_table(client: Client, name: str) -> bool:
         return False
 
 
-def _warn_of_other_tables(tables: list[str]) -> None:
+def _require_table_if_in(tables: list[str]) -> None:
     if tables:
-        _warn(f"using the table {DEFAULT_QUEUE_TABLE}, but this queue is in {', '.join(tables)}; choose with --table")
+        text = f"this queue is in {', '.join(tables)}, and not in the table {DEFAULT_QUEUE_TABLE}"
+        fail(text, Exit.USAGE, f"nothing was done; choose one, as in {shlex.join(['--table', tables[0]])}")
 
 
 def _warn(text: str) -> None:
