@@ -21,8 +21,9 @@ class Dev:
         self.environ = {k: v for k, v in os.environ.items() if not k.startswith(("FLOTTA_", "KVDB_"))}
         self.environ |= {"FLOTTA_DATA": str(data), "XDG_CONFIG_HOME": str(data), **variables}
         flotta = forks.command(forks.SERVICES, forks.FLOTTA)
+        free_ports = [f"{flag}=0" for flag in ("--gateway-port", "--admin-port", "--regatta-port") if flag not in flags]
         self.process = subprocess.Popen(
-            [*flotta, "dev", "--gateway-port", "0", "--admin-port", "0", "--regatta-port", "0", *flags],
+            [*flotta, "dev", *free_ports, *flags],
             env=self.environ,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
