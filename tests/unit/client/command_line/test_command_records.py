@@ -42,6 +42,18 @@ def stored(gateway: FakeGateway, table: str) -> dict[bytes, bytes]:
     return {row_key: row.value for row_key, row in gateway.tables.rows[table].rows.items()}
 
 
+@pytest.mark.parametrize("key_fields", ["user.id", "user.id,user.since,visits"])
+def test_csv_export_with_a_nested_key_loads_again(shell: Shell, gateway: FakeGateway, key_fields: str) -> None:
+    records = [{"user": {"id": name, "since": 2020}, "visits": 3} for name in ("ann", "007")]
+    Path("events.jsonl").write_text("".join(json.dumps(record, separators=(",", ":")) + "\n" for record in records))
+    shell.run("load", "events.jsonl", "--table", "events", "--key", key_fields)
+    flags = shlex.split(shell.run("export", "events.csv", "--table", "events", "--records").stderr.partition("add ")[2])
+    shell.run("load", "events.csv", "--table", "copy", "--key", key_fields, *flags)
+    assert stored(gateway, "copy") == stored(gateway, "events")
+    refused = shell.run("load", "events.csv", "--table", "copy", "--key", "user.name", *flags, code=2)
+    assert "line 2, record 1: there is no field 'user.name'" in refused.stderr
+
+
 def test_load_prints_the_types_and_creates_the_table(shell: Shell, gateway: FakeGateway) -> None:
     result = shell.run("load", "cities.csv", "--table", "cities", "--key", "country,id")
     assert result.stdout.splitlines() == [

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import csv
 import difflib
+import json
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from decimal import Decimal
 from itertools import filterfalse
 from json.encoder import encode_basestring
+from typing import NamedTuple
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import CELL_CHARS_MAX, Lines
@@ -19,14 +22,35 @@ from flotta.bulk.records.csv_layout import CsvHeader, field_name, field_names, f
 from flotta.bulk.records.csv_rows import CsvRowReader, without_last
 from flotta.bulk.records.csv_warnings import warn_about_escapes, warn_about_header
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
+from flotta.bulk.records.key_fields import NAMES_SHOWN, KeyField, encode_cells
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool
 from flotta.bulk.row_warnings import WarningSummary
 
 SAMPLE_LINES = 100
 SAMPLE_CHARS = 1 << 20
-NAMES_SHOWN = 30
 _JSON_LINE = re.compile(r'[\[ \t]*\{\s*"|\s*[\[{]+\s*\Z')
+
+
+class _KeyPart(NamedTuple):
+    """The column that has a part of the key. With a `field`, its cells are JSON objects that contain the part."""
+
+    position: int
+    field: KeyField | None
+
+    def nested_cells(self, cells: Sequence[Sequence[str]], places: Sequence[int], done: int) -> list[str] | None:
+        """The field's text in each row of a chunk that follows `done` records. None without a field."""
+        if self.field is None:
+            return None
+        column = self.field.name.partition(".")[0]
+        self.field.cells = []
+        for number, (cell, line) in enumerate(zip(cells[self.position], places, strict=True), start=done + 1):
+            try:
+                value = json.loads(cell, parse_float=Decimal)
+            except (ValueError, RecursionError) as error:
+                raise BadInput(f"line {line}: {column} is not JSON, so it has no {self.field.name}") from error
+            self.field.add({column: value}, line, number)
+        return self.field.cells
 
 
 def scan_csv(
@@ -36,10 +60,16 @@ def scan_csv(
     if options.skip_last:
         lines = without_last(lines, options.skip_last)
     sample = take_sample(lines, options.first_line)
-    header = find_csv_header(sample, options)
+    outer_key = tuple(_json_column_of(name, options) or name for name in options.key_columns)
+    header = find_csv_header(sample, replace(options, key=outer_key, tag=""))
     names = field_names(header)
-    key_positions = [_position(name, header, names) for name in options.key_columns if name != ROW_NUMBER]
-    types = {names[_position(name, header, names)]: declared for name, declared in options.types.items()}
+    key_parts = [_key_part(name, header, names, options) for name in options.key_columns if name != ROW_NUMBER]
+    key_positions = [part.position for part in key_parts]
+    paths = {part.field.name for part in key_parts if part.field is not None}
+    types = {
+        name if name in paths else names[_position(name, header, names)]: declared
+        for name, declared in options.types.items()
+    }
     options = replace(options, types=types)
 
     warnings = WarningSummary()
@@ -58,7 +88,8 @@ def scan_csv(
         if not options.as_is:
             for position in key_positions:
                 _reject_mangled_keys(names[position], cells[position], places)
-        spool.append((places, cells))
+        nested = [part.nested_cells(cells, places, profiles[0].cells - len(places)) for part in key_parts]
+        spool.append((places, cells, nested))
         on_progress(profiles[0].cells)
     if not options.unescape:
         warn_about_escapes(header.cells, [header.line] * len(names), warnings)
@@ -67,12 +98,26 @@ def scan_csv(
 
     columns = infer_columns(profiles, header.separator, options)
     stored = _stored_columns(columns, profiles, header, key_positions)
+    key_columns = [columns[part.position] if part.field is None else part.field.column(options) for part in key_parts]
     return ScannedFile(
         columns=list(stored.values()),
-        key_columns=[columns[position] for position in key_positions],
-        chunks=_convert(spool, stored, key_positions, options.nulls),
+        key_columns=key_columns,
+        chunks=_convert(spool, stored, list(zip(key_positions, key_columns, strict=True)), options.nulls),
         warnings=warnings.lines(),
     )
+
+
+def _json_column_of(path: str, options: RecordOptions) -> str:
+    """The column `user` for the path `user.id`, if it is declared as JSON. Otherwise empty."""
+    column, dot, _ = path.partition(".")
+    return column if dot and column in options.types and options.types[column].name == "json" else ""
+
+
+def _key_part(name: str, header: CsvHeader, names: Sequence[str], options: RecordOptions) -> _KeyPart:
+    column = _json_column_of(name, options)
+    if not column or name in header.cells:
+        return _KeyPart(_position(name, header, names), None)
+    return _KeyPart(_position(column, header, names), KeyField(name))
 
 
 def _stored_columns(
@@ -153,14 +198,19 @@ def _reject_mangled_keys(name: str, cells: Sequence[str], places: Sequence[int])
 
 
 def _convert(
-    spool: ChunkSpool, columns: dict[int, Column], key_positions: Sequence[int], nulls: frozenset[str]
+    spool: ChunkSpool, columns: dict[int, Column], key: Sequence[tuple[int, Column]], nulls: frozenset[str]
 ) -> Iterator[Chunk]:
+    """`key` has the position and the type of each part of the key."""
     members = [encode_basestring(column.name).replace("%", "%%") + ":%s" for column in columns.values()]
     template = "{" + ",".join(members) + "}"
-    for places, cells in spool:
+    for places, cells, nested in spool:
         encoded = {position: _encode(column, cells[position], places, nulls) for position, column in columns.items()}
         values = [template % row for row in zip(*encoded.values(), strict=True)]
-        yield Chunk(places, values, [encoded[position] for position in key_positions])
+        key_cells = [
+            encoded[position] if texts is None else encode_cells(column, texts, places, "line")
+            for (position, column), texts in zip(key, nested, strict=True)
+        ]
+        yield Chunk(places, values, key_cells)
 
 
 def _encode(column: Column, cells: Sequence[str], places: Sequence[int], nulls: frozenset[str]) -> list[str]:
