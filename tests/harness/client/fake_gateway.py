@@ -14,6 +14,7 @@ from flotta_proto.flotta import kv_pb2, kv_pb2_grpc
 from flotta_proto.flotta.kv_tables_pb2_grpc import add_KvServicer_to_server as add_TableKvServicer_to_server
 from flotta_proto.flotta.pipeline_pb2_grpc import add_PipelineServicer_to_server
 from flotta_proto.flotta.tables_pb2_grpc import add_TablesServicer_to_server
+from flotta_proto.flotta.txn_pb2_grpc import add_SnapshotsServicer_to_server
 from flotta_proto.flotta.watch_pb2_grpc import add_WatchesServicer_to_server
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc
@@ -22,6 +23,7 @@ from flotta_runtime.tls.process_tls import Tls
 
 from scripts.free_ports import free_port
 from tests.harness.client.fake_pipeline import FakePipeline
+from tests.harness.client.fake_snapshots import FakeSnapshots
 from tests.harness.client.fake_tables import FakeTableKv, FakeTables
 from tests.harness.client.fake_watches import FakeWatches
 
@@ -87,6 +89,7 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
             if self.tables is not None:
                 add_TableKvServicer_to_server(FakeTableKv(self.tables), server)
                 add_TablesServicer_to_server(self.tables, server)
+                add_SnapshotsServicer_to_server(FakeSnapshots(self), server)
         place = f"127.0.0.1:{port or free_port()}"
         if self._tls is None:
             port = self._server.add_insecure_port(place)

@@ -42,7 +42,7 @@ async def test_cancelled_snapshot_is_closed(tmp_path, monkeypatch, method, stage
             await read()  # the connection learns that its pipeline takes these methods
             await until(lambda: len(views) == 0)
             monkeypatch.setattr("flotta._async.connection.LINGER_S", 20)
-            monkeypatch.setattr("flotta._async.snapshots.LATE_CLOSE_MS", 20_000)
+            monkeypatch.setattr("flotta._async.snapshot_opening.LATE_CLOSE_MS", 20_000)
             monkeypatch.setattr(AsyncConnection, "call", call_and_cancel)
             task = asyncio.create_task(read())
             await asyncio.wait([task])

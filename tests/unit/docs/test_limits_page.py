@@ -70,7 +70,7 @@ LIMITS = {
     "data per function call": f"read and write {txn_checks.STEPS_MAX:,} keys, "
     f"write {size(request_limits.MESSAGE_BYTES_MAX)}, "
     f"return {size(functions.ANSWER_BYTES_MAX)}",
-    "snapshot lifetime": f"{views.AGE_MS // HOUR_MS} hour, or {views.IDLE_MS // MINUTE_MS} minute without a read",
+    "snapshot lifetime": f"{views.AGE_MS // HOUR_MS} hours, or {views.IDLE_MS // MINUTE_MS} minute without a read",
     "indexes per table": f"{INDEXES_MAX}",
     "fields per index": f"{FIELDS_MAX}",
     "indexed fields of a row": size(INDEXED_BYTES_MAX),

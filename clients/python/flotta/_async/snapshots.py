@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -18,13 +17,13 @@ from flotta._async.bound_checks import checking_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.observed_methods import many_rows, observed, one_row
-from flotta._async.primitives import Interrupt, detach
 from flotta._async.range_counts import count_range
 from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._async.snapshot_opening import close_all, open_snapshots
 from flotta._async.typed_scans import filtered
 from flotta._core import arguments
 from flotta._core.key_ranges import checked_limit, checked_range
-from flotta._core.messages import raise_unless_read, scan_request, sizes
+from flotta._core.messages import scan_request, sizes
 from flotta._core.omitted import OMITTED
 from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
@@ -32,7 +31,7 @@ from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import FlowKey
 from flotta._observers.running_calls import note_keys
-from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
+from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 from flotta.transport.methods import service
 
@@ -42,10 +41,8 @@ if TYPE_CHECKING:
     from flotta._async.indexes.indexes import AsyncIndex
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
-_OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
 _SCAN_EXTENDED = _SNAPSHOTS["ScanExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
 _SCAN_FROM = _SNAPSHOTS["ScanFrom"]._replace(parse=ScanReply, feature=CURSORS)
-LATE_CLOSE_MS = 1_000
 T = TypeVar("T")
 
 
@@ -71,70 +68,37 @@ class AsyncSnapshotPager(AsyncPager):
         return await self._calls.cluster.exchange(method, scan, attempts)
 
 
-async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts: Attempts) -> dict[str, pb.Snapshot]:
-    """A snapshot of each table. Those that arrive just after a cancellation are closed."""
-    is_simple = len(request.tables) == 1 and not request.strict  # older gateways can open that, too
-    method, sent = (
-        (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
-    )
-    send = partial(calls.cluster.exchange, method, sent, attempts, table=calls.table)
-    attempts.on_late_reply = lambda reply: _close_later(calls, _snapshots_in(method.parse(reply)))
-    response = await calls.retry_on_overload(send, attempts)
-    raise_unless_read(response.status)
-    return dict(zip(request.tables, _snapshots_in(response), strict=True))
-
-
-def _snapshots_in(response: pb.OpenResponse | pb.OpenTablesResponse) -> list[pb.Snapshot]:
-    return [response.snapshot] if isinstance(response, pb.OpenResponse) else list(response.snapshots)
-
-
-async def close_all(calls: AsyncCalls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:
-    closing = list(snapshots)
-    try:
-        await _close(calls, closing, attempts)
-    except Interrupt:
-        _close_later(calls, closing)
-        raise
-
-
-def _close_later(calls: AsyncCalls, snapshots: Sequence[pb.Snapshot]) -> None:
-    if any(snapshot.parts for snapshot in snapshots):  # a refusal has none
-        detach(partial(_close, calls, snapshots, Attempts(LATE_CLOSE_MS)))
-
-
-async def _close(calls: AsyncCalls, snapshots: Sequence[pb.Snapshot], attempts: Attempts) -> None:
-    attempts.has_begun = True
-    try:
-        for snapshot in snapshots:
-            await calls.cluster.exchange(_SNAPSHOTS["Close"], pb.CloseRequest(snapshot=snapshot), attempts)
-    except FlottaError:
-        return  # the cluster deletes unused snapshots by itself
-
-
 class AsyncSnapshot(Generic[V]):
-    """A view of the table as it was when you entered the snapshot. See `snapshot`, which returns it, for when it
-    expires.
-
-    Each shard is captured at its own point in time. For example, if a program writes to one shard and then to another
-    while you are entering the snapshot, the snapshot may contain the second write but not the first. It never contains
-    part of a transaction.
+    """A view of the table as it was when you entered the snapshot. It never contains part of a transaction, except on a
+    mirror. See `snapshot`, which returns it, for when it expires.
 
     The `timeout_ms` passed to `snapshot` applies to entering and leaving. Reads default to the client's timeout.
     """
 
-    def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None, tables: Sequence[str] = ()) -> None:
+    def __init__(
+        self, calls: AsyncCalls, timeout_ms: Duration | None, tables: Sequence[str] = (), *, strict: bool = True
+    ) -> None:
         self._opening_calls = calls
         self._calls = calls
         self._flow: FlowKey | None = None
         self._timeout_ms = timeout_ms
         self._snapshots = {name or DEFAULT_TABLE: pb.Snapshot() for name in (calls.table, *tables)}
         self._process = os.getpid()
+        self._wants_strict = arguments.flag("strict", strict)
+        self._is_strict = False
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether all shards of the open snapshot show the same instant. With `strict=False`, and for mirrors, kept
+        tables and tables that are being restored, that holds only for a single shard."""
+        return self._is_strict
 
     @observed("snapshot.open")
     async def __aenter__(self) -> Self:
-        request = pb.OpenTablesRequest(tables=list(self._snapshots))
         attempts = self._opening_calls.attempts(self._timeout_ms)
-        self._snapshots.update(await open_tables(self._opening_calls, request, attempts))
+        opened = await open_snapshots(self._opening_calls, list(self._snapshots), attempts, strict=self._wants_strict)
+        self._snapshots.update(opened.snapshots)
+        self._is_strict = opened.is_strict
         self._flow = attempts.flow
         self._calls = self._opening_calls.continued(self._flow)
         self._process = os.getpid()
@@ -171,6 +135,7 @@ class AsyncSnapshot(Generic[V]):
             raise InvalidArgumentError(f"table {name} is not in this snapshot, which has {', '.join(self._snapshots)}")
         view = AsyncSnapshot[Any](calls.continued(self._flow), self._timeout_ms)
         view._flow = self._flow
+        view._is_strict = self._is_strict
         view._snapshots = self._snapshots
         return view
 

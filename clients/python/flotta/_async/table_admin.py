@@ -22,6 +22,7 @@ from flotta_cluster.tables.table_options import (
     without_defaults,
 )
 from flotta_proto.flotta import tables_pb2 as pb
+from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 from google.protobuf.message import Message
 
 from flotta._async.calls import AsyncCalls
@@ -113,6 +114,11 @@ async def set_options(
 async def described(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> pb.Table:
     request = pb.ListTablesRequest(name=arguments.table_name(name), with_shards=True)
     return await _found(calls, request, calls.attempts(timeout_ms))
+
+
+async def options_of(calls: AsyncCalls, name: str, attempts: Attempts) -> TableOptions:
+    """A table's options, as a step of a call that has these attempts."""
+    return (await _found(calls, pb.ListTablesRequest(name=name), attempts)).options
 
 
 async def listed(calls: AsyncCalls, timeout_ms: Duration | None) -> Sequence[pb.Table]:

@@ -388,13 +388,15 @@ class Client(Table[bytes]):
         table = name_of_table(self._calls, table)
         return read_queue_stats(self._calls.of_table(arguments.name("table", table)), "", timeout_ms)
 
-    def snapshot(self, *tables: TableOrName, timeout_ms: Duration | None = None) -> Snapshot[bytes]:
-        """Like `Table.snapshot`, for up to 64 tables together; by default, for the table `default`. It contains
-        each transaction entirely or not at all. The view reads the first table, and `view.table(name)` any of them."""
+    def snapshot(
+        self, *tables: TableOrName, strict: bool = True, timeout_ms: Duration | None = None
+    ) -> Snapshot[bytes]:
+        """Like `Table.snapshot`, for up to 64 tables together; by default, for the table `default`. They all
+        show the same instant. The view reads the first table, and `view.table(name)` any of them."""
         from flotta._sync.snapshots import Snapshot
 
         names = [arguments.table_name(name_of_table(self._calls, name)) for name in tables]
-        return Snapshot(self._calls.of_table(names[0]) if names else self._calls, timeout_ms, names)
+        return Snapshot(self._calls.of_table(names[0]) if names else self._calls, timeout_ms, names, strict=strict)
 
     def lock(
         self,

@@ -23,6 +23,7 @@ from flotta_cluster.tables.table_options import (
     without_defaults,
 )
 from flotta_proto.flotta import tables_pb2 as pb
+from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 from google.protobuf.message import Message
 
 from flotta._core import arguments
@@ -112,6 +113,11 @@ def set_options(calls: Calls, name: str, timeout_ms: Duration | None, **options:
 def described(calls: Calls, name: str, timeout_ms: Duration | None) -> pb.Table:
     request = pb.ListTablesRequest(name=arguments.table_name(name), with_shards=True)
     return _found(calls, request, calls.attempts(timeout_ms))
+
+
+def options_of(calls: Calls, name: str, attempts: Attempts) -> TableOptions:
+    """A table's options, as a step of a call that has these attempts."""
+    return (_found(calls, pb.ListTablesRequest(name=name), attempts)).options
 
 
 def listed(calls: Calls, timeout_ms: Duration | None) -> Sequence[pb.Table]:

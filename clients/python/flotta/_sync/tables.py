@@ -247,18 +247,20 @@ class Table(KeyCalls[V]):
             if not missing_ok:
                 raise
 
-    def snapshot(self, *, timeout_ms: Duration | None = None) -> Snapshot[V]:
+    def snapshot(self, *, strict: bool = True, timeout_ms: Duration | None = None) -> Snapshot[V]:
         """Take a point-in-time snapshot of the table. Use it as `with table.snapshot() as view`, and read from
         `view`.
 
-        Later writes are not visible in it. A snapshot expires after an hour, after a minute without a read, or when a
+        Later writes are not visible in it. A snapshot expires after a day, after a minute without a read, or when a
         storage node that holds part of it stops. Reads then raise PreconditionFailedError, or UnavailableError until
-        that node is back. If the table has several shards, each is captured at its own point in time while you enter
-        the snapshot.
+        that node is back.
+
+        All shards show the same instant, for which their writes pause briefly. `strict=False` avoids that pause, and
+        shows each shard at its own instant. So does a snapshot of a mirror or a kept table: see `is_strict`.
         """
         from flotta._sync.snapshots import Snapshot
 
-        return Snapshot(self._calls, timeout_ms)
+        return Snapshot(self._calls, timeout_ms, strict=strict)
 
     def watch(
         self,

@@ -2,8 +2,8 @@
 from these views.
 
 Clients keep the snapshot and send it with each request. It names nodes by their ids, so that a forged one cannot send
-the gateway to other addresses. Nodes close idle views, and each view after an hour. `keep_open` reads the
-views of one long request while its client pauses.
+the gateway to other addresses. Nodes close idle views, and old ones. `keep_open` reads the views of one long request
+while its client pauses.
 """
 
 from __future__ import annotations

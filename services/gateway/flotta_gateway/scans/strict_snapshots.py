@@ -1,4 +1,4 @@
-"""Strict snapshots: views of several shards that all show the same instant, for transactions that only read.
+"""Strict snapshots: views of several shards that all show the same instant, for `snapshot` and read-only transactions.
 
 Each leader pauses its writes and opens a view. Once all have answered, each confirms after a read barrier that no row
 or lock has changed since its view. So the confirmed views were all current between the two steps. The other shards are
@@ -19,6 +19,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
 
 from flotta_gateway.core.scans import Residue, missing_residues
+from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.node_call import RequestFailed, Submit
 from flotta_gateway.scans.snapshots import SnapshotShards, TableSnapshots
 from flotta_gateway.scans.view_calls import ViewOpening, owner_of, too_many_views
@@ -35,7 +36,8 @@ class StrictSnapshots(TableSnapshots):
 
     async def open_strict(self, tables: Sequence[str], deadline_ms: float, client: str) -> list[Snapshot]:
         """A snapshot of each table. Shards get all the time that a pause may take, because it ends with their
-        confirmation anyway, and one that ends too early has delayed the writers in vain."""
+        confirmation anyway, and one that ends too early has delayed the writers in vain. The caller counts the request
+        against the limits of its credential."""
         await self._wait_for_round()
         left_ms = max(int(deadline_ms - self._clock.monotonic_ms()), 1)  # 0 would ask for a view that is not strict
         pause_ms = min(left_ms, WRITE_PAUSE_MS_MAX)
@@ -52,11 +54,16 @@ class StrictSnapshots(TableSnapshots):
             self._round_ms = now_ms + wait_ms + -(self._clock.wall_ms() + wait_ms) % TICK_MS
         await asyncio.sleep((self._round_ms - now_ms) / 1000)
 
+    def _submit_uncounted(self, calls: Sequence[GatewayCall]) -> None:
+        for call in calls:
+            call.is_counted = False  # a table with more shards than the credential's rate would never get a snapshot
+        self._dispatcher.submit_to_shards(calls)
+
     async def _open_paused(self, opening: ViewOpening, tables: Sequence[str], request: pb.Operation) -> list[Snapshot]:
         began_ms = self._clock.monotonic_ms()
         pause_ms = request.pause_ms
         until_ms = began_ms + pause_ms * 0.6
-        submit = self._dispatcher.submit_to_shards
+        submit = self._submit_uncounted
         opened = await asyncio.gather(*(self._open_views(opening, name, request, until_ms, submit) for name in tables))
         snapshots = [table.snapshot() for table in opened]
         if not all(part.view for snapshot in snapshots for part in snapshot.parts):

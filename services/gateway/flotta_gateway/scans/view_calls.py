@@ -144,6 +144,7 @@ class ViewOpening:
             view=opened.view,
             shard_index=opened.shard_index,
             shard_count=opened.shard_count,
+            has_locks=opened.has_locks,
         )
         self._views.append(OpenedView(part, opened))
         return self._views[-1]

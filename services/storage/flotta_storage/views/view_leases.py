@@ -19,7 +19,8 @@ from flotta_storage.scans.client_view import ClientView
 
 LEASES_MAX: Final = 8_192  # a snapshot of a table has one for each of its shards
 IDLE_MS: Final = SNAPSHOT_IDLE_MS
-AGE_MS: Final = 3_600_000  # longest life of a view; a backup reads one from beginning to end
+AGE_MS: Final = 86_400_000  # longest life of a client's view; an export reads one from beginning to end
+GATEWAY_AGE_MS: Final = 3_600_000  # of a view that a gateway keeps open, even if its client has stopped reading
 GATEWAYS: Final = 0  # the owner of the views that gateways read for a request, and of those of older gateways
 
 
@@ -31,12 +32,13 @@ class LeasedView:
     opened_ms: int
     confirm_by_ms: int | None  # None: it is confirmed, or needs no confirmation
     read_ms: dict[int, int] = field(default_factory=dict)  # by lease
+    age_ms_max: int = AGE_MS
 
     def has_expired(self, lease: int, now_ms: int) -> bool:
         if self.confirm_by_ms is not None and now_ms >= self.confirm_by_ms:
             return True
         is_idle = not self.view.readers and now_ms - self.read_ms[lease] >= IDLE_MS
-        return is_idle or now_ms - self.opened_ms >= AGE_MS
+        return is_idle or now_ms - self.opened_ms >= self.age_ms_max
 
 
 class ViewLeases:

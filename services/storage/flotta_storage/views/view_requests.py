@@ -1,4 +1,4 @@
-"""Frozen views of shards: a client opens one, reads it for an hour at most, and closes it.
+"""Frozen views of shards: a client opens one, reads it for a day at most, and closes it.
 
 The shard's leader logs an entry, and makes the view right after it. So the view has every write that was acknowledged
 before the request. The entry also moves group time to the present, so the view has no row that had expired by then. A
@@ -41,15 +41,15 @@ from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import check_scan
 from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.views.held_snapshots import held_snapshots_advice
-from flotta_storage.views.view_leases import AGE_MS, GATEWAYS, IDLE_MS, LeasedView, ViewLeases
+from flotta_storage.views.view_leases import AGE_MS, GATEWAY_AGE_MS, GATEWAYS, IDLE_MS, LeasedView, ViewLeases
 from flotta_storage.views.write_pauses import WritePauses
 from flotta_storage.waiting.waiters import Blocked
 
 CONFIRM_MS: Final = 10_000
 LOOK_EVERY_MS: Final = 5_000
 GONE: Final = (
-    f"the snapshot no longer exists: it expires after {AGE_MS // 60_000} minutes, "
-    f"after {IDLE_MS // 1000} s without a read, and when a storage node stops"
+    f"the snapshot no longer exists: it expires after {IDLE_MS // 1000} s without a read, at its maximum age, "
+    "and when a storage node stops"
 )
 
 
@@ -132,8 +132,8 @@ class Views:
         admitted = self._shards.admit(request, has_key=False)
         if isinstance(admitted, Reply):
             answer([admitted], 0)
-        elif request.pause_ms and admitted.gate.rule.is_copying:
-            text = "a mirror, or a table that is being restored, has no strict snapshots"
+        elif request.pause_ms and (admitted.gate.rule.is_copying or admitted.gate.rule.is_kept):
+            text = "a mirror, a kept table, or a table that is being restored, has no strict snapshots"
             answer([replies.refused(request, Refusal("table", text, unmet=True))], 0)
         elif not self._shards.budget.take(OVERHEAD_BYTES):
             answer([replies.rate_limited(request)], 0)
@@ -206,9 +206,11 @@ class Views:
         opened = _describe(request, shard.state, opening.leases)
         opened.revision = shard.revision
         opened.is_held = request.cut or request.pause_ms > 0
+        opened.has_locks = shard.checks_locks
         frozen = replica.machine.freeze()
         view = ClientView(frozen, shard.with_rows(frozen), is_strict=request.pause_ms > 0)
-        leased = LeasedView(view, now_ms, confirm_by_ms=None)
+        age_ms_max = AGE_MS if request.view_owners else GATEWAY_AGE_MS
+        leased = LeasedView(view, now_ms, confirm_by_ms=None, age_ms_max=age_ms_max)
         if opened.is_held:
             leased.confirm_by_ms = now_ms + (2 * WRITE_PAUSE_MS_MAX if view.is_strict else CONFIRM_MS)
         self._leases.grant(filter(None, opening.leases), leased)

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import errno
+import gzip
 import json
+import os
+import stat
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from flotta.bulk import journal, plan
+from flotta.command_line.commands.rows import export
 from flotta_proto.kvdb import gateway_pb2 as gw
 
 from tests.harness.client.fake_gateway import FakeGateway
@@ -38,7 +43,7 @@ def shell(gateway: FakeGateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     return Shell(gateway, tmp_path)
 
 
-@pytest.mark.parametrize("name", ["rows.jsonl", "rows.csv"])
+@pytest.mark.parametrize("name", ["rows.jsonl", "rows.csv", "rows.csv.gz"])
 def test_exported_rows_can_be_loaded(shell: Shell, gateway: FakeGateway, name: str) -> None:
     assert shell.run("export", name).stdout == "5 rows\n"
     gateway.rows.clear()
@@ -76,6 +81,76 @@ def test_partial_export_does_not_look_complete(shell: Shell, gateway: FakeGatewa
     out = shell.run("export", code=2).stdout
     assert out.count("\n") == 2
     assert "line 3 is not a JSON object" in shell.run("load", "-", "--check", stdin=out.encode(), code=2).stderr
+
+
+def test_name_selects_the_format(shell: Shell) -> None:
+    shell.run("export", "rows.csv.gz")
+    assert gzip.decompress(Path("rows.csv.gz").read_bytes()).decode() == shell.run("export", "--csv").stdout
+    for words in (("rows.zip",), ("rows.tsv.gz",), ("rows.jsonl", "--csv")):
+        assert "use a name that ends in" in shell.run("export", *words, code=2).stderr
+        assert not Path(words[0]).exists()
+
+
+@pytest.mark.parametrize("mode", [0o600, 0o640, 0o666])
+def test_replaced_file_keeps_its_mode_and_owner(shell: Shell, mode: int) -> None:
+    path = Path("rows.jsonl")
+    path.touch()
+    path.chmod(mode)
+    owner = (4_321, 4_321) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
+    os.chown(path, *owner)
+    shell.run("export", path.name)
+    status = path.stat()
+    assert (stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid) == (mode, *owner)
+    assert status.st_size
+
+
+def test_another_group_gets_no_access(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise PermissionError
+
+    path = Path("rows.jsonl")
+    path.touch()
+    path.chmod(0o660)
+    monkeypatch.setattr(os, "chown", refuse)
+    shell.run("export", path.name)
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+
+
+def test_open_descriptor_is_written_where_it_stands(shell: Shell) -> None:
+    rows = shell.run("export").stdout
+    assert shell.run("export", "/dev/stdout").stdout == rows
+    Path("all.jsonl").write_text("earlier\n")
+    with open("all.jsonl", "ab") as file:
+        shell.run("export", f"/dev/fd/{file.fileno()}")
+    assert Path("all.jsonl").read_text() == "earlier\n" + rows
+
+
+def test_snapshot_is_read_while_the_output_is_blocked(
+    shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_rows = export.write_rows
+    scan = gateway._scan
+    was_read = threading.Event()
+
+    def note_read(request: Any) -> Any:
+        was_read.set()
+        return scan(request)
+
+    def write_late(*arguments: Any) -> int:
+        assert was_read.wait(60)
+        return write_rows(*arguments)
+
+    monkeypatch.setattr(gateway, "_scan", note_read)
+    monkeypatch.setattr(export, "write_rows", write_late)
+    monkeypatch.setattr(export, "KEEP_OPEN_EVERY_MS", 10)
+    assert shell.run("export", "rows.jsonl").stdout == "5 rows\n"
+
+
+def test_lost_snapshot_fails_the_export(shell: Shell, gateway: FakeGateway) -> None:
+    gateway.script = [None, gw.Status(code=gw.Status.PRECONDITION_FAILED, message="the snapshot no longer exists")]
+    ended = shell.run("export", code=3)
+    assert "--eventual" in ended.stderr and ended.stdout.endswith('{"incomplete')
+    assert '{"incomplete' in shell.run("export", "--table", "missing", code=1).stdout
 
 
 def test_bad_line_error_reports_what_was_loaded(shell: Shell, gateway: FakeGateway) -> None:

@@ -22,7 +22,8 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.scans import AsyncScan
-from flotta._async.snapshots import AsyncSnapshotPager, close_all, open_tables
+from flotta._async.snapshot_opening import close_all, open_tables
+from flotta._async.snapshots import AsyncSnapshotPager
 from flotta._async.typed_scans import filtered
 from flotta._core.paging.queue_filter import QueueFilter
 from flotta._core.requests.attempts import Attempts

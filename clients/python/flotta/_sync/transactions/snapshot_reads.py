@@ -25,7 +25,8 @@ from flotta._core.paging.queue_filter import QueueFilter
 from flotta._core.requests.attempts import Attempts
 from flotta._sync.calls import Calls
 from flotta._sync.scans import Scan
-from flotta._sync.snapshots import SnapshotPager, close_all, open_tables
+from flotta._sync.snapshot_opening import close_all, open_tables
+from flotta._sync.snapshots import SnapshotPager
 from flotta._sync.typed_scans import filtered
 from flotta.errors import FlottaError, InvalidArgumentError, PreconditionFailedError
 from flotta.models import Entry

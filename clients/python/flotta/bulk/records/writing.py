@@ -15,7 +15,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
-from gzip import GzipFile
 from json.encoder import encode_basestring
 from typing import Any, BinaryIO
 
@@ -36,7 +35,6 @@ from flotta.models import Entry
 
 COLUMNS_MAX = 16_384  # as in Excel
 KEYS_SAMPLED = 100
-Output = BinaryIO | GzipFile
 _KEY_COLUMNS_TRIED = 8
 _SEPARATOR_LINE = "sep=,\r\n"  # Excel's own first line
 _MISLEADING_CELL = re.compile(rf"[{SEPARATORS}]|^[\s\[{{]|^\ufeff(?!\w)")
@@ -52,7 +50,7 @@ class ExportSummary:
     warnings: list[str] = field(default_factory=list)
 
 
-def write_records(pages: Iterable[Sequence[Entry]], file: Output, form: str, *, raw: bool = False) -> ExportSummary:
+def write_records(pages: Iterable[Sequence[Entry]], file: BinaryIO, form: str, *, raw: bool = False) -> ExportSummary:
     """Write the values of the rows to a file, and return the counts and warnings.
 
     `form` is "json" for JSON Lines, "array" or "csv". `raw`: do not escape formulas in CSV.
@@ -108,7 +106,7 @@ def _one_line(entry: Entry) -> bytes:
     return b"".join(line.strip() for line in entry.value.splitlines())  # valid JSON has no line break in a string
 
 
-def _write_array(pages: Iterable[Sequence[Entry]], file: Output) -> None:
+def _write_array(pages: Iterable[Sequence[Entry]], file: BinaryIO) -> None:
     file.write(b"[")
     separator = b"\n"
     for entries in pages:
@@ -151,7 +149,7 @@ def _collect_types(fields: dict[str, Any], types: dict[str, set[str]]) -> None:
 class _CsvWriter:
     """A writer of exported records as CSV, which also collects warnings about the output."""
 
-    def __init__(self, file: Output, *, raw: bool) -> None:
+    def __init__(self, file: BinaryIO, *, raw: bool) -> None:
         self._file = file
         self._raw = raw
         self._header: list[str] = []

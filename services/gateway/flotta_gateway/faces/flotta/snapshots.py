@@ -1,7 +1,7 @@
-"""`flotta.txn.v1.Snapshots`: scans of a table as it was when the snapshot was opened. Each shard is seen at its own
-point in time, but a transaction across shards is included completely or not at all.
+"""`flotta.txn.v1.Snapshots`: scans of a table as it was when the snapshot was opened. Unless it is strict, each shard
+is seen at its own point in time. A transaction across shards is always included completely or not at all.
 
-A snapshot ends after an hour, after a minute without a read, and when a node that keeps a part of it stops.
+A snapshot ends after a day, after a minute without a read, and when a node that keeps a part of it stops.
 """
 
 from __future__ import annotations
@@ -69,15 +69,19 @@ class SnapshotsService(SnapshotsServicer):
         return OpenTablesResponse(status=Status(code=Status.OK), snapshots=snapshots)
 
     async def _open_cut(self, tables: list[str], deadline_ms: float, client: str) -> list[Snapshot]:
+        await self._admit(tables, deadline_ms)
+        return await self._cuts.open_cut(tables, deadline_ms, client)
+
+    async def _open_strict(self, tables: list[str], deadline_ms: float, client: str) -> list[Snapshot]:
+        await self._admit(tables, deadline_ms)
+        return await self._snapshots.open_strict(tables, deadline_ms, client)
+
+    async def _admit(self, tables: list[str], deadline_ms: float) -> None:
+        """Count one request for each table against the limits of the credential."""
         gateway = self._gateway
         for name, routes in await self._readable(tables, deadline_ms):
             now_ms = gateway.clock.monotonic_ms()
             gateway.dispatcher.permissions.admit_reader(PRESENTED.get(), routes.table_id, name, now_ms)
-        return await self._cuts.open_cut(tables, deadline_ms, client)
-
-    async def _open_strict(self, tables: list[str], deadline_ms: float, client: str) -> list[Snapshot]:
-        await self._readable(tables, deadline_ms)
-        return await self._snapshots.open_strict(tables, deadline_ms, client)
 
     async def _readable(self, tables: list[str], deadline_ms: float) -> list[tuple[str, TableRoutes]]:
         """The tables with their routes. Raises a ServiceError for any of them, before one is paused."""
