@@ -11,17 +11,24 @@ from typing import Any, Final
 from celery import signals, states
 
 from flotta._observers.observed_jobs import RunTicket, ticket_of
+from flotta._observers.registry import when_tracing
 
 _TICKET: Final = "flotta_job"
 _FAILED_STATES: Final = (states.FAILURE, states.RETRY, states.REJECTED)  # the result is then the exception
 
 
+class _Ticket(tuple[Any, ...]):
+    """The fields of a `RunTicket`. Unpickling this class makes a spawned process of the pool import this module."""
+
+    __slots__ = ()
+
+
 def attach_ticket(request: Any, job: object) -> None:
     """Also with tracing off, because a pool's processes may turn it on for themselves."""
-    request.request_dict["properties"][_TICKET] = tuple(ticket_of(job))
+    request.request_dict["properties"][_TICKET] = _Ticket(ticket_of(job))
 
 
-def connect_task_signals() -> None:
+def _connect_task_signals() -> None:
     """Idempotent."""
     signals.task_prerun.connect(_begin_run, weak=False)
 
@@ -47,3 +54,6 @@ def _error_of(state: str | None, result: Any) -> type[BaseException] | None:
     if state is None:  # a BaseException is on its way through Celery
         return sys.exc_info()[0]
     return type(result) if state in _FAILED_STATES else None
+
+
+when_tracing(_connect_task_signals)

@@ -3,8 +3,9 @@
 While a worker holds a task that has used over half its attempts, it takes no more from that queue. That task may be
 killing workers, and others would lose attempts with it.
 
-Invariants: a task starts only while its job is held. A task that has used up its deliveries is marked as failed.
-Neither holds for a task with a strategy of its own, which can reach the pool without its request.
+Invariants: a task starts only while its job is held, and the job is held until the task ends. A task without
+`acks_late` starts only once. A task that has used up its deliveries is marked as failed. None of these holds for a task
+with a strategy of its own, which can reach the pool without its request.
 """
 
 from __future__ import annotations
@@ -16,13 +17,18 @@ from weakref import WeakSet
 from celery import Task, signals
 from celery.exceptions import WorkerLostError
 
-from flotta._observers.registry import when_tracing
-from flotta.contrib._celery_internals import context_of, enable_mingle_and_gossip, guard_dispatch, guard_start
-from flotta.contrib._celery_spans import attach_ticket, connect_task_signals
+from flotta.contrib._celery_internals import (
+    RunWatcher,
+    context_of,
+    enable_mingle_and_gossip,
+    guard_dispatch,
+    guard_start,
+    intercept_decode_errors,
+)
+from flotta.contrib._celery_spans import attach_ticket
 from flotta.contrib._kombu_inbox import JobInbox, JobMessage, logger
 
 _inboxes: WeakSet[JobInbox] = WeakSet()  # those that have delivered a task
-_warned: set[str] = set()  # names of registered tasks
 
 
 def connect_worker(driver_type: str) -> None:
@@ -30,7 +36,7 @@ def connect_worker(driver_type: str) -> None:
     enable_mingle_and_gossip(driver_type)
     signals.task_received.connect(_on_task_received)
     signals.worker_shutting_down.connect(_on_shutdown)
-    when_tracing(connect_task_signals)
+    intercept_decode_errors(_on_decode_error)
 
 
 def _on_shutdown(**_: Any) -> None:
@@ -47,8 +53,6 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
     attach_ticket(request, message.job)
     if not message.job.group and getattr(request.task, "job_group", None):
         _warn_of_ignored_group(request.name)
-    if not request.task.acks_late:
-        _warn_of_early_ack(request.name, message)
     if request.task.Strategy != Task.Strategy:  # its start is invisible, so it must count as running
         return
     if message.is_exhausted:
@@ -56,6 +60,7 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
         _fail(request)
         return
     message.inbox.await_start(message.delivery_tag)
+    RunWatcher(request, _on_run_end).install()
     guard_start(request, sender.pool, _try_start)
 
 
@@ -65,23 +70,28 @@ def _warn_of_ignored_group(task_name: str) -> None:
     logger.warning("task %s has no group: job_group is ignored in its decorator; pass it to apply_async", task_name)
 
 
-def _warn_of_early_ack(task_name: str, message: JobMessage) -> None:
-    """Such a task is acknowledged when it starts, which frees its group and its slot while it still runs."""
-    if task_name in _warned:
+def _on_decode_error(message: Any, error: Exception) -> None:
+    if isinstance(message, JobMessage):
+        _finish(message, f"a worker could not decode it: {error!r}")
+
+
+def _on_run_end(request: Any, unfinished: str) -> None:
+    """With `acks_late`, Celery settles the message. But by default it also acknowledges one whose process was lost."""
+    if request.task.acks_late and not (unfinished and request.acknowledged):
         return
-    if message.job.group:
-        consequence = "the tasks of its group can overlap"
-    elif message.inbox.consumer.running_max:
-        consequence = "the running limit of its queue does not count it"
-    else:
-        return
-    _warned.add(task_name)
-    logger.warning("task %s is acknowledged when it starts, so %s; set task_acks_late", task_name, consequence)
+    if unfinished:
+        logger.error("task %s[%s] is now a dead job: %s", request.name, request.id, unfinished)
+    _finish(request.message, unfinished)
+
+
+def _finish(message: JobMessage, error: str) -> None:
+    message.inbox.finish(message.delivery_tag, error)
+    message.channel.resume()
 
 
 def _try_start(request: Any) -> bool:
     message = request.message
-    if message.inbox.start(message.delivery_tag):
+    if message.inbox.start(message.delivery_tag, runs_once=not request.task.acks_late):
         return True
     if not message.is_exhausted:
         logger.info("task %s[%s] is not started here, and will be delivered again", request.name, request.id)
@@ -89,13 +99,13 @@ def _try_start(request: Any) -> bool:
 
 
 def _fail(request: Any) -> None:
-    """Store the failure first, so that a crash in between leaves no dead letter with a pending result."""
+    """Store the failure first, so that a crash in between leaves no dead job with a pending result."""
     message = request.message
     reason = "every delivery ended without a result, because its worker was lost or requeued it"
-    logger.error("task %s[%s] is now a dead letter: %s", request.name, request.id, reason)
+    logger.error("task %s[%s] is now a dead job: %s", request.name, request.id, reason)
     try:
         request.task.backend.mark_as_failure(
             request.id, WorkerLostError(reason), request=context_of(request), store_result=request.store_errors
         )
     finally:
-        message.inbox.bury(message.delivery_tag, reason)
+        _finish(message, reason)

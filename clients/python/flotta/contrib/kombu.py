@@ -218,7 +218,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count
-        self._resume()
+        self.resume()
 
     def capacity(self) -> int:
         """How many more jobs the prefetch count allows, up to a batch."""
@@ -226,15 +226,16 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             return BATCH_MAX
         return max(0, min(BATCH_MAX, self._prefetch - sum(len(inbox.delivered) for inbox in self._inboxes)))
 
-    def _resume(self) -> None:
+    def resume(self) -> None:
+        """The capacity may have grown."""
         for inbox, _, _ in list(self._receivers.values()):
             if isinstance(inbox, JobInbox):
                 inbox.resume()
 
     def _open_inbox(self, queue: str, capacity: Callable[[], int] | None) -> JobInbox:
         self._transport.check_unprefixed_queue(queue)
-        consumer = self._transport.queue(queue).consume(lease_ms=self._transport.options["lease_ms"])
-        inbox = JobInbox(consumer, self._transport.notify, capacity)
+        lease_ms = self._transport.options["lease_ms"]
+        inbox = JobInbox(self._transport.queue(queue), lease_ms, self._transport.notify, capacity)
         self._inboxes = [*(other for other in self._inboxes if other.thread.is_alive()), inbox]
         return inbox
 
@@ -289,7 +290,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 inbox.retry(tag, f"not a kombu message: {error!r}")
                 continue
             if no_ack or has_expired:
-                inbox.settle(tag)
+                inbox.ack(tag)
             if not has_expired:
                 return message
         return None
@@ -300,14 +301,14 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         if inbox := self._holder(delivery_tag):
-            inbox.settle(delivery_tag)
-            self._resume()
+            inbox.ack(delivery_tag)
+            self.resume()
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         if inbox := self._holder(delivery_tag):
             send = partial(inbox.consumer.retry, delay_ms=0) if requeue else partial(inbox.consumer.bury)
             inbox.settle(delivery_tag, partial(send, error="rejected by its consumer"))
-            self._resume()
+            self.resume()
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in [tag for inbox in self._inboxes for tag in list(inbox.delivered)]:

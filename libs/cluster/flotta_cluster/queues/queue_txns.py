@@ -172,6 +172,21 @@ def failed(keys: QueueKeys, job_id: str, held: Marker, error: str, delay_ms: int
     return _queued(keys, job_id, marker)
 
 
+def without_attempts(held: Marker) -> Marker:
+    """The marker of a job that is dead if its lease ends."""
+    marker = Marker()
+    marker.CopyFrom(held)
+    marker.attempts = held.attempts_max
+    return marker
+
+
+def rewrite_txn(key: bytes, version: int, marker: bytes) -> Txn:
+    """Replace a marker in place."""
+    txn = Txn(compares=[Compare(key=key, target=Compare.VERSION, version=version)])
+    _put(txn, key, marker)
+    return txn
+
+
 def move_txn(keys: QueueKeys, moves: Iterable[tuple[bytes, int, NextMarker]]) -> Txn:
     """Each move has the key and version of a marker, and its replacement."""
     txn = Txn()

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from flotta_proto.flotta.queues_pb2 import TakeRequest
-from flotta_proto.flotta.txn_pb2 import Step
+from flotta_proto.flotta.txn_pb2 import Compare, Step, Txn
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.queue_rows import (
@@ -33,17 +33,28 @@ def check_take(take: TakeRequest) -> None:
         raise InvalidArgument(f"jobs_max is {take.jobs_max}; the limit is {TAKE_JOBS_MAX}")
 
 
-def only_consumes(steps: Sequence[Step]) -> bool:
-    """Whether the steps write no rows except leases, limits, and markers that replace others. A nearly full disk
-    accepts them, so that consumers can empty it."""
+def only_consumes(txn: Txn) -> bool:
+    """Whether it writes no rows except leases, limits, and markers that replace others. A nearly full disk accepts
+    those, so that consumers can empty it."""
+    existing = {
+        compare.key
+        for compare in txn.compares
+        if compare.version and compare == Compare(key=compare.key, target=Compare.VERSION, version=compare.version)
+    }
+    return _only_consume(txn.success, existing) and _only_consume(txn.failure, set())
+
+
+def _only_consume(steps: Sequence[Step], existing: set[bytes]) -> bool:
     deleted_ids = {job_id_of(step.delete.key) for step in steps} - {""}
     for step in steps:
         if step.WhichOneof("step") in ("get", "delete"):
             continue
         kind = row_kind(without_queue_prefix(step.put.key or step.touch.key))
         is_lease = kind == RowKind.LEASE and not step.put.value and (step.put.ttl_ms or step.touch.ttl_ms)
-        is_marker = kind in _UNHELD_MARKERS and len(step.put.value) <= MARKER_BYTES_MAX
+        is_moved = kind in _UNHELD_MARKERS and job_id_of(step.put.key) in deleted_ids
+        is_rewritten = kind == RowKind.HELD and step.put.key in existing
+        is_marker = (is_moved or is_rewritten) and len(step.put.value) <= MARKER_BYTES_MAX
         is_limit = kind in (RowKind.SETTING, RowKind.METER) and len(step.put.value) <= SETTING_BYTES_MAX
-        if not (is_lease or is_limit or (is_marker and job_id_of(step.put.key) in deleted_ids)):
+        if not (is_lease or is_limit or is_marker):
             return False
     return True

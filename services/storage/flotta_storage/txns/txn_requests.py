@@ -196,7 +196,7 @@ class Transactions:
             return self._reply(request, TxnOutcome(TxnKind.SPREAD, 0), 0, 0)
         if refusal is not None:
             return replies.refused(request, refusal)
-        if gate.no_space and effects.makes_rows and not (only_consumes(txn.success) and only_consumes(txn.failure)):
+        if gate.no_space and effects.makes_rows and not only_consumes(txn):
             return replies.refused(request, gate.no_space)
         if effects.has_extended_puts and not gate.knows(Feature.EXTENDED_PUTS):
             return replies.needs_upgrade(request, Feature.EXTENDED_PUTS.label)

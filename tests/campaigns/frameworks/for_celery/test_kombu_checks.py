@@ -5,6 +5,7 @@ import os
 import shlex
 import subprocess
 import sys
+import threading
 import unittest
 import uuid
 import warnings
@@ -15,6 +16,9 @@ from unittest import mock
 import flotta
 from celery import Celery
 from celery.contrib.testing.worker import start_worker
+from celery.exceptions import Ignore, Reject
+from flotta._sync.queues import last_attempts
+from flotta_cluster.queue_rows import QueueKeys
 from kombu import Connection, Exchange, Queue, binding
 from kombu.common import Broadcast
 
@@ -65,34 +69,96 @@ class Checks(unittest.TestCase):
         with self.assertRaisesRegex(flotta.InvalidArgumentError, "priority"):
             self.app.send_task("urgent", job_group="ann", priority=1)
 
-    def test_retry_keeps_its_group_and_early_acks_are_warned_of_once(self):
+    def wait_until_settled(self):
+        wait_until(lambda: not ((s := self.jobs.stats()).ready or s.running or s.blocked or s.delayed))
+
+    def test_retry_keeps_its_group(self):
         groups = []
 
+        @self.app.task(name="retry_once", bind=True, shared=False)
         def retry_once(task):
             groups.extend(job.group for job in self.jobs.peek(state="running"))
             if not task.request.retries:
                 raise task.retry(countdown=0)
 
-        def do_nothing():
-            pass
+        with start_worker(self.app, perform_ping_check=False):
+            retry_once.apply_async(job_group="ann")
+            self.wait_until_settled()
+        self.assertEqual((groups, self.jobs.dead()), (["ann", "ann"], []))
 
-        late = self.app.task(retry_once, name="late", bind=True, acks_late=True, shared=False)
-        grouped, limited = (self.app.task(do_nothing, name=name, shared=False) for name in ("grouped", "limited"))
-        logger = logging.getLogger("flotta.contrib.kombu")
-        with start_worker(self.app, perform_ping_check=False), mock.patch.object(logger, "warning") as warn:
-            late.apply_async(job_group="ann")
-            wait_until(lambda: len(groups) == 2 and not self.jobs.stats().running)
-            for task, group in ((limited, None), (grouped, "ann"), (grouped, "ann")):
-                task.apply_async(job_group=group)
-            wait_until(lambda: not list(self.client.table("broker").scan(f"!q{{{self.name}}}b/")))
-            self.assertEqual(warn.call_count, 1)
-            self.jobs.limit(running=1)
-            limited.delay()
-            wait_until(lambda: warn.call_count == 2)
-        self.assertEqual(groups, ["ann", "ann"])
-        first, second = (text % tuple(values) for (text, *values), _ in warn.call_args_list)
-        self.assertRegex(first, "task grouped .* can overlap; set task_acks_late")
-        self.assertRegex(second, "task limited .* running limit")
+    def test_only_a_started_task_is_dead_when_its_lease_ends(self):
+        runs = []
+        may_finish = threading.Event()
+
+        @self.app.task(name="wait", shared=False)
+        def wait(name):
+            runs.append(name)
+            may_finish.wait(60)
+
+        wait.delay("started")
+        wait.delay("prefetched")
+        with start_worker(self.app, perform_ping_check=False):
+            wait_until(lambda: runs)
+            self.client.table("broker").delete_range(QueueKeys(self.name).lease())
+            with self.jobs.consume() as rival:
+                (prefetched,) = rival.take(2, timeout_ms=30_000)
+                self.assertIn(b"prefetched", prefetched.value)
+                self.assertEqual(self.jobs.stats().dead, 1)
+                may_finish.set()
+                wait_until(lambda: not self.jobs.stats().dead, "the finished task cannot be redriven")
+                prefetched.ack()
+        self.assertEqual(runs, ["started"])
+
+    def test_task_starts_once_if_the_reply_to_its_start_is_lost(self):
+        runs = []
+        commit = last_attempts.commit
+        lost = [flotta.OutcomeUnknownError("no reply")]
+
+        @self.app.task(name="once", shared=False)
+        def task():
+            runs.append(None)
+
+        def lose_first_reply(*arguments):
+            response = commit(*arguments)
+            if lost:
+                raise lost.pop()
+            return response
+
+        self.enterContext(mock.patch.object(last_attempts, "commit", lose_first_reply))
+        with start_worker(self.app, perform_ping_check=False):
+            task.delay()
+            self.wait_until_settled()
+        self.assertEqual((len(runs), lost, self.jobs.dead()), (1, [], []))
+
+    def test_started_job_outlives_its_connection(self):
+        self.publish("started", "prefetched")
+        self.consume()
+        started, _ = self.receive(), self.receive()
+        started.inbox.await_start(started.delivery_tag)
+        self.assertTrue(started.inbox.start(started.delivery_tag, runs_once=True))
+        started.ack()
+        self.connection.close()
+        stats = self.jobs.stats()
+        self.assertEqual((stats.running, stats.ready), (1, 1))
+        started.inbox.finish(started.delivery_tag)
+        wait_until(lambda: not self.jobs.stats().consumers)
+        self.assertEqual((len(self.jobs.peek()), self.jobs.dead()), (1, []))
+
+    def test_tasks_whose_work_is_not_done_become_dead_jobs(self):
+        @self.app.task(name="fail", shared=False)
+        def fail(how):
+            raise {"error": LookupError, "ignore": Ignore, "reject": Reject}[how]
+
+        for how in ("error", "ignore", "reject"):
+            fail.delay(how)
+        fail.apply_async(["reject"], expires=datetime.now(UTC) + timedelta(seconds=0.2), countdown=0.3)
+        self.app.send_task("unknown")
+        for headers in ({"task": "fail", "id": "1"}, {}):  # protocols 2 and 1
+            self.publish("{", content_type="application/json", content_encoding="utf-8", headers=headers)
+        with start_worker(self.app, perform_ping_check=False):
+            self.wait_until_settled()
+        errors = [job.error.partition(":")[0] for job in self.jobs.dead()]
+        self.assertEqual(errors, ["it was rejected", "rejected by its consumer", *["a worker could not decode it"] * 2])
 
     def test_group_in_a_decorator_is_warned_of(self):
         @self.app.task(name="decorated", job_group="ann", shared=False)
@@ -351,5 +417,5 @@ class Checks(unittest.TestCase):
 
 
 if __name__ == "__main__":
-    logging.disable(logging.ERROR)
+    logging.disable(logging.CRITICAL)
     unittest.main()

@@ -10,7 +10,8 @@ from celery.worker.request import Request
 app = Celery(broker=os.environ["BROKER_URL"], broker_transport="flotta.contrib.kombu:Transport")
 app.conf.broker_transport_options = {"lease_ms": int(os.environ["LEASE_MS"])}
 app.conf.result_backend = os.environ["BROKER_URL"] + "-results"
-app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = True
+app.conf.task_acks_late = bool(os.environ["ACKS_LATE"])
+app.conf.task_reject_on_worker_lost = bool(os.environ["REQUEUES"])
 FOLDER = Path(os.environ["RECORDS"])
 
 

@@ -45,6 +45,10 @@ class Fleet:
         self.app = Celery(broker=f"{gateways}/jobs", broker_transport="flotta.contrib.kombu:Transport")
         self.app.conf.result_backend = f"{gateways}/jobs-results"
         self.app.conf.broker_transport_options = {"attempts_max": ATTEMPTS_MAX}
+        self.settings = {"ACKS_LATE": "1", "REQUEUES": "1"}
+
+    def use_defaults(self) -> None:
+        self.settings = {"ACKS_LATE": "", "REQUEUES": ""}
 
     def start(self, name: str, *flags: str, lease_ms: int = 30_000) -> subprocess.Popen[bytes]:
         worker = self.spawn(name, *flags, lease_ms=lease_ms)
@@ -55,6 +59,7 @@ class Fleet:
         variables = self.environment.variables(
             BROKER_URL=self.app.conf.broker_url, LEASE_MS=str(lease_ms), RECORDS=str(self.folder), C_FORCE_ROOT="1"
         )
+        variables |= self.settings
         command = [self.environment.python, "-W", "ignore", "-m", "celery", "-q", "-A", "for_celery.worker_app"]
         command += ["worker", "-c", "2", "-n", f"{name}@test", "-Q", self.queue.name, *flags]
         worker = self.stack.enter_context(subprocess.Popen(command, env=variables, cwd=self.folder, process_group=0))
@@ -170,6 +175,67 @@ def warm_shutdown_returns_prefetched_tasks_at_once(fleet: Fleet, pool: str) -> N
     assert [job.attempts for job in fleet.queue.peek()] == [0, 0]
 
 
+def started_task_of_a_killed_worker_is_dead_by_default(fleet: Fleet, pool: str) -> None:
+    fleet.use_defaults()
+    worker, finish = start_busy_worker(fleet, pool, SHORT_LEASE_MS)
+    fleet.kill(worker)
+    worker.wait(60)
+    finish()
+    fleet.spawn("b", "--pool", pool, lease_ms=30_000)
+    fleet.expect(0, 1, interrupted=("long",))
+    assert fleet.queue.redrive() == 1
+    fleet.expect(0, 1, "long", interrupted=("long",))
+
+
+def group_waits_for_its_task_by_default(fleet: Fleet, pool: str) -> None:
+    fleet.use_defaults()
+    fleet.send("first", gated=True, job_group="ann")
+    fleet.send("second", job_group="ann")
+    worker = fleet.spawn("a", "--pool", pool, lease_ms=30_000)
+    wait_until(lambda: fleet.records()["start first"], "the first task starts")
+    worker.terminate()
+    time.sleep(1)  # an early acknowledgement would be sent by then
+    assert fleet.queue.stats().blocked == 1
+    (fleet.folder / "first").touch()
+    assert worker.wait(60) == 0
+    assert fleet.records() == Counter(["start first", "end first"])
+    assert (len(fleet.queue.peek()), fleet.queue.dead()) == (1, [])
+
+
+def cold_shutdown_leaves_a_dead_job_by_default(fleet: Fleet, pool: str) -> None:
+    fleet.use_defaults()
+    worker, _ = start_busy_worker(fleet, pool, 600_000)
+    worker.send_signal(signal.SIGQUIT)
+    worker.wait(60)
+    stats = fleet.queue.stats()
+    assert (stats.dead, stats.ready, stats.running) == (1, 2, 0), stats
+
+
+def only_a_lost_process_leaves_a_dead_job(fleet: Fleet, acks_late: str) -> None:
+    fleet.settings = {"ACKS_LATE": acks_late, "REQUEUES": ""}
+    fleet.start("a", "--loglevel", "CRITICAL")
+    lost = fleet.send("lost", crash=True)
+    fleet.send("too slow", gated=True, time_limit=1)
+    fleet.expect(interrupted=("lost", "too slow"))
+    terminated = fleet.send("terminated", gated=True)
+    wait_until(lambda: fleet.records()["start terminated"], "the task starts")
+    fleet.app.control.revoke(terminated, terminate=True)
+    fleet.expect(interrupted=("lost", "too slow", "terminated"))
+    assert [lost.encode() in job.body for job in fleet.queue.dead()] == [True]
+
+
+def task_revoked_after_its_prefetch_is_deleted(fleet: Fleet) -> None:
+    fleet.use_defaults()
+    fleet.send("long", gated=True)
+    revoked = fleet.send("revoked")
+    fleet.start("a", "-c", "1")
+    wait_until(lambda: fleet.records()["start long"], "the long task starts")
+    fleet.app.control.revoke(revoked, reply=True, limit=1, timeout=60)
+    (fleet.folder / "long").touch()
+    fleet.expect("long")
+    assert not fleet.queue.dead()
+
+
 def task_with_its_own_strategy_finishes_in_a_warm_shutdown(fleet: Fleet) -> None:
     worker = fleet.start("a", "--pool", "threads")
     fleet.app.send_task("self_dispatching", ("long", True), queue=fleet.queue.name)
@@ -228,6 +294,11 @@ SCENARIOS = [
     *(partial(pool_works_and_shuts_down_warm, pool=pool) for pool in POOLS),
     *(partial(warm_shutdown_returns_prefetched_tasks_at_once, pool=pool) for pool in POOLS),
     *(partial(prefetched_tasks_do_not_start_after_a_lost_lease, pool=pool) for pool in POOLS),
+    *(partial(started_task_of_a_killed_worker_is_dead_by_default, pool=pool) for pool in POOLS),
+    *(partial(group_waits_for_its_task_by_default, pool=pool) for pool in POOLS),
+    *(partial(cold_shutdown_leaves_a_dead_job_by_default, pool=pool) for pool in ("prefork", "gevent")),
+    *(partial(only_a_lost_process_leaves_a_dead_job, acks_late=acks_late) for acks_late in ("", "1")),
+    task_revoked_after_its_prefetch_is_deleted,
     task_with_its_own_strategy_finishes_in_a_warm_shutdown,
     cold_shutdown_returns_tasks_at_once,
     long_task_runs_once_until_its_worker_is_killed,

@@ -21,6 +21,16 @@ def test_reply_between_two_listings_keeps_its_job():
     assert (list(ledger.holds.values()), hold.decision, ledger.suspects) == ([hold], None, set())
 
 
+def test_rewritten_marker_is_no_orphan_while_its_version_is_unknown():
+    ledger = JobLedger(KEYS)
+    hold = ledger.receive(LEASE, JOB)
+    hold.is_rewritten = True
+    for _ in range(2):
+        ledger.reconcile(LEASE, [Entry(ROW.key, ROW.value, 8, 0, 0, 0)])
+    ledger.note_rewrite(hold, 8)
+    assert (ledger.holds, hold.version, hold.decision) == ({(ROW.key, 8): hold}, 8, None)
+
+
 def test_late_reply_does_not_deliver_a_released_job():
     ledger = JobLedger(KEYS)
     ledger.reconcile(LEASE, [ROW])
@@ -48,7 +58,7 @@ def test_positions_survive_clock_jitter_but_follow_a_correction():
 
 
 def attempts_of(spec):
-    _, txn = spec.enqueue_txn(lambda: (1, 1), ["job"], 0, 0, "", 0)
+    _, txn = spec.enqueue_txn(lambda: (1, 1), ["job"], 0, 0, "", None)
     return Marker.FromString(txn.success[1].put.value).attempts_max
 
 

@@ -23,7 +23,7 @@ def takes_and_pauses(monkeypatch, counts):
         return [SimpleNamespace(attempt=1, attempts_max=25)] * events[-1]
 
     consumer = SimpleNamespace(take=take, stop=lambda: None, close=lambda **_: None, ack=None, release=None)
-    inbox = JobInbox(consumer, lambda: inbox.unread.clear(), None)
+    inbox = JobInbox(SimpleNamespace(consume=lambda **_: consumer), 30_000, lambda: inbox.unread.clear(), None)
     monkeypatch.setattr(
         _kombu_inbox, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: events.append(PAUSE))
     )

@@ -6,6 +6,7 @@ import tracemalloc
 import pytest
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.queue_rows import BODY_BYTES_MAX, RANKS_END, TAKE_BYTES, decode_marker
+from flotta_cluster.queues.queue_txns import rewrite_txn
 from flotta_consensus.api import Rejected, RejectReason, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.queues_pb2 import TakeRequest
@@ -334,7 +335,10 @@ async def test_consumers_can_drain_a_full_disk(node):
     node.commit(*enqueue(job(1)))
     node.handler.no_puts = "the disk is nearly full"
     assert node.commit(lease("c"), {"touch": {"key": MAIL.lease("a"), "ttl_ms": 9}}).code == Status.OK
-    assert ids(node.poll("c")) == [job(1)]
+    (taken,) = response(node.poll("c")).jobs
+    for version, code in ((0, Status.RATE_LIMITED), (taken.token, Status.OK)):
+        rewrite = rewrite_txn(MAIL.held("c", job(1)), version, marker()).SerializeToString()
+        assert node.run(pb.Operation(kind=pb.TXN, key=MAIL.prefix, value=rewrite))[0].code == code
     assert node.commit(delete(MAIL.held("c", job(1))), put(MAIL.waiting(job(1)), marker())).code == Status.OK
     for step in (*enqueue(job(2)), put(MAIL.lease("d"), b"value", 9), lease("d", 0), {"add": {"key": b"n"}}):
         assert code_and_reason(node.commit(lease("c"), step)) == (Status.RATE_LIMITED, ErrorReason.DISK_FULL)

@@ -53,6 +53,7 @@ class JobHold:
     sends: int = 0  # of the decision
     is_deferred: bool = False  # the heartbeat has to send the decision
     is_in_doubt: bool = False  # a transaction that acknowledges it may still commit
+    is_rewritten: bool = False  # its marker may have a version that `version` does not show yet
     is_lost: bool = False
     enqueued_ms: int = 0
 
@@ -158,7 +159,9 @@ class JobLedger:
     def reconcile(self, lease: ConsumerLease, listed: Iterable[QueueRow]) -> None:
         """Release orphans: jobs that a take won, but whose reply was lost. A marker must be unknown in two listings,
         because in one it usually belongs to a reply that is on its way."""
-        unknown = {(row.key, row.version): row for row in listed if (row.key, row.version) not in self.holds}
+        rewritten = {hold.key for hold in self.holds.values() if hold.is_rewritten}
+        rows = {(row.key, row.version): row for row in listed if row.key not in rewritten}
+        unknown = {delivery: row for delivery, row in rows.items() if delivery not in self.holds}
         for delivery, row in unknown.items():
             if delivery in self.suspects:
                 hold = self.holds[delivery] = JobHold(lease, job_id_of(row.key), *delivery, marker_in(row))
@@ -166,6 +169,12 @@ class JobLedger:
                 hold.is_deferred = True
                 self._orphans.add(delivery)
         self.suspects = unknown.keys() - self.suspects
+
+    def note_rewrite(self, hold: JobHold, version: int) -> None:
+        """The hold's marker has been replaced in place."""
+        if self.holds.pop((hold.key, hold.version), None):
+            hold.version = version
+            self.holds[hold.key, version] = hold
 
     def decide(self, holds: Iterable[JobHold], decision: Callable[[JobHold], NextMarker]) -> list[JobHold]:
         """Returns the holds whose decision has to be sent."""
