@@ -7,7 +7,7 @@ from uuid import UUID
 
 import flotta
 import pytest
-from flotta import AnyOf, FlottaWarning, IndexField, InvalidArgumentError, key
+from flotta import AnyOf, IndexField, InvalidArgumentError, key
 from flotta._sync.queues import job_markers
 
 from tests.harness.client.built_command_line import run_main
@@ -126,12 +126,12 @@ def test_loop_over_linked_pages_may_test_empty_ones(products):
     assert sizes == [0] * products.count() != [0]
 
 
-def test_async_scan_warns_too(address):
+def test_async_scan_has_no_truth_value(address):
     async def check():
         async with flotta.AsyncClient(address, timeout_ms=20_000) as client:
             scan = client.table("products").scan("{8}")
-            with pytest.warns(FlottaWarning):
-                assert scan
+            with pytest.raises(TypeError, match=r"await scan.first"):
+                bool(scan)
             assert (await scan.first()).key == b"{8}1"
 
     asyncio.run(check())

@@ -140,7 +140,7 @@ def test_batched_calls_each_get_their_own_result(client: Client) -> None:
     assert shop.call_many([]) == []
     with pytest.raises(flotta.InvalidArgumentError, match="calls has 1001 entries; the limit is 1000"):
         shop.call_many([Call("total", b"x")] * 1_001)
-    (no_table,) = client.table("none").call_many([Call("total", b"")], return_errors=True)
+    (no_table,) = client.table("none").call_many([Call("total", b"stock:")], return_errors=True)
     assert isinstance(no_table, flotta.NoTableError)
 
 
@@ -178,7 +178,7 @@ def test_invalid_calls_are_refused_with_a_reason(client: Client) -> None:
     with pytest.raises(flotta.NoTableError):
         client.table("none").call("reserve", "pear", 1)
     with refused_for(flotta.ErrorReason.SEVERAL_SHARDS, flotta.InvalidArgumentError):
-        client.call("total", b"")
+        client.call("total", b"stock:")
 
 
 def test_invalid_function_module_fails_startup() -> None:

@@ -45,10 +45,10 @@ def test_errors_inside_an_error():
 
 
 def test_warning_keeps_its_code():
-    warning = FlottaWarning("doubtful", code=WarningCode.ALWAYS_TRUE)
+    warning = FlottaWarning("doubtful", code=WarningCode.IGNORED_OPTION)
     for restored in copies_of(warning):
         assert str(restored) == str(warning)
-        assert restored.code is WarningCode.ALWAYS_TRUE
+        assert restored.code is WarningCode.IGNORED_OPTION
 
 
 def test_code_of_a_later_release_stays_a_string():

@@ -73,6 +73,8 @@ def test_scans_support_prefixes_bounds_and_pages_in_both_directions(db: Database
             at = page[-1][0] + b"\x00"
         assert pages == [7, 7, 6]
         assert list(table.scan(limit=0)) == []
+        with pytest.raises(TypeError, match="no truth value"):
+            bool(table.scan(prefix=b"none"))
         with pytest.raises(ValueError, match="limit is -1"):
             table.scan(limit=-1)
         for write in (lambda: table.put(b"k", b"v"), lambda: now.delete(b"k"), lambda: now.clear()):

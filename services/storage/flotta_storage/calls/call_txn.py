@@ -22,6 +22,7 @@ from flotta_cluster.requests.txn_checks import RANGES_MAX, STEPS_MAX
 from flotta_proto.flotta.calls_pb2 import CallRound, ReadRange
 from flotta_replica.api import View
 from flotta_replica.range_arguments import OMITTED, checked_prefix
+from flotta_replica.scanned_rows import ScannedRows
 from flotta_replica.view import Row
 
 from flotta_storage.core import keys
@@ -193,7 +194,7 @@ class CallTxn:
         start = max(low, prefix)
         end = min((bound for bound in (high, after_prefix(prefix)) if bound), default=b"")
         if limit == 0 or high == b"" or (end and start >= end):
-            return iter(())
+            return ScannedRows()
         own = {
             key: value
             for key, value in {**live_round.written, **self._written}.items()
@@ -202,7 +203,7 @@ class CallTxn:
         rows = self._rows_of(start, end, own.keys(), reverse=reverse, most=limit)
         shown: dict[bytes, bytes | None] = {**rows, **own}
         ordered = sorted(((key, value) for key, value in shown.items() if value is not None), reverse=reverse)
-        return iter(ordered if limit is None else ordered[:limit])
+        return ScannedRows(ordered if limit is None else ordered[:limit])
 
     def _rows_of(
         self, start: bytes, end: bytes, changed: Set[bytes], *, reverse: bool, most: int | None

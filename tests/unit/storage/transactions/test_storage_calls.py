@@ -206,6 +206,10 @@ def test_limits_count_live_rows_and_cannot_be_suppressed() -> None:
     assert [key for key, _ in CallTxn(its).scan(limit=2, reverse=True)] == [b"19", b"18"]
     with pytest.raises(ValueError, match="at least 0"):
         CallTxn(its).scan(limit=-1)
+    with pytest.raises(ValueError, match="prefix is empty"):
+        CallTxn(its).scan(prefix=b"")
+    with pytest.raises(TypeError, match="no truth value"):
+        bool(CallTxn(its).scan(prefix=b"none"))
     txn = CallTxn(its)
     with pytest.raises(ValueError, match="more than 10000 keys"):
         for number in range(STEPS_MAX + 1):

@@ -15,6 +15,7 @@ from flotta_replica.api import Row
 from flotta_replica.keys import DATA, prefix_end
 from flotta_replica.overlay import Layer
 from flotta_replica.range_arguments import OMITTED, checked_clear, checked_prefix
+from flotta_replica.scanned_rows import ScannedRows
 
 from flotta_embedded.database.layout import prefix_of
 from flotta_embedded.database.request_ids import text_of
@@ -230,4 +231,4 @@ def bounds(
 
 def stripped(rows: Iterator[Row], length: int) -> Iterator[Row]:
     """The rows without the first `length` bytes of their keys."""
-    return ((key[length:], value) for key, value in rows)
+    return ScannedRows((key[length:], value) for key, value in rows)
