@@ -96,7 +96,7 @@ def test_shard_that_misses_every_pause_fails_the_snapshot(cluster, monkeypatch):
     async def program(client):
         with pytest.raises(UnavailableError, match="strict=False"):
             await count_rows(client)
-        await asyncio.sleep(3)
+        await asyncio.sleep(8)  # a node closes the views whose reply came too late at its next check
 
     delay_second_shard(monkeypatch, lambda request: 0.9 if request.pause_ms else 0)
     run(cluster, program)

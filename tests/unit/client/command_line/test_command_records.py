@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from flotta import IndexField, IndexInfo, Table, UnavailableError, key
+from flotta import IndexField, IndexInfo, Scan, Table, UnavailableError, key
 from flotta.bulk import plan
 from flotta.bulk.records.spool import ChunkSpool
 from flotta_proto.kvdb import gateway_pb2 as gw
@@ -86,7 +86,7 @@ def test_columns_are_compared_with_the_indexes_if_possible(shell: Shell, listing
 
 
 def test_check_needs_no_cluster(shell: Shell) -> None:
-    with mock.patch.object(Table, "scan", side_effect=UnavailableError("down")):
+    with mock.patch.object(Scan, "__iter__", side_effect=UnavailableError("down")):
         assert "not compared with the table: down" in shell.run("load", "cities.csv", "--key", "id", "--check").stderr
 
 
