@@ -405,7 +405,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         key does not exist, the function receives a copy of `default`; without a default, nothing is written and None is
         returned. The key keeps its expiry time, unless `ttl_ms` sets a new TTL or `persist` removes it.
 
-        Stored JSON fields that the table's type does not know are kept, also in nested objects.
+        Stored JSON fields that the table's type does not know are kept, also in nested objects, and a field that
+        `function` leaves alone keeps its stored text. Where that is impossible, InvalidArgumentError is raised.
         """
         from flotta._async.transactions import transact
 
@@ -574,7 +575,14 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this
         call creates the key, it expires after `ttl_ms`; None means never.
+
+        Unless the table's type is `bytes`, `str` or `int`, the call works like `update`, and raises
+        InvalidArgumentError if the sum does not fit the type.
         """
+        if (values := self._calls.values) is not None and not values.holds_any_sum:
+            from flotta._async.transactions import transact
+
+            return await transact.increment(self._calls, key, by, ttl_ms, timeout_ms)
         from flotta._async.commits import transactions
 
         return await transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)

@@ -17,7 +17,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
 
 from flotta._core import arguments
-from flotta._core.typed.exact_numbers import fits_float, has_same_digits, may_round
+from flotta._core.typed.long_numbers import fits_float, has_same_digits, may_round
 from flotta._core.values import Values
 from flotta.errors import InvalidArgumentError
 from flotta.models import Entry, Page
@@ -59,7 +59,7 @@ class Converter:
         if self._values is None:
             data = arguments.value(arguments.new_value(self._function, stored.value))
         else:
-            _, data = self._values.update(stored.key, stored.value, self._function)
+            _, data = self._values.update(stored.key, stored.value, self._function, normalises=True)
             if self._values.json is not None:
                 if _is_same_json(stored.value, data):
                     return None

@@ -13,13 +13,15 @@ from flotta_runtime import library_errors
 from flotta._core import arguments
 from flotta._interruptions import is_interruption
 from flotta.changes import Change
-from flotta.errors import DecodeError, FlottaWarning, InvalidArgumentError
+from flotta.errors import DecodeError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from flotta._core.typed.json_codec import JsonCodec
+    from flotta._core.typed.merges import Merge
 
 T = TypeVar("T")
 _PROBLEMS_MAX = 3  # in one message
+_QUOTED_ERRORS = ("TypeError", "MissingDefaultError")  # their texts have no data
 
 
 class Values:
@@ -33,6 +35,7 @@ class Values:
         self.json: JsonCodec | None = None
         self.class_check: Any = None  # of `class_checks`, so that a put need not look it up
         self.is_ordered = kind is str or kind is int  # whether conditions can compare its values with < and >
+        self.holds_any_sum = kind is str or kind is int  # whether `check_sum` is unnecessary
         if kind is str:
             self._encode = str.encode
             self._decode = bytes.decode
@@ -59,15 +62,52 @@ class Values:
     def encode(self, key: object, value: object) -> bytes:
         return arguments.value(self._convert(key, value, self._encode))
 
-    def update(self, key: bytes, stored: bytes, function: Callable[[Any], Any]) -> tuple[Any, bytes]:
-        """Apply `function` to a stored value. Returns the result, and its bytes with the unknown fields of `stored`."""
+    def update(
+        self, key: bytes, stored: bytes, function: Callable[[Any], Any], *, normalises: bool = False
+    ) -> tuple[Any, bytes]:
+        """Apply `function` to a stored value. Returns the result, and its bytes with what it keeps of `stored`.
+
+        With `normalises`, it keeps only unknown fields and the digits of numbers.
+        """
         value = self.decode_once(key, stored)
-        encode = self._encode
+        merge = None
         if self.json is not None:
-            encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
+            merge_for = partial(self.json.merge_for, stored, is_shared=True, normalises=normalises)
+            merge = self._convert(key, value, merge_for)
         value = arguments.new_value(function, value)
-        data = arguments.value(self._convert(key, value, encode))
-        return value, data
+        data = self.encode(key, value)
+        return value, data if merge is None else self._merged(key, value, data, merge)
+
+    def encode_over(self, key: bytes, value: object, stored: bytes) -> bytes:
+        """Like `encode`, for a value that was made from an earlier decoding of `stored`."""
+        data = self.encode(key, value)
+        if self.json is None or data == stored:
+            return data
+        try:
+            old = self.decode_once(key, stored)
+        except DecodeError:  # the transaction has since written the row with another type
+            return data
+        merge = self.json.merge_for(stored, old, is_shared=False)
+        return data if merge is None else self._merged(key, value, data, merge)
+
+    def _merged(self, key: bytes, value: object, data: bytes, merge: Merge) -> bytes:
+        apply = partial(merge.apply, data, is_valid=partial(self.matches, value))
+        return arguments.value(self._convert(key, value, apply))
+
+    def check_sum(self, key: bytes, number: int) -> None:
+        """Raise InvalidArgumentError unless the digits that an increment stores are a value of this type."""
+        try:
+            encoded = self.encode(key, self.decode(key, b"%d" % number))
+        except DecodeError as error:
+            problem = _problem(error.__cause__ or error)
+        else:
+            if _spells(encoded, number):
+                return
+            problem = "the type reads the digits as another value"
+        raise InvalidArgumentError(
+            f"the sum for {key!r:.80} does not fit {self.name}: {problem}. To count in a field or with other rules,"
+            " use update"
+        )
 
     def matches(self, value: object, data: bytes) -> bool:
         """Whether `data` is JSON that decodes to `value`."""
@@ -81,7 +121,7 @@ class Values:
             raise InvalidArgumentError(f"the value of {key!r:.80} is None, which stands for a missing key")
         try:
             return convert(value)
-        except (InvalidArgumentError, FlottaWarning):
+        except InvalidArgumentError:
             raise
         except Exception as error:
             if is_interruption(error, error.__context__, is_cancelled=False):
@@ -102,7 +142,7 @@ class Values:
             self._raise_for_decoding(key, error)
 
     def decode_once(self, key: bytes, data: bytes) -> Any:
-        """Like `decode`, without its warning of generated defaults. For a job, or a row that is written again."""
+        """Like `decode`, but generates missing defaults. For a job, or a row that is written again."""
         if self.json is None:
             return self.decode(key, data)
         try:
@@ -126,7 +166,7 @@ class Values:
         return decoded
 
     def _raise_for_decoding(self, key: bytes, error: Exception) -> NoReturn:
-        if isinstance(error, FlottaWarning) or is_interruption(error, error.__context__, is_cancelled=False):
+        if is_interruption(error, error.__context__, is_cancelled=False):
             raise error
         problem = f"does not fit {self.name}: {_problem(error)}"
         raise DecodeError(f"the stored value of {key!r} {problem}", key=key) from error
@@ -185,7 +225,15 @@ def _json_of(key: _Type, by_alias: bool) -> JsonCodec:
     return JsonCodec(key.kind, by_alias)
 
 
-def _problem(error: Exception) -> str:
+def _spells(data: bytes, number: int) -> bool:
+    """Whether an encoding is this number, as a float or a Decimal writes it."""
+    try:
+        return float(data.strip(b'"')) == float(number)
+    except ValueError:
+        return False
+
+
+def _problem(error: BaseException) -> str:
     """pydantic's and Python's own texts quote the value."""
     if type(error).__name__ == "ValidationError" and hasattr(error, "errors"):
         problems = error.errors()[:_PROBLEMS_MAX]
@@ -196,4 +244,4 @@ def _problem(error: Exception) -> str:
         return "; ".join(f"{field} must be {kind}" for kind, field in fields[:_PROBLEMS_MAX])
     if type(error).__name__ == "PydanticSerializationError":
         return "it has another type, or a part without a JSON form"
-    return str(error) if type(error) is TypeError else type(error).__name__
+    return str(error) if type(error).__name__ in _QUOTED_ERRORS else type(error).__name__

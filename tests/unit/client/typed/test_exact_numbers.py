@@ -10,7 +10,7 @@ from typing import Annotated
 
 import pydantic
 import pytest
-from flotta import FlottaWarning, InvalidArgumentError
+from flotta import InvalidArgumentError
 from flotta._core.rewrite_plan import Converter
 from flotta._core.values import Values
 from hypothesis import example, given, settings
@@ -102,8 +102,10 @@ def test_new_numbers_are_written_as_they_are():
     assert updated(dict, row, lambda row: row | {"b": 0.2, "c": 0.1}) == b'{"a":0.10000000000000001,"b":0.2,"c":0.1}'
 
 
-def test_numbers_that_share_a_float_are_told_apart():
-    assert updated(list, f"[{TWIN},{LONG}]", lambda row: row[1:]) == f"[{LONG}]".encode()
+def test_removing_one_of_two_numbers_that_share_a_float_is_rejected():
+    with pytest.raises(InvalidArgumentError, match="unclear which item"):
+        updated(list, f"[{TWIN},{LONG}]", lambda row: row[1:])
+    assert updated(list, f"[{TWIN},{LONG},1]", lambda row: [2, *row[:2]]) == f"[2,{TWIN},{LONG}]".encode()
 
 
 @pytest.mark.parametrize("write", [updated, rewritten])
@@ -148,24 +150,20 @@ class Money:
 
 
 @pytest.mark.parametrize("shape", ["%s", '{"sum":%s}'])
-def test_number_behind_a_serializer_follows_the_same_rule(shape):
+def test_number_behind_a_serializer_keeps_its_digits(shape):
     def read(stored):
         return Money(stored["sum"] if isinstance(stored, dict) else stored)
 
-    def set_last(row):
-        row[-1].amount = float(TWIN)
-        return row
-
     write = pydantic.PlainSerializer(lambda money: json.loads(shape % money.amount))
     kind = list[Annotated[Money, pydantic.PlainValidator(read), write]]
-    assert updated(kind, f"[{shape},{shape}]" % (LONG, LONG), set_last).decode() == f"[{shape},{shape}]" % (LONG, TWIN)
+    result = updated(kind, f"[{shape}]" % LONG, lambda row: [*row, Money(7)])
+    assert result.decode() == f"[{shape},{shape}]" % (LONG, 7)
 
 
-def test_shared_object_is_stored_as_it_is_and_warns_of_lost_digits():
-    with pytest.warns(FlottaWarning, match="rounds a stored number"):
-        assert updated(list[int], "[1.00000000000000000001,1]", lambda row: [1, 1]) == b"[1,1]"
+def test_integers_and_enums_keep_their_digits():
+    assert updated(list[int], "[1.00000000000000000001,1]", lambda row: [*row, 2]) == b"[1.00000000000000000001,1,2]"
     rate = enum.Enum("Rate", {"LOW": 0.1})
-    assert updated(list[rate], "[0.10000000000000001]", lambda row: [rate.LOW]) == b"[0.1]"
+    assert updated(list[rate], "[0.10000000000000001]", lambda row: [rate.LOW]) == b"[0.10000000000000001]"
 
 
 @pytest.mark.parametrize("number", ["12345678901234567.89", "9007199254740993e0", "1e-400"])

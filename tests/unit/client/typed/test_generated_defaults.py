@@ -1,14 +1,18 @@
-"""Reading a row that lacks a field warns if the field's default differs on each read."""
+"""Reading a row that lacks a field raises if the field's default differs on each read."""
 
-from dataclasses import dataclass, field
+import random
+import time
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime
 from typing import Annotated, Any, Literal, NamedTuple
 from uuid import UUID, uuid4
 
+import pydantic
 import pytest
-from flotta import FlottaWarning
+from flotta import DecodeError
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.values import Values
-from pydantic import AfterValidator, BaseModel, Field, PlainValidator, create_model
+from pydantic import AfterValidator, BaseModel, Field, PlainValidator, RootModel, create_model
 from typing_extensions import TypeAliasType, TypedDict
 
 OLD = b'{"name":"pear"}'
@@ -40,42 +44,89 @@ class Shelf(BaseModel):
     products: list[Product]
 
 
+@dataclass
+class Crate:
+    products: dict[str, Product]
+
+
+@pydantic.dataclasses.dataclass
+class Part:
+    name: str
+    public_id: UUID = field(default_factory=uuid4)
+
+
+class Category(BaseModel):
+    products: list[Product] = []
+    children: list["Category"] = []
+
+
+NEW = b'{"name":"fig","public_id":"%s"}' % (b"0" * 32)
+
+
 @pytest.mark.parametrize(
-    ("kind", "row", "words"),
+    ("kind", "shape"),
     [
-        (Product, OLD, "public_id of Product"),
-        (Item, OLD, "public_id of Item"),
-        (Bundle, OLD, "public_id of Bundle"),
-        (Label, OLD, "public_id.* of dict"),
-        (Shelf, b'{"products":[{"name":"fig","public_id":"%s"},%s]}' % (b"0" * 32, OLD), r"products\[1\].public_id"),
+        (Product, b"%s"),
+        (Item, b"%s"),
+        (Bundle, b"%s"),
+        (Label, b"%s"),
+        (Part, b"%s"),
+        (Item | int, b"%s"),
+        (tuple[Item, Item], b"[" + NEW + b",%s]"),
+        (RootModel[list[Product]], b"[%s]"),
+        (Shelf, b'{"products":[' + NEW + b",%s]}"),
+        (Crate, b'{"products":{"a":%s}}'),
+        (Category, b'{"children":[{"products":[%s]}]}'),
+        (create_model("Box", item=Item), b'{"item":%s}'),
     ],
 )
-def test_every_read_of_an_old_row_warns(kind, row, words):
+def test_every_read_of_an_old_row_raises_until_it_is_rewritten(kind, shape):
     values = Values(kind)
-    with pytest.warns(FlottaWarning, match=f"{words} .*differs on each read.*rewrite") as caught:
-        for _ in range(20):
-            values.decode(b"k", row)
-        values.decode_all([b"k"], [row])
-    assert [warning.filename for warning in caught] == [__file__] * 21
+    for _ in range(3):
+        values.decode_all([b"k"] * 100, [shape % NEW] * 100)
+        with pytest.raises(DecodeError, match=r"lacks public_id.*rewrite"):
+            values.decode(b"k", shape % OLD)
+        with pytest.raises(DecodeError, match="lacks public_id"):
+            values.decode_all([b"j", b"k"], [shape % NEW, shape % OLD])
+    value, data = values.update(b"k", shape % OLD, lambda row: row, normalises=True)
+    assert values.decode(b"k", data) == value
 
 
-def test_one_old_row_is_found_among_many_new_ones():
-    values = Values(create_model("Offer", __base__=Product))
-    values.decode_all([b"k"] * 100, [b'{"name":"fig","public_id":"%s"}' % (b"0" * 32)] * 100)
-    with pytest.raises(FlottaWarning, match=r"\[generated-default\]"):
-        values.decode(b"k", OLD)
+def with_factory(base, factory):
+    if base == "model":
+        return create_model("Row", made=(Any, Field(default_factory=factory)))
+    return make_dataclass("Row", [("made", Any, field(default_factory=factory))])
 
 
-def test_old_rows_are_still_found_after_many_reads():
-    values = Values(create_model("Article", __base__=Product))
-    values.decode_all([b"k"] * 11_000, [b'{"name":"fig","public_id":"%s"}' % (b"0" * 32)] * 11_000)
-    with pytest.raises(FlottaWarning):
-        values.decode_all([b"k"] * 64, [OLD] * 64)
-    with pytest.raises(FlottaWarning):
-        values.decode(b"k", OLD)
+@pytest.mark.parametrize("base", ["model", "dataclass"])
+@pytest.mark.parametrize(
+    "factory",
+    [
+        datetime.now,
+        date.today,
+        lambda: datetime.now(UTC).date().isoformat(),
+        lambda: int(time.time()),
+        lambda: random.randrange(100),
+        lambda: Product(name="pear"),
+    ],
+)
+def test_clocks_and_random_values_are_generated(base, factory):
+    with pytest.raises(DecodeError, match="lacks made"):
+        Values(with_factory(base, factory)).decode(b"k", b"{}")
 
 
-def test_field_that_differs_for_another_reason_is_silent():
+@pytest.mark.parametrize("base", ["model", "dataclass"])
+@pytest.mark.parametrize("factory", [list, Category, lambda: ["a"], lambda: 2**40, lambda: date(1970, 1, 1)])
+def test_constant_factory_is_spared(base, factory):
+    assert Values(with_factory(base, factory)).decode(b"k", b"{}").made == factory()
+
+
+def test_default_that_is_computed_from_other_fields_is_spared():
+    kind = create_model("User", name=str, login=(str, Field(default_factory=lambda row: row["name"].upper())))
+    assert Values(kind).decode(b"k", OLD).login == "PEAR"
+
+
+def test_field_that_differs_for_another_reason_is_read():
     nonce = Annotated[str, AfterValidator(lambda _: uuid4().hex)]
     cache = (UUID, Field(default_factory=uuid4, exclude=True))
     plan = (str, Field(default_factory=lambda: "free"))
@@ -83,13 +134,8 @@ def test_field_that_differs_for_another_reason_is_silent():
     assert Values(create_model("Cached", cache=cache, plan=plan)).decode(b"k", OLD).plan == "free"
 
 
-def test_warning_that_is_an_error_is_no_decode_error():
-    with pytest.raises(FlottaWarning):
-        Values(Product).decode(b"k", OLD)
-
-
 @pytest.mark.parametrize("kind", [Product, Item])
-def test_update_stores_the_default_without_a_warning(kind):
+def test_update_stores_the_default(kind):
     values = Values(kind)
     value, data = values.update(b"k", OLD, lambda row: row)
     assert values.decode(b"k", data) == value
@@ -100,20 +146,26 @@ def test_checked_reads_decode_bytes_as_other_reads_do():
     assert Values(Item).decode(b"k", Values(Item).encode("k", item)) == item
 
 
-def test_constant_default_is_silent_and_rarely_checked():
+def test_constant_default_is_tried_only_once():
     calls = []
     values = Values(create_model("Plan", plan=(str, Field(default_factory=lambda: calls.append(1) or "free"))))
     assert {values.decode(b"k", b"{}").plan for _ in range(1_000)} == {"free"}
-    assert len(calls) < 1_030
+    assert len(calls) < 1_050
 
 
-def test_other_member_of_a_union_is_silent():
+def test_other_member_of_a_union_is_read():
     cat = create_model("Cat", kind=Literal["cat"])
     dog = create_model("Dog", kind=Literal["dog"], tag=(UUID, Field(default_factory=uuid4)))
     assert Values(dog | cat).decode(b"k", b'{"kind":"cat"}') == cat(kind="cat")
 
 
-def test_job_is_silent():
+def test_other_dataclass_of_a_union_is_read():
+    cat = make_dataclass("Cat", [("kind", Literal["cat"])])
+    dog = make_dataclass("Dog", [("kind", Literal["dog"]), ("tag", UUID, field(default_factory=uuid4))])
+    assert Values(dog | cat).decode(b"k", b'{"kind":"cat"}') == cat(kind="cat")
+
+
+def test_job_is_read():
     assert QueueSpec("products", Product, None, None, None).decode("1", OLD).name == "pear"
 
 

@@ -1,9 +1,10 @@
-"""An update keeps the stored fields that its type does not know, each with its own object."""
+"""An update, or a put after a get, keeps unknown fields with their objects, and the text of unchanged fields."""
 
 import copy
 import json
 from dataclasses import asdict, dataclass, field, make_dataclass, replace
-from typing import Annotated, Generic, NamedTuple, TypeVar
+from datetime import datetime
+from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 
 import pydantic
 import pytest
@@ -36,6 +37,19 @@ def updated(kind, stored, function):
     return json.loads(Values(kind).update(b"k", json.dumps(stored).encode(), function)[1])
 
 
+def put_after_get(kind, stored, function):
+    values = Values(kind)
+    data = json.dumps(stored).encode()
+    return json.loads(values.encode_over(b"k", function(values.decode(b"k", data)), data))
+
+
+def rewritten(kind, stored, function):
+    return json.loads(Values(kind).update(b"k", json.dumps(stored).encode(), function, normalises=True)[1])
+
+
+both_writes = pytest.mark.parametrize("write", [updated, put_after_get])
+
+
 def noted(sku, count=1):
     return {"sku": sku, "count": count, "note": f"for {sku}"}
 
@@ -61,9 +75,10 @@ NewCart = make_dataclass(
 )
 
 
-@settings(max_examples=200)
+@both_writes
+@settings(max_examples=150)
 @given(st.dictionaries(st.sampled_from("abcde"), st.integers(1, 3)), st.lists(st.sampled_from(EDITS), max_size=4))
-def test_old_code_writes_what_new_code_would(counts, edits):
+def test_old_code_writes_what_new_code_would(write, counts, edits):
     def edit(cart):
         for step in edits:
             cart = step(cart)
@@ -77,7 +92,7 @@ def test_old_code_writes_what_new_code_would(counts, edits):
     }
     read = pydantic.TypeAdapter(NewCart).validate_python
     try:
-        result = updated(Cart, row, edit)
+        result = write(Cart, row, edit)
     except InvalidArgumentError:
         assert len(edits) > 1, "only a combination of edits can be ambiguous"
     else:
@@ -90,9 +105,40 @@ def test_fields_follow_a_moved_object():
     assert result == {"lines": [noted("c")], "saved": {"2": noted("a")}, "gift": {"sku": "b", "count": 1}}
 
 
-def test_removed_object_leaves_no_fields():
+@both_writes
+def test_fields_follow_an_object_that_moves_and_changes(write):
+    def save(cart):
+        return replace(cart, lines=cart.lines[1:], saved={1: replace(cart.lines[0], count=5)})
+
+    result = write(Cart, {"lines": [noted("a"), noted("b")]}, save)
+    assert result == {"lines": [noted("b")], "saved": {"1": noted("a", 5)}, "gift": None}
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        lambda cart: replace(cart, saved={1: cart.gift}, gift=cart.saved[1]),
+        lambda cart: replace(cart, gift=cart.saved[1]),
+    ],
+)
+def test_put_rejects_an_object_in_the_place_of_another(function):
+    row = {"lines": [], "saved": {1: noted("a")}, "gift": noted("b")}
+    assert updated(Cart, row, function)["gift"] == noted("a")
+    with pytest.raises(InvalidArgumentError, match=r"unclear which item.*t\.update"):
+        put_after_get(Cart, row, function)
+
+
+def test_put_rejects_removing_one_of_two_items_that_look_equal():
+    row = [noted("a"), noted("a") | {"note": "another"}]
+    assert updated(list[Line], row, lambda lines: lines[1:]) == row[1:]
+    with pytest.raises(InvalidArgumentError, match="unclear which item"):
+        put_after_get(list[Line], row, lambda lines: lines[1:])
+
+
+@both_writes
+def test_removed_object_leaves_no_fields(write):
     row = {"lines": [noted("a")], "saved": {1: noted("b")}, "gift": noted("c")}
-    result = updated(Cart, row, lambda _: Cart([Line("z", 9)], {}, Voucher("v")))
+    result = write(Cart, row, lambda _: Cart([Line("z", 9)], {}, Voucher("v")))
     assert result == {"lines": [{"sku": "z", "count": 9}], "saved": {}, "gift": {"code": "v"}}
     assert updated(dict, {"a": 1, "b": {"c": 2}}, lambda _: {"b": {}}) == {"b": {}}
 
@@ -114,11 +160,15 @@ def test_swapped_leading_fields_are_rejected():
         updated(list[Line], [noted("a", 1), noted("b", 2)], lambda _: [Line("b", 1), Line("a", 2)])
 
 
-def test_set_items_that_differ_only_in_unknown_fields_are_rejected():
-    with pytest.raises(InvalidArgumentError, match="unclear which item"):
-        updated(set[Line], [noted("a"), noted("a") | {"note": "another"}], set)
+@pytest.mark.parametrize("write", [updated, put_after_get, rewritten])
+def test_set_items_that_differ_only_in_unknown_fields_are_kept(write):
+    row = [noted("a"), noted("a") | {"note": "another"}]
+    assert write(set[Line], row, set) == row
+    with pytest.raises(InvalidArgumentError, match="the write would lose them"):
+        write(set[Line], row, lambda lines: lines | {Line("b")})
 
 
+@both_writes
 @pytest.mark.parametrize(
     ("kind", "function"),
     [
@@ -130,8 +180,8 @@ def test_set_items_that_differ_only_in_unknown_fields_are_rejected():
         (list[TypedDict("Item", {"sku": str, "count": int})], lambda lines: [{**line} for line in lines[::-1]]),
     ],
 )
-def test_reordered_items_keep_their_fields(kind, function):
-    result = updated(kind, list(map(noted, "dbeac")), function)
+def test_reordered_items_keep_their_fields(write, kind, function):
+    result = write(kind, list(map(noted, "dbeac")), function)
     assert sorted(result, key=lambda line: line["sku"]) == list(map(noted, "abcde"))
 
 
@@ -163,14 +213,15 @@ def test_computed_field_is_not_kept_with_a_stale_value():
     assert updated(Bill, row, lambda _: Bill(count=2)) == {"count": 2, "x": 0}
 
 
-def test_dict_entries_that_a_validator_removes_stay_removed():
+def test_only_a_rewrite_drops_dict_entries_that_a_validator_removes():
     stock = Annotated[dict[str, int], pydantic.AfterValidator(lambda row: {sku: n for sku, n in row.items() if n})]
 
     class Shelf(TypedDict):
         counts: stock
 
-    assert updated(Shelf, {"counts": {"a": 0}, "x": 0}, copy.copy) == {"counts": {}, "x": 0}
-    assert updated(pydantic.RootModel[stock], {"a": 0, "b": 1}, copy.copy) == {"b": 1}
+    assert updated(Shelf, {"counts": {"a": 0}, "x": 0}, copy.copy) == {"counts": {"a": 0}, "x": 0}
+    assert rewritten(Shelf, {"counts": {"a": 0}, "x": 0}, copy.copy) == {"counts": {}, "x": 0}
+    assert rewritten(pydantic.RootModel[stock], {"a": 0, "b": 1}, copy.copy) == {"b": 1}
 
 
 def test_object_stored_under_an_alias_keeps_its_fields():
@@ -199,3 +250,78 @@ def test_named_tuple_passes_fields_on_by_position():
 def test_unknown_numbers_keep_every_digit():
     row = '{"sku":"ä","count":1,"x":[0.10000000000000000001,1e999,-Infinity,1.5,{"y":123456789012345678901}]}'.encode()
     assert Values(Line).update(b"k", row, replace)[1] == row
+
+
+class Profile(pydantic.BaseModel):
+    name: str
+    roles: list[pydantic.OnErrorOmit[Literal["reader", "editor"]]]
+    seen: datetime
+    visits: list[datetime]
+    lines: list[pydantic.OnErrorOmit[Line]]
+    tags: set[str]
+    plan: str = "free"
+
+
+NANOS = "2026-01-01T00:00:00.123456789Z"
+MICROS = "2026-01-01T00:00:00.123456Z"
+PROFILE = {
+    "name": "Ann",
+    "roles": ["auditor", "reader"],
+    "seen": NANOS,
+    "visits": [NANOS, "2026-01-02T00:00:00+00:00"],
+    "lines": [None, noted("a")],
+    "tags": ["a", "a"],
+}
+
+
+def changed(**fields):
+    return lambda row: row.model_copy(update=fields, deep=True)
+
+
+@both_writes
+def test_unchanged_fields_keep_their_text_and_defaults_are_stored(write):
+    assert write(Profile, PROFILE, changed(name="Anna")) == PROFILE | {"name": "Anna", "plan": "free"}
+
+
+@both_writes
+def test_changed_list_keeps_the_text_of_its_other_items(write):
+    def visit(profile):
+        return changed(visits=[datetime.fromisoformat("2027-01-01T00:00Z"), profile.visits[0]], tags={"b"})(profile)
+
+    result = write(Profile, PROFILE, visit)
+    assert (result["visits"], result["tags"]) == (["2027-01-01T00:00:00Z", NANOS], ["b"])
+
+
+@both_writes
+@pytest.mark.parametrize("fields", [{"roles": ["reader", "editor"]}, {"roles": []}, {"lines": [Line("a", 2)]}])
+def test_changing_a_list_with_unread_items_is_rejected(write, fields):
+    with pytest.raises(InvalidArgumentError, match="the write would lose them"):
+        write(Profile, PROFILE, changed(**fields))
+
+
+def test_rewrite_normalises():
+    assert rewritten(Profile, PROFILE, copy.copy) == {
+        "name": "Ann",
+        "roles": ["reader"],
+        "seen": MICROS,
+        "visits": [MICROS, "2026-01-02T00:00:00Z"],
+        "lines": [noted("a")],
+        "tags": ["a"],
+        "plan": "free",
+    }
+
+
+@both_writes
+def test_older_form_of_a_row_does_not_undo_the_write(write):
+    class Price(pydantic.BaseModel):
+        version: int
+        amount: int
+        seen: datetime
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def to_cents(cls, row):
+            return row | {"version": 2, "amount": row["amount"] * 100} if row["version"] == 1 else row
+
+    row = {"version": 1, "amount": 5, "seen": NANOS}
+    assert write(Price, row, changed(amount=600)) == {"version": 2, "amount": 600, "seen": NANOS}

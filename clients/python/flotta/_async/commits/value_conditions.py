@@ -1,5 +1,6 @@
 """Sends conditional commits. Shards compare bytes, so the client compares JSON values and numbers, and the shard checks
 that the bytes are still the ones that the client has compared. If they keep changing, it reserves the keys first.
+It checks the sums of increments against the table's type in the same way.
 
 Invariant: a branch runs at most once, and atomically with checks that prove it to be the right one.
 """
@@ -17,6 +18,7 @@ from flotta._async.commits import transactions
 from flotta._async.commits.reservations import AsyncReservation
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
+from flotta._core.typed_sums import checked_counters, refusal_of_sums
 from flotta._core.value_comparisons import holds, needs_client
 from flotta._core.values import Values
 from flotta.errors import UnavailableError
@@ -25,7 +27,7 @@ _ATTEMPTS_AT_ONCE = 3
 
 
 async def commit(calls: AsyncCalls, values: Values | None, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
-    if not any(needs_client(compare, txn, values) for compare in txn.compares):
+    if not checked_counters(txn, values) and not any(needs_client(compare, txn, values) for compare in txn.compares):
         return await transactions.commit(calls, txn, attempts)
     reservation = AsyncReservation(calls.cluster, attempts, None)
     try:
@@ -39,7 +41,8 @@ async def _commit(
 ) -> pb.CommitResponse:
     conditions = [compare for compare in txn.compares if needs_client(compare, txn, values)]
     others = [compare for compare in txn.compares if not needs_client(compare, txn, values)]
-    rows: dict[bytes, bytes | None] = {compare.key: compare.value for compare in conditions}  # a guess, until read
+    rows: dict[bytes, bytes | None] = dict.fromkeys(checked_counters(txn, values))  # a guess, until read
+    rows |= {compare.key: compare.value for compare in conditions}
     failure_only_reads = all(step.HasField("get") for step in txn.failure)
     failure_results: Sequence[pb.StepResult] = ()  # read together with `rows`
 
@@ -48,10 +51,17 @@ async def _commit(
         with nullcontext() if any(steps.values()) else nothing_written():
             return await transactions.commit(calls, request, attempts, reservation.ticket)
 
+    async def send_success(compares: Sequence[pb.Compare]) -> pb.CommitResponse:
+        if (refusal := refusal_of_sums(txn, rows, values)) is None:
+            return await send(compares, success=txn.success)
+        if (response := await send(compares)).succeeded:
+            raise refusal
+        return response
+
     for attempt in count():
         unchanged = [_has_bytes(key, data) for key, data in rows.items()]
         if all(holds(compare, rows[compare.key], values) for compare in conditions):
-            if (response := await send([*unchanged, *others], success=txn.success)).succeeded:
+            if (response := await send_success([*unchanged, *others])).succeeded:
                 return response
             if others and not (response := await send(others, failure=txn.failure)).succeeded:
                 return response
@@ -69,7 +79,7 @@ async def _commit(
         if attempt and failure_only_reads:  # only under contention, because both then share one size limit
             gets += txn.failure
         # A read with a condition goes to a mirror's source, as the commit does.
-        read = pb.Txn(compares=[pb.Compare(key=conditions[0].key)], success=gets, failure=gets)
+        read = pb.Txn(compares=[pb.Compare(key=next(iter(rows)))], success=gets, failure=gets)
         with nothing_written():
             results = (await transactions.commit(calls, read, attempts)).results
         failure_results = results[len(rows) :]

@@ -112,6 +112,15 @@ async def transact(
         await run.merge_duplicates(attempts)
 
 
+async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration | None, timeout_ms: Duration | None) -> int:
+    """For a table whose type must accept the sum, which a shard cannot check."""
+
+    async def add(t: AsyncTransaction[Any]) -> int:
+        return await t._increment(key, by, ttl_ms)
+
+    return await transact(calls, add, timeout_ms)
+
+
 async def update(
     calls: AsyncCalls,
     key: Data,

@@ -38,6 +38,7 @@ class TableAccesses:
     read: dict[bytes, Entry | None] = field(default_factory=dict)
     ranges: list[pb.Compare] = field(default_factory=list)
     range_rows: dict[bytes, Entry] = field(default_factory=dict)  # stored rows that `ranges` or `queries` validate
+    decoded: dict[object, dict[bytes, bytes]] = field(default_factory=dict)  # the rows that each codec has read
     written: dict[bytes, pb.Step] = field(default_factory=dict)
     kept_expiries: dict[bytes, Entry] = field(default_factory=dict)  # stored rows whose put keeps their expiry time
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put

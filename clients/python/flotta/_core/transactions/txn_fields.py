@@ -53,10 +53,14 @@ def name_large_value(error: FlottaError, txns: Mapping[str, Txn]) -> None:
         error.args = (f"value is {size} bytes long; the limit is {error.limit} ({places})",)
 
 
+def is_integer(value: bytes) -> bool:
+    return _NUMBER.fullmatch(value) is not None
+
+
 def incremented(table: str, key: bytes, value: bytes, by: int) -> int:
     """The same rules as for `increment` outside a transaction."""
-    if not _NUMBER.fullmatch(value) or abs(int(value) + by) >= 1 << 63:
-        reason = ErrorReason.NUMBER_TOO_LARGE if _NUMBER.fullmatch(value) else ErrorReason.NOT_A_NUMBER
+    if not is_integer(value) or abs(int(value) + by) >= 1 << 63:
+        reason = ErrorReason.NUMBER_TOO_LARGE if is_integer(value) else ErrorReason.NOT_A_NUMBER
         raise PreconditionFailedError(
             f"the value and the sum must be 64-bit integers ({describe(table, key)})", reason=reason
         )

@@ -51,7 +51,7 @@ def _validation_aliases(attribute: str, field: Schema) -> set[str]:
     return {".".join(map(str, path)) for path in paths}
 
 
-def _class_fields(class_schema: Schema) -> Mapping[str, Schema]:
+def class_fields(class_schema: Schema) -> Mapping[str, Schema]:
     return fields_of(next(filter(has_fields, schemas_in(class_schema)), class_schema))
 
 
@@ -59,7 +59,7 @@ def _renames(class_schema: Schema, by_alias: bool) -> dict[str, str]:
     """The stored name for each other name that the class reads."""
     reads_aliases = class_schema.get("config", {}).get("validate_by_alias", True)
     names: dict[str, str] = {}
-    for attribute, field in _class_fields(class_schema).items():
+    for attribute, field in class_fields(class_schema).items():
         aliases = _validation_aliases(attribute, field) if reads_aliases else set()
         names |= dict.fromkeys([attribute, *aliases], stored_name(attribute, field, by_alias))
     stored = set(names.values())
@@ -69,7 +69,7 @@ def _renames(class_schema: Schema, by_alias: bool) -> dict[str, str]:
 def _attributes_by_alias(class_schema: Schema) -> dict[str, str]:
     """Refuses an alias that the class does not read: an update would replace the stored value with the default."""
     reads_aliases = class_schema.get("config", {}).get("validate_by_alias", True)
-    fields = _class_fields(class_schema)
+    fields = class_fields(class_schema)
     attributes: dict[str, str] = {}
     for attribute, field in fields.items():
         name = stored_name(attribute, field, by_alias=True)
@@ -100,7 +100,11 @@ class FieldNames:
         self.attributes: dict[type, dict[str, str]] = {}  # by class and stored name; empty without `by_alias`
         self.renames: dict[type, dict[str, str]] = {}  # by the type of a value, so all TypedDicts share `dict`
         self.all_renames: dict[str, str] = {}  # for JSON whose class is not known
+        self._typed_dicts: set[tuple[frozenset[str], frozenset[str]]] = set()  # the required keys of each, and all
         for schema in schemas_in(root):
+            if schema["type"] == "typed-dict":
+                required = frozenset(name for name, field in schema["fields"].items() if field.get("required"))
+                self._typed_dicts.add((required, frozenset(schema["fields"])))
             for attribute, field in fields_of(schema).items():
                 self.stored.add(stored_name(attribute, field, by_alias))
                 self.has_aliases |= len(all_names(attribute, field)) > 1
@@ -114,3 +118,7 @@ class FieldNames:
                 attributes = _attributes_by_alias(schema)
                 if "cls" in schema:
                     self.attributes[schema["cls"]] = attributes
+
+    def is_typed_dict(self, value: Mapping[Any, Any]) -> bool:
+        """Whether `value` has the keys of one of the schema's TypedDicts, whose instances are plain dicts."""
+        return any(required <= value.keys() <= keys for required, keys in self._typed_dicts)

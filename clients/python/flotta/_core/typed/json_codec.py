@@ -7,32 +7,18 @@ from functools import partial
 from typing import Annotated, Any, get_origin
 
 import pydantic
-from pydantic_core import PydanticSerializationError
+from pydantic_core import CoreConfig, PydanticSerializationError
 from typing_extensions import TypeAliasType
 
-from flotta._core.caller_warnings import warn
-from flotta._core.typed.exact_numbers import Digits, ExactNumbers, may_round
 from flotta._core.typed.field_names import FieldNames, Schema, schemas_in
 from flotta._core.typed.generated_defaults import GeneratedDefaults
-from flotta._core.typed.misfits import (
-    describe_change,
-    describe_invalid,
-    describe_path,
-    describe_redefined,
-    describe_unsupported,
-)
-from flotta._core.typed.round_trips import Change, first_change
-from flotta._core.typed.unknown_fields import UnknownFields, typed_dicts_in
-from flotta._interruptions import is_from_outside
-from flotta._warning_types import WarningCode
-from flotta.errors import FlottaWarning, InvalidArgumentError
+from flotta._core.typed.merges import Merge
+from flotta._core.typed.misfits import describe_change, describe_invalid, describe_redefined, describe_unsupported
+from flotta._core.typed.round_trips import first_change
+from flotta.errors import InvalidArgumentError
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
-_ROUNDED = (
-    "an update rounds a stored number that has more digits than a float holds, because it is unclear whether the"
-    " function has set it. Update this row as bytes, through client.table(name)"
-)
-Matches = Callable[[Any, bytes], bool]
+_VALIDATOR_CONFIG = CoreConfig(val_json_bytes="base64")
 
 
 class JsonCodec:
@@ -52,46 +38,16 @@ class JsonCodec:
         self.names = FieldNames(self.schema, by_alias)
         self._validate = adapter.validator.validate_json
         self._dump = partial(adapter.serializer.to_json, by_alias=by_alias, round_trip=True)
-        self._typed_dicts = set(typed_dicts_in(adapter.core_schema))
-        self._generated = GeneratedDefaults(self.schema, by_alias)
         self.read: Callable[[bytes], Any] = self.decode
-        """Like `decode`, but warns if the next read of the same bytes would give another value."""
-        if self._generated.attributes:
-            self.read = self._read_checked
-        elif not _may_have_aliases(self.schema):
+        """Like `decode`, but raises if the next read of the same bytes would give another value."""
+        if not _may_have_aliases(self.schema):
             self.read = self._validate  # `by_name` changes nothing, and passing it takes a sixth of a small row's time
+        generated = GeneratedDefaults(self.schema, _VALIDATOR_CONFIG, self.read, partial(self._dump, warnings=False))
+        if generated.exist:
+            self.read = generated.read
 
     def decode(self, data: bytes) -> Any:
         return self._validate(data, by_name=True)
-
-    def _read_checked(self, data: bytes) -> Any:
-        if self._generated.reads_to_skip > 0:
-            self._generated.reads_to_skip -= 1
-            return self._validate(data, by_name=True)
-        value = self._validate(data, by_name=True)
-        if not self._generated.is_check_due(data):
-            return value
-        if (change := self._change_on_reread(value, data)) and self._generated.explains(change.path):
-            self._generated.restart_samples()
-            field = describe_path(change.path, self.names.stored)
-            problem = f"{field} of {type(value).__name__} differs on each read, because the stored row lacks it"
-            warn(
-                FlottaWarning(
-                    f"{problem}. Store the generated defaults with the table's rewrite(lambda row: row)",
-                    code=WarningCode.GENERATED_DEFAULT,
-                )
-            )
-        return value
-
-    def _change_on_reread(self, value: Any, data: bytes) -> Change | None:
-        """None also if the values cannot be compared, as with numpy's arrays: the read itself has succeeded."""
-        reread = self.decode(data)
-        try:
-            return first_change(value, reread)
-        except Exception as error:
-            if is_from_outside(error):
-                raise
-            return None
 
     def encode(self, value: Any) -> bytes:
         try:
@@ -131,41 +87,18 @@ class JsonCodec:
     def is_same(self, value: Any, decoded: Any) -> bool:
         return not first_change(value, decoded)
 
-    def encoder_after(self, stored: bytes, value: Any, matches: Matches) -> Callable[[Any], bytes]:
-        """Like `encode`, but keeps the unknown fields and digits of `stored`, which was just decoded to `value`."""
+    def merge_for(self, stored: bytes, value: Any, *, is_shared: bool, normalises: bool = False) -> Merge | None:
+        """None if encoding `value`, to which `stored` was just decoded, loses nothing."""
         if (known := self._dump(value, warnings=False)) == stored:
-            return self.encode
+            return None
         if stored.endswith(b"}") and known.startswith(stored[:-1] + b","):  # the type has only appended fields
-            return self.encode
-        unknown = UnknownFields(stored, known, value, self._typed_dicts, self.names)
-
-        def with_unknown_fields(new: Any) -> bytes:
-            return unknown.add_to(self.encode(new), new, partial(matches, new))
-
-        if not may_round(stored):
-            return with_unknown_fields
-        unchanged = unknown.add_to(known, value, lambda _: True)
-        numbers = ExactNumbers(stored, known, unchanged, value=value, reread=self.decode(stored), names=self.names)
-
-        def with_stored_digits(new: Any) -> bytes:
-            encoded = self.encode(new)
-            data = unknown.add_to(encoded, new, partial(matches, new))
-            return _add_digits(data, numbers.find_digits(encoded, new), partial(matches, new))
-
-        return with_stored_digits
+            return None
+        return Merge(stored, known, value, self.names, is_shared=is_shared, normalises=normalises)
 
 
 def _may_have_aliases(schema: Schema) -> bool:
     """Older releases of pydantic describe a named tuple as arguments, whose aliases are in no schema of their own."""
     return any("validation_alias" in part or part["type"].startswith("arguments") for part in schemas_in(schema))
-
-
-def _add_digits(data: bytes, digits: Digits, decodes_to_value: Callable[[bytes], bool]) -> bytes:
-    restored = digits.add_to(data)
-    is_usable = restored == data or decodes_to_value(restored)
-    if not is_usable or not digits.is_complete:
-        warn(FlottaWarning(_ROUNDED, code=WarningCode.ROUNDED_NUMBER))
-    return restored if is_usable else data
 
 
 def _plain_container(unsupported: list[Any], part: Any) -> Any:

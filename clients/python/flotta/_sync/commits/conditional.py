@@ -153,7 +153,14 @@ class Conditional(Generic[V]):
         return self._add(lambda result: result.count, delete=pb.DeleteStep(**_range_fields(keys)))
 
     def increment(self, key: Data, by: int = 1) -> Self:
-        """Result: the sum. A missing key counts as 0. The key keeps its TTL."""
+        """Result: the sum. A missing key counts as 0. The key keeps its TTL.
+
+        Unless the table's type is `bytes`, `str` or `int`, the client checks the sum against it. That takes further
+        round trips, and is refused after `otherwise`."""
+        if not self._branch and (values := self._calls.values) is not None and not values.holds_any_sum:
+            raise InvalidArgumentError(
+                f"an increment after otherwise() cannot be checked against {values.name}; use transact and t.increment"
+            )
         step = pb.AddStep(key=arguments.one_key(key), number=arguments.number("by", by))
         return self._add(lambda result: result.number, add=step)
 

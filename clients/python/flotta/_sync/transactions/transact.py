@@ -113,6 +113,15 @@ def transact(
         run.merge_duplicates(attempts)
 
 
+def increment(calls: Calls, key: Data, by: int, ttl_ms: Duration | None, timeout_ms: Duration | None) -> int:
+    """For a table whose type must accept the sum, which a shard cannot check."""
+
+    def add(t: Transaction[Any]) -> int:
+        return t._increment(key, by, ttl_ms)
+
+    return transact(calls, add, timeout_ms)
+
+
 def update(
     calls: Calls,
     key: Data,

@@ -87,6 +87,7 @@ class Transaction(Generic[V]):
         self._read = mine.read
         self._accesses = mine
         self._written = mine.written
+        self._decoded_rows = {} if self._values is None else mine.decoded.setdefault(self._values.json, {})
 
     @overload
     def table(self, name: TableHandle[T]) -> Transaction[T]: ...
@@ -273,7 +274,11 @@ class Transaction(Generic[V]):
                 self._read.setdefault(entry.key, entry)
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
-        return entry if self._values is None else with_value(entry, self._values.decode(entry.key, entry.value))
+        if self._values is None:
+            return entry
+        value = self._values.decode(entry.key, entry.value)
+        self._decoded_rows[entry.key] = entry.value
+        return with_value(entry, value)
 
     def _left_ms(self) -> float:
         self._run.check_time()
@@ -356,15 +361,29 @@ class Transaction(Generic[V]):
 
     def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = None, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
-        raises AlreadyExistsError and writes nothing."""
+        raises AlreadyExistsError and writes nothing.
+
+        If the transaction has read the row with this type, the row keeps its unknown and unchanged fields as in
+        `update`. To replace it whole, delete it first.
+        """
         with KeyErrors(self._table, key) as name:
-            step = put_step(name, self._typed_calls.encode(name, value), arguments.ttl_ms(ttl_ms))
+            if name in self._decoded_rows and not if_absent:
+                data = self._encode_read_row(name, value)
+            else:
+                data = self._typed_calls.encode(name, value)
+            step = put_step(name, data, arguments.ttl_ms(ttl_ms))
         with self._lock:
             earlier = self._written.get(name)
             self._write(name, step)
             self._note_writer()
             if if_absent and (earlier is None or earlier.HasField("put")):
                 self._run.tables[self._table].absent[name] = earlier is None
+
+    def _encode_read_row(self, key: bytes, value: object) -> bytes:
+        own = self._written.get(key)
+        if self._values is None or (own is not None and own.HasField("delete")):
+            return self._typed_calls.encode(key, value)
+        return self._values.encode_over(key, value, self._decoded_rows[key] if own is None else own.put.value)
 
     def delete(self, key: Data) -> None:
         """Delete `key` when the transaction commits."""
@@ -377,6 +396,9 @@ class Transaction(Generic[V]):
     def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = None) -> int:
         """Like `Table.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time."""
+        return self._increment(key, by, ttl_ms)
+
+    def _increment(self, key: Data, by: int, ttl_ms: Duration | None) -> int:
         with KeyErrors(self._table, key) as name:
             by, ttl = arguments.number("by", by), arguments.ttl_ms(ttl_ms)
         (entry,) = self._get_all([name], decode=False)
@@ -385,6 +407,8 @@ class Transaction(Generic[V]):
             if (own := self._written.get(name)) is not None:  # perhaps by another task, during the read
                 entry = written_entry(own)
             number = incremented(self._table, name, b"0" if entry is None else entry.value, by)
+            if self._values is not None and not self._values.holds_any_sum:
+                self._values.check_sum(name, number)
             if entry is None:
                 self._accesses.write(name, put_step(name, b"%d" % number, ttl))
             else:
@@ -446,8 +470,7 @@ class Transaction(Generic[V]):
         ttl_ms: Duration | None = None,
         persist: bool = False,
     ) -> Any:
-        """Like `Table.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
-        and the stored fields that the table's type does not know."""
+        """Like `Table.update`, as a read and a write of this transaction. Unlike `put`, it keeps the TTL."""
         return self._update(key, function, default, ttl_ms, persist)
 
     def _update(
@@ -463,6 +486,7 @@ class Transaction(Generic[V]):
                 return None
             if entry is not None and self._values is not None:
                 value, data = self._values.update(name, entry.value, function)
+                self._decoded_rows[name] = entry.value
             else:
                 old = copy.deepcopy(default) if entry is None else entry.value
                 value = arguments.new_value(function, old)
