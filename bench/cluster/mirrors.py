@@ -69,7 +69,7 @@ async def fill(source: Flotta, rows: int) -> None:
         table = client.table(COPIED)
         for first in range(0, rows, ROWS_AT_ONCE):
             numbers = range(first, min(first + ROWS_AT_ONCE, rows))
-            await table.put_many({f"key-{number:09}": VALUE for number in numbers}, atomic=False)
+            await table.put_many({f"key-{number:09}": VALUE for number in numbers})
 
 
 async def create(source: Flotta, table: str) -> None:

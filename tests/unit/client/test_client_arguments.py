@@ -81,6 +81,7 @@ class Array:
         (lambda c: c.touch("k", ttl_ms=1.8e12), "ttl_ms is 1800000000000, which is a point in time"),
         (lambda c: c.lock("report", ttl_ms=0), "ttl_ms is 0; it must be more than 0, or None for the default"),
         (lambda c: c.get("k", max_staleness_ms=0), "max_staleness_ms is 0; it must be more than 0, or None"),
+        (lambda c: c.rewrite(bytes, rate=0), "rate is 0; it must be 1 to 4294967295, or None for no limit"),
         (lambda c: c.count(max_staleness_ms=0), "max_staleness_ms is 0"),
         (lambda c: c.queue("jobs").put("v", dedup="k", dedup_ms=0), "dedup_ms is 0"),
         (lambda c: c.queue("jobs").consume(run_ms_max=0), "run_ms_max is 0"),

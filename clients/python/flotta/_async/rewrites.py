@@ -73,9 +73,14 @@ class AsyncRewrite:
         self._failures: dict[bytes, Exception] = {}
 
     async def run(
-        self, request: ScanRequest, dry_run: bool, rate: int, on_progress: Callable[[RewriteProgress], object] | None
+        self,
+        request: ScanRequest,
+        dry_run: bool,
+        rate: int | None,
+        on_progress: Callable[[RewriteProgress], object] | None,
     ) -> RewriteProgress:
-        rate = arguments.count("rate", rate, arguments.UINT32_MAX, "for no limit")
+        if rate is not None:
+            rate = arguments.rate(rate)
         if on_progress is not None:
             arguments.callback("on_progress", on_progress, "that takes a RewriteProgress")
         page_rows = min(max(1, rate // PAGES_PER_S), PAGE_ROWS) if rate else 0

@@ -422,7 +422,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = OMITTED,
         end: Data = OMITTED,
         dry_run: bool = False,
-        rate: int = 0,
+        rate: int | None = None,
         on_progress: Callable[[RewriteProgress], object] | None = None,
         on_error: Callable[[bytes, Exception], object] | None = None,
         timeout_ms: Duration | None = None,
@@ -437,7 +437,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = OMITTED,
         end: Data = OMITTED,
         dry_run: bool = False,
-        rate: int = 0,
+        rate: int | None = None,
         on_progress: Callable[[RewriteProgress], object] | None = None,
         on_error: Callable[[bytes, Exception], object] | None = None,
         timeout_ms: Duration | None = None,
@@ -452,7 +452,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         start: Data = OMITTED,
         end: Data = OMITTED,
         dry_run: bool = False,
-        rate: int = 0,
+        rate: int | None = None,
         on_progress: Callable[[RewriteProgress], object] | None = None,
         on_error: Callable[[bytes, Exception], object] | None = None,
         timeout_ms: Duration | None = None,
@@ -461,7 +461,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         Unchanged rows are not written, and the rows of queues are skipped.
 
         `function` must be idempotent, because it can be given its own result. With `dry_run`, nothing is written.
-        `rate` limits the rows read per second; 0 means no limit. `on_progress` is called after each page, and
+        `rate` limits the rows read per second; None means no limit. `on_progress` is called after each page, and
         `timeout_ms` applies to each request.
 
         A row fails if it cannot be decoded, `function` raises, or the new value is refused. The call continues, and

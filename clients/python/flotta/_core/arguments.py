@@ -358,6 +358,12 @@ def count(name: str, given: int, most: int, otherwise: str) -> int:
     return _whole(name, given, most=most, limits=f"it must be 1 to {most}, or 0 {otherwise}")
 
 
+def rate(given: int) -> int:
+    """A number of rows per second."""
+    limits = f"it must be 1 to {UINT32_MAX}, or None for no limit"
+    return _whole("rate", given, least=1, most=UINT32_MAX, limits=limits)
+
+
 def number(name: str, given: int) -> int:
     """An integer that a counter can hold."""
     return _whole(name, given, least=1 - (1 << 63), most=(1 << 63) - 1)

@@ -423,7 +423,7 @@ class Table(KeyCalls[V]):
         start: Data = OMITTED,
         end: Data = OMITTED,
         dry_run: bool = False,
-        rate: int = 0,
+        rate: int | None = None,
         on_progress: Callable[[RewriteProgress], object] | None = None,
         on_error: Callable[[bytes, Exception], object] | None = None,
         timeout_ms: Duration | None = None,
@@ -438,7 +438,7 @@ class Table(KeyCalls[V]):
         start: Data = OMITTED,
         end: Data = OMITTED,
         dry_run: bool = False,
-        rate: int = 0,
+        rate: int | None = None,
         on_progress: Callable[[RewriteProgress], object] | None = None,
         on_error: Callable[[bytes, Exception], object] | None = None,
         timeout_ms: Duration | None = None,
@@ -453,7 +453,7 @@ class Table(KeyCalls[V]):
         start: Data = OMITTED,
         end: Data = OMITTED,
         dry_run: bool = False,
-        rate: int = 0,
+        rate: int | None = None,
         on_progress: Callable[[RewriteProgress], object] | None = None,
         on_error: Callable[[bytes, Exception], object] | None = None,
         timeout_ms: Duration | None = None,
@@ -462,7 +462,7 @@ class Table(KeyCalls[V]):
         Unchanged rows are not written, and the rows of queues are skipped.
 
         `function` must be idempotent, because it can be given its own result. With `dry_run`, nothing is written.
-        `rate` limits the rows read per second; 0 means no limit. `on_progress` is called after each page, and
+        `rate` limits the rows read per second; None means no limit. `on_progress` is called after each page, and
         `timeout_ms` applies to each request.
 
         A row fails if it cannot be decoded, `function` raises, or the new value is refused. The call continues, and

@@ -128,7 +128,7 @@ class RewriteWorld:
 
         while True:
             seen.clear()
-            rate = self._rng.choice((0, 0, 100))
+            rate = self._rng.choice((None, None, 100))
             with suppress(TimeoutError, *CLUSTER_FAILURES):
                 async with asyncio.timeout(self._rng.random() * self._rng.choice((0.02, 0.3, 1))):
                     await table.rewrite(stamp, start=reports[-1].next_key, rate=rate, on_progress=reports.append)

@@ -64,7 +64,7 @@ def rewrite(
                 function,
                 **keys,
                 dry_run=dry_run,
-                rate=rate or 0,
+                rate=rate,
                 on_progress=display.show_progress,
                 on_error=display.show_failure,
             )
