@@ -293,9 +293,9 @@ def ttl_ms(given: Duration | None, purpose_of_none: str = "for no expiry") -> in
     return ms
 
 
-def touched_ttl_ms(given: Duration) -> int:
+def touched_ttl_ms(given: Duration | None) -> int:
     """The TTL of `touch`. A None from a missing setting must not remove the key's expiry."""
-    if given is None or (isinstance(given, Real) and not given):
+    if given is None or not duration_ms("ttl_ms", given, TTL_MS_MAX):
         raise InvalidArgumentError(f"ttl_ms is {given}; it must be more than 0. To remove a TTL, call persist(key)")
     return ttl_ms(given)
 
