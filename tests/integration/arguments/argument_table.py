@@ -10,38 +10,22 @@ from flotta import primatomic
 
 from tests.integration.arguments.marked_site import YEARLY, Site
 
-WARNS = """
-    Table.delete_range Conditional.delete_range | prefix='' start='' end=''
-    key | tag=None
-    primatomic.Client.list_keys primatomic.Client.live | prefix=None
-    Client.table Snapshot.table Transaction.table | name=''
-    Client.snapshot | tables=''
-    table_undo | prefix=''
-    put get del scan watch txn export rewrite index_create index_list index_drop index_scan queue_workers | table=''
+EXCEPTIONS = """
+    Table.scan Table.count Snapshot.scan Snapshot.count Transaction.scan Conditional.scan | limit=None
+    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | limit=None prefix=None start=None end=None
+    Queue.peek Queue.dead testing.run_jobs primatomic.Client.list_keys | limit=None
+    primatomic.Client.read_memory | length=None
+    Table.delete Session.delete Delete Table.put Session.put Put | if_version=None
+    Table.put Session.put Put Table.put_many Table.update Table.increment | ttl_ms=None
+    Transaction.put Transaction.update Transaction.increment Conditional.put | ttl_ms=None
+    Table.scan Snapshot.scan Transaction.scan Index.scan TransactionIndex.scan | offset=None offset=zero
+    primatomic.Client.read_memory | offset=None offset=zero
+    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | start=empty
+    scan index_scan | offset=zero
+    scan export index_scan | start=zero
 """
-"""Calls, and the blanks for which they give a warning."""
-
-DOCUMENTED = """
-    Table.scan Snapshot.scan Transaction.scan | prefix='' start='' end='' limit=0 offset=0 offset=None
-    Table.count Snapshot.count Conditional.scan | prefix='' start='' end='' limit=0
-    Table.rewrite | prefix='' end=''
-    Index.count | limit=None
-    Table.live Table.watch primatomic.Client.live watch | prefix=''
-    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix=None start=None end=None
-    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | prefix='' start='' limit=0
-    Index.scan TransactionIndex.scan | offset=0 offset=None
-    Table.scan Snapshot.scan Transaction.scan Table.count Snapshot.count Conditional.scan | limit=None
-    Index.scan TransactionIndex.scan TransactionIndex.count Queue.peek Queue.dead | limit=None
-    Table.delete Session.delete Delete | if_version=None
-    Queue.set_schedules | schedules=[]
-    testing.run_jobs | limit=None
-    primatomic.Client.list_keys | prefix='' limit=None limit=0
-    primatomic.Client.read_memory | offset=None offset=0 length=None
-    scan export | prefix='' start='' start='0' end=''
-    index_scan | prefix='' start='' start='0'
-    scan index_scan | offset='0'
-"""
-"""Calls, and the blanks that widen them as the reference says."""
+"""Calls, and the blanks that may widen them: None for an optional limit, TTL, position or condition, and blanks that
+are values like any other, such as an offset of 0, or the key `0` on the command line."""
 
 VALID: dict[str, Any] = {
     "key": "mark2",
@@ -61,7 +45,7 @@ VALID: dict[str, Any] = {
     "ttl_ms": 3_600_000,
     "delay_ms": 3_600_000,
     "cron": YEARLY,
-    "schedules": [flotta.Schedule("yearly", YEARLY, "mark10")],
+    "schedules": [flotta.Schedule("other", YEARLY, "x")],
     "parts": ["mark2"],
     "data": flotta.key("mark2"),
     "url": "flotta://127.0.0.1:1",
@@ -81,29 +65,40 @@ NARROWING: dict[str, Any] = {
     **dict.fromkeys(("limit", "offset", "count"), 1),
     **dict.fromkeys(("dry_run", "keys_only", "head_only", "dead"), True),
     "if_version": 10**9,
+    "ttl_ms": 3_600_000,
     "length": 5,
+    "dedup": "once",
     "state": "dead",
     "table": "queues",
 }
 """For an optional argument that selects something, a value that selects less than all. Blanks are compared with it."""
 
 NEUTRAL = """
-    before where
+    before job jobs persist return_errors where
     address admin after any_client arguments at atomic attempts_max backoff_ms backoff_ms_max by by_alias bytes_ ca_file
     catch_up catch_up_ms cert_file client_ca_file columns concurrency config consistency coordinator coordinators
-    decimal_mark dedup dedup_ms default delay delay_ms directory encoding endpoint error everything exist_ok file
+    decimal_mark dedup_ms default delay delay_ms directory encoding endpoint error everything exist_ok file
     first_row format_ gateway gone group grow has_crashed header_line idempotent_writes idle_ms if_absent ignore_case
     is_list job_group jwt_token keep key key_file keys leader_zone lease_ms max_staleness_ms missing_ok more nulls
     on_decode_error on_error on_lost on_progress overlap page_size prefetch present previous priority rate read_only
     relation replace replicas request_id resume reverse run_ms_max running separator server_name shards skip_first
     skip_last strict tag_type tags target timeout timeout_ms tls tls_ca tls_cert tls_key tls_server_name token ttl
-    ttl_ms type types unique until value_bytes_max values wait wait_max write zone
+    type types unique until value_bytes_max values wait wait_max write zone
     advance_ms all_ retry_on tick
 """
 """The other optional arguments. Their blanks are compared with the call that omits them."""
 
-ADDRESSES = ("gateway", "admin", "coordinators")  # of commands; an empty one must warn, and `0` would be a host
-OFFLINE = ("check",)  # commands whose row in `COMMANDS` uses no address
+BYTES_TOO = (
+    "key",
+    "value",
+    "data",
+    "token",
+    "after",
+    "dedup",
+    "prefix",
+    "end",
+)  # whose empty value may be str or bytes
+ADDRESSES = ("gateway", "admin", "coordinators", "address", "add")  # of commands, which would take `0` for a host
 
 NOT_RUN = {
     "dev": "data host gateway_port admin_port regatta_port shards",
@@ -138,7 +133,10 @@ def row_of(site: Site, name: str) -> dict[str, Any]:
         "Table.drop_index": {"name": "missing", "missing_ok": True},
         "Table.transact": {"function": lambda t: t.get("mark2")},
         "Table.call": {"function": "unknown"},
+        "Table.call_many": {"return_errors": True},
         "Call": {"function": "unknown"},
+        "Table.delete_range": {"everything": True},
+        "Conditional.delete_range": {"everything": True},
         "Table.watch": {"present": True},
         "Table.rewrite": {"function": lambda _: b'{"name": "other"}'},
         "Client.create_table": {"exist_ok": True},
@@ -154,7 +152,7 @@ def row_of(site: Site, name: str) -> dict[str, Any]:
         "Queue.unschedule": {"name": "yearly"},
         "Transaction.enqueue": {"queue": site.mail},
         "Consumer.take": {"timeout_ms": 0},
-        "key": {"parts": []},
+        "key": {"parts": [], "tag": "mark2"},
         "testing.run_jobs": {"queues": [site.mail]},
         "primatomic.Client.free_memory": {"key": "missing"},
         "primatomic.Client.read_memory": {"key": "region", "offset": 5},
@@ -243,7 +241,7 @@ USES: dict[str, Use] = {
     "new Client": _on(lambda _: flotta, _close),
     "new primatomic.Client": _on(lambda _: primatomic, _close),
     **dict.fromkeys(("Get", "Put", "Delete"), _on(lambda _: flotta, lambda site, request: site.rows.batch([request]))),
-    "Call": _on(lambda _: flotta, lambda site, call: site.rows.call_many([call])),
+    "Call": _on(lambda _: flotta, lambda site, call: site.rows.call_many([call], return_errors=True)),
     "AnyOf": _on(lambda _: flotta, lambda site, values: list(site.rows.index("name").scan(values))),
     "key": _on(lambda _: flotta, lambda site, prefix: list(site.rows.scan(prefix))),
     **dict.fromkeys(("IndexField", "Schedule", "TlsFiles", "split_key", "split_url"), _on(lambda _: flotta)),
@@ -297,7 +295,7 @@ COMMANDS = f"""
     0 | mirror kept
     1 | mirror restore name=missing new_name=other
     ? | status
-    4 | ready address=127.0.0.1:1
+    4 | ready address=CLOSED
     ? | init shards=1 replicas=1
     ? | cluster
     0 | nodes
@@ -308,7 +306,7 @@ COMMANDS = f"""
     1 | transfer shard=shard-0 node=missing
     1 | drain node=missing
     0 | coordinator list
-    ? | coordinator change add=other=127.0.0.1:1 remove=missing
+    ? | coordinator change add=other=CLOSED remove=missing
     ? | coordinator cancel
     ? | server list
     ? | server retire name=missing

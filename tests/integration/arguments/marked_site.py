@@ -1,9 +1,9 @@
-"""A cluster in which each row and job has a mark, such as `mark1`, so that a test sees what a call shows or deletes."""
+"""A cluster in which each row and job has a mark, such as `mark1`, so that a test sees what a call has done."""
 
 from __future__ import annotations
 
 import json
-import re
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,17 +12,17 @@ import flotta
 from flotta import primatomic
 
 from tests.harness.cluster.whole_cluster import KEY, running_in_thread
+from tests.integration.arguments.effects import Effect, Rows
 
 YEARLY = "0 0 1 1 *"
-_MARK = re.compile(r"mark\d+")
-
-
-def marks_in(text: str) -> set[str]:
-    return set(_MARK.findall(text))
+TABLES = ("default", "rows", "queues")
 
 
 class Site:
-    def __init__(self, client: flotta.Client, spaces: primatomic.Client, variables: dict[str, str]) -> None:
+    def __init__(
+        self, client: flotta.Client, spaces: primatomic.Client, variables: dict[str, str], closed_address: str
+    ) -> None:
+        self.closed_address = closed_address  # it refuses connections
         self.client = client
         self.spaces = spaces
         self.variables = variables  # they name this cluster, for the command line
@@ -40,23 +40,26 @@ class Site:
         spaces.create_lock("space", "lock")
         spaces.create_rw_lock("space", "rw")
         self._fill_namespace()
-        self._stored = self._read()
+        self._stored = {name: self._read(name) for name in TABLES}
 
-    def restore(self) -> set[str]:
-        """Undo all changes of rows and jobs, and return the marks that were gone."""
-        deleted = set()
-        for name, rows in self._read().items():
-            stored = self._stored[name]
-            if rows != stored:
-                deleted |= marks_in(repr(stored)) - marks_in(repr(rows))
-                self.client.table(name).delete_many(rows.keys() - stored.keys())
-                self.client.table(name).put_many(stored)
-        return deleted
-
-    def restore_namespace(self) -> set[str]:
-        deleted = {"mark21", "mark31"} - set(self.spaces.list_keys("space"))
-        self._fill_namespace()
-        return deleted
+    def undo(self, effect: Effect, *, with_namespace: bool = False) -> None:
+        """Add all changes of rows and jobs to `effect`, and undo them."""
+        for name in TABLES:
+            before = self._stored[name]
+            if (after := self._read(name)) != before:
+                effect.add_changes(name, before, after)
+                self.client.table(name).delete_many(after.keys() - before.keys())
+                self.client.table(name).put_many(
+                    {key: row.value for key, row in before.items() if after.get(key) != row}
+                )
+                self._stored[name] = self._read(name)
+        if with_namespace:
+            keys = set(self.spaces.list_keys("space"))
+            effect.facts |= {f"deletes {mark}" for mark in {"mark21", "mark31"} - keys}
+            effect.amounts["writes in the namespace"] = len(added := keys - {"mark21", "mark31"})
+            for key in added:
+                self.spaces.delete_key("space", key)
+            self._fill_namespace()
 
     def _add_jobs(self) -> None:
         self.dead_id, _ = self.mail.put_many(["mark5", "mark6"])
@@ -71,9 +74,8 @@ class Site:
             self.spaces.put_key("space", mark, mark)
         self.spaces.write_memory("space", "region", 0, "mark1mark2mark3")
 
-    def _read(self) -> dict[str, dict[bytes, bytes]]:
-        names = ("default", "rows", "queues")
-        return {name: {row.key: row.value for row in self.client.table(name).scan()} for name in names}
+    def _read(self, table: str) -> Rows:
+        return {row.key: row for row in self.client.table(table).scan()}
 
 
 @contextmanager
@@ -91,5 +93,7 @@ def marked_site(folder: Path) -> Iterator[Site]:
         with (
             flotta.Client(gateway, timeout_ms=20_000) as client,
             primatomic.Client(gateway, timeout_ms=20_000) as spaces,
+            socket.socket() as closed,
         ):
-            yield Site(client, spaces, variables)
+            closed.bind(("127.0.0.1", 0))
+            yield Site(client, spaces, variables, f"127.0.0.1:{closed.getsockname()[1]}")
