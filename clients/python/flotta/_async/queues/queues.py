@@ -37,6 +37,7 @@ from flotta._async.queues.queue_stats import read_queue_stats
 from flotta._async.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps
+from flotta._core.omitted import OMITTED
 from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.queues.schedule_spec import (
@@ -327,15 +328,17 @@ class AsyncQueue(Generic[V]):
         return await self.peek(_DEAD_JOBS if limit is None else limit, state="dead", timeout_ms=timeout_ms)
 
     @observed("queue.redrive", on_queue, rows=int)
-    async def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
-        """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. A job
-        with a group runs before the later jobs that are still blocked. `timeout_ms` applies to each step of 500
-        jobs."""
+    async def redrive(self, job_id: str = OMITTED, *, timeout_ms: Duration | None = None) -> int:
+        """Make one dead job ready again, or all of them if you omit `job_id`, with their attempts reset. Returns how
+        many. A job with a group runs before the later jobs that are still blocked. `timeout_ms` applies to each step of
+        500 jobs."""
 
         async def build(rows: list[Entry]) -> Txn:
             return redrive_txn(self._keys, rows, await self._group_rows(rows, self._calls.attempts(timeout_ms)))
 
-        if job_id is not None:
+        if job_id is None:
+            raise InvalidArgumentError("job_id is None. Check the variable; omit the argument to redrive all dead jobs")
+        if job_id is not OMITTED:
             return int(await self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
         return await self._change_all(self._markers(timeout_ms).in_state("dead"), build, timeout_ms)
 

@@ -222,7 +222,8 @@ def redrive(
         flotta queue redrive mail
     """
     with _connect(gateway, timeout, in_parts=True) as client:
-        redriven = queue_in_own_table(client, name, table).redrive(job_id)
+        queue = queue_in_own_table(client, name, table)
+        redriven = queue.redrive() if job_id is None else queue.redrive(job_id)
     if job_id and not redriven:
         fail(f"{name} has no dead job {job_id}", Exit.NOT_FOUND, JOBS_HINT)
     print(json.dumps({"redriven": redriven}) if json_ else f"redrove {count(redriven, 'job')}")
