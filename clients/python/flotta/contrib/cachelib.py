@@ -117,7 +117,7 @@ class FlottaCache(BaseCache):
     def _decode(self, entry: Entry[bytes] | None) -> Any:
         return None if entry is None else self.serializer.loads(entry.value)
 
-    def _ttl_ms(self, timeout: int | timedelta | None) -> int | timedelta | None:
+    def _ttl_ms(self, timeout: int | timedelta | None) -> float | timedelta | None:
         seconds = self.default_timeout if timeout is None else _seconds(timeout)
         if seconds == -1:  # like 0, it means "never" to cachelib's Redis backend
             return None
