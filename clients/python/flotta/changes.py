@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import MutableMapping, Sequence
-from dataclasses import dataclass, field
-from typing import Generic
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Generic
 
 from flotta_cluster.hashing import shard_index, tag_of
 
+from flotta.errors import InvalidArgumentError
 from flotta.models import Entry, V
 
+_UNREAD_RANGES = (
+    "this change deleted ranges of keys, which `rows` does not list. Handle `change.cleared` before you read"
+    " `change.rows`, or call `change.update(copy)`. For only the rows that were written, read `change.entries`"
+)
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Change(Generic[V]):
     """The effect of one write on the watched keys of one shard (unless `revision` is 0). A write is a put, a whole
     transaction, a group of functions called at the same time, or a set of keys that expired together. The ranges in
@@ -23,10 +29,11 @@ class Change(Generic[V]):
     clears the delivered rows and all rows are sent again."""
     time_ms: int
     """When the change happened, in Unix milliseconds on the shard's clock; 0 if `revision` is 0."""
-    rows: list[tuple[bytes, V | None]]
-    """Each key with its new value, or None if the key was deleted or expired."""
     cleared: list[tuple[bytes, bytes | None]]
     """Deleted ranges, low <= key < high; a high of None is unbounded. Only this shard's keys were deleted."""
+    rows: list[tuple[bytes, V | None]]
+    """Each key with its new value, or None if the key was deleted or expired. If a watch's change has deleted ranges,
+    this raises InvalidArgumentError until you have read `cleared` or called `clears`."""
     shard_index: int = 0
     """The shard's index: it holds the keys whose hash modulo `shard_count` equals this number."""
     shard_count: int = 1
@@ -34,6 +41,29 @@ class Change(Generic[V]):
     # For each row its version, and when it was created, updated and expires. No messages: each would keep a whole
     # response in memory.
     _times: Sequence[tuple[int, int, int, int]] = field(default=(), repr=False, compare=False)
+    # Set by `guarded`, which leaves `cleared` and `rows` unset until `cleared` is read. So `cleared` is declared first,
+    # for the functions that read all fields.
+    _withheld: Change[V] | None = field(default=None, repr=False, compare=False)
+
+    if not TYPE_CHECKING:  # a type checker would accept any attribute
+
+        def __getattr__(self, name: str) -> Any:
+            if name == "rows":
+                raise InvalidArgumentError(_UNREAD_RANGES)
+            if name != "cleared":
+                raise AttributeError(f"'Change' object has no attribute {name!r}", name=name, obj=self)
+            if (whole := self._withheld) is not None:
+                object.__setattr__(self, "rows", whole.rows)
+                object.__setattr__(self, "cleared", whole.cleared)
+                object.__setattr__(self, "_withheld", None)
+            return object.__getattribute__(self, "cleared")
+
+    def __repr__(self) -> str:
+        whole = self._withheld or self
+        return (
+            f"Change(revision={self.revision}, time_ms={self.time_ms}, rows={whole.rows!r}, cleared={whole.cleared!r},"
+            f" shard_index={self.shard_index}, shard_count={self.shard_count})"
+        )
 
     @property
     def entries(self) -> list[Entry[V]]:
@@ -41,7 +71,7 @@ class Change(Generic[V]):
         `rows` and `cleared`."""
         return [
             Entry(key, value, *times)
-            for (key, value), times in zip(self.rows, self._times, strict=True)
+            for (key, value), times in zip((self._withheld or self).rows, self._times, strict=True)
             if value is not None
         ]
 
@@ -67,3 +97,20 @@ class Change(Generic[V]):
                 copy.pop(key, None)
             else:
                 copy[key] = value
+
+
+def guarded(change: Change[V]) -> Change[V]:
+    """The change to give to a program, which must not follow `rows` and miss the deleted ranges."""
+    if not change.cleared:
+        return change
+    copy = replace(change, _withheld=change)
+    object.__delattr__(copy, "cleared")
+    object.__delattr__(copy, "rows")
+    return copy
+
+
+def with_deleted_keys(change: Change[V], keys: Sequence[bytes]) -> Change[V]:
+    """The change with the keys that its ranges have deleted, first among its rows."""
+    written = {key for key, _ in change.rows}
+    deleted: list[tuple[bytes, V | None]] = [(key, None) for key in keys if key not in written]
+    return replace(change, rows=deleted + change.rows, _times=[*[(0, 0, 0, 0)] * len(deleted), *change._times])

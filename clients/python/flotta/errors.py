@@ -6,14 +6,16 @@ A missing key is not an error: `get` and `delete` return None.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flotta_cluster.error_info import Effect, ErrorReason
 
 from flotta._pickled_codes import State, with_enum_codes, with_plain_codes
 from flotta._warning_types import FlottaWarning as FlottaWarning
-from flotta.changes import Change
 from flotta.rewrite_progress import RewriteProgress
+
+if TYPE_CHECKING:
+    from flotta.changes import Change
 
 
 class FlottaError(Exception):

@@ -106,7 +106,9 @@ def test_a_watch_gives_all_changes_after_a_snapshot(db: Database) -> None:
     db.remove(b"w3")
     first, second, third = (next(changes) for _ in range(3))
     assert (first.rows, first.cleared) == ([(b"w1", b"a")], [])
-    assert (second.rows, second.cleared) == ([(b"w3", b"new")], [(b"w", b"w2")])
+    with pytest.raises(ValueError, match=r"Handle `change\.cleared` first"):
+        dict(second.rows)
+    assert (second.cleared, second.rows) == ([(b"w", b"w2")], [(b"w3", b"new")])
     assert third.rows == [(b"w3", None)]
     assert first.revision < second.revision < third.revision
     assert next(db.watch(b"w", after=first.revision)) == second, "it resumes where another one stopped"

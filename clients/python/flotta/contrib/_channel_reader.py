@@ -200,5 +200,5 @@ class ChannelReader:
 
 async def _await_put(changes: AsyncWatch[bytes]) -> None:
     while (change := await changes.next()) is not None:
-        if any(value is not None for _, value in change.rows):
+        if change.entries:
             return

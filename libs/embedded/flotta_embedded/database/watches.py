@@ -30,12 +30,30 @@ READ_AT_ONCE: Final = 32
 
 class Change(NamedTuple):
     """The changes that one revision made under the watch's prefix. The ranges in `cleared` were deleted first, then
-    `rows` were written."""
+    `rows` were written. If there are such ranges, `rows` raises ValueError until you have read `cleared`."""
 
     revision: int
     time_ms: int
     rows: list[tuple[bytes, bytes | None]]  # each key with its new value; None: the row was deleted
     cleared: list[tuple[bytes, bytes | None]]  # deleted: low <= key < high; high None: to the end of the prefix
+
+
+class _ChangeOfRanges(Change):
+    """Keeps a program from following `rows` and missing the deleted ranges."""
+
+    _has_shown_ranges = False
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "cleared":
+            self._has_shown_ranges = True
+        elif name == "rows" and not self._has_shown_ranges:
+            raise ValueError(
+                "this change deleted ranges of keys, which `rows` does not list. Handle `change.cleared` first"
+            )
+        return super().__getattribute__(name)
+
+    def __repr__(self) -> str:
+        return repr(Change(*self))
 
 
 KeepHistory = Callable[[int], Awaitable[int]]
@@ -179,4 +197,6 @@ def _change(revision: int, row: bytes, table_bytes: int, low: bytes, high: bytes
         for first, end in zip(done.cleared_from, done.cleared_to, strict=True)
         if first < high and low < end
     ]
-    return Change(revision, time_ms, sorted(rows), cleared) if rows or cleared else None
+    if cleared:
+        return _ChangeOfRanges(revision, time_ms, sorted(rows), cleared)
+    return Change(revision, time_ms, sorted(rows), cleared) if rows else None

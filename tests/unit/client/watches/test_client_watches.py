@@ -394,3 +394,20 @@ def test_threads_do_not_share_a_watch(served: tuple[LoopThread, FakeGateway, Fak
         changes.close()
         waiting.join(30)
         assert not waiting.is_alive()
+
+
+@pytest.mark.parametrize("kind", [bytes, int])
+@pytest.mark.parametrize(
+    "handle", [lambda change: change.cleared, lambda change: change.clears(b"a"), lambda change: change.update({})]
+)
+async def test_rows_raise_until_the_deleted_ranges_are_read(
+    client: AsyncClient, watches: FakeWatches, kind: type, handle: Any
+) -> None:
+    async with client.table("t", kind).watch() as changes:
+        await watches.change({b"c": b"1"}, clear=[(b"a", b"b")])
+        change = await anext(changes)
+    assert "cleared=[(b'a', b'b')]" in repr(change) and [entry.key for entry in change.entries] == [b"c"]
+    with pytest.raises(flotta.InvalidArgumentError, match=r"Handle `change\.cleared` before"):
+        dict(change.rows)
+    handle(change)
+    assert change.rows == [(b"c", 1 if kind is int else b"1")]

@@ -291,3 +291,17 @@ def test_a_namespace_has_copies_with_its_own_keys_and_errors(
             client.live("my-app", 5)  # type: ignore[arg-type]
     with pytest.raises(primatomic.Unavailable, match="the client is closed"):
         client.live("my-app")
+
+
+async def test_callback_gets_the_keys_of_deleted_ranges_and_reloads(client: AsyncClient, watches: FakeWatches) -> None:
+    async with await client.live() as copy:
+        followed: dict[bytes, bytes | None] = dict(copy.copy())
+        copy.on_change(lambda change: followed.update(change.rows))
+        await watches.change({b"web:1": b"2"}, clear=[(b"web:", b"web;")])
+        await until(lambda: followed[b"web:1"] == b"2")
+        assert {key: value for key, value in followed.items() if value} == copy.copy()
+        assert None in followed.values()
+        watches.rows.pop(b"other")
+        await watches.forget()
+        await watches.end(StatusCode.OUT_OF_RANGE)
+        await until(lambda: followed[b"other"] is None)

@@ -37,7 +37,7 @@ from flotta._core.requests.retries import nothing_written
 from flotta._core.values import decode_change
 from flotta._core.watches.live_rows import Key, LiveRows, RowForm
 from flotta._core.watches.watch_progress import WatchProgress
-from flotta.changes import Change
+from flotta.changes import Change, guarded, with_deleted_keys
 from flotta.errors import CompactedError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Data, Duration, V
 from flotta.primatomic_errors import namespace_error
@@ -162,17 +162,22 @@ class AsyncLive(LiveRows[Key, V]):
 
         The callback runs in the copy's thread or task and blocks further updates until it returns. Its exceptions are
         logged. After a full reload, it receives a single change that clears the prefix and contains all rows.
+        `change.rows` also lists each key that the copy has lost to a deleted range or a reload.
         """
         arguments.callback("callback", callback, "that takes a change")
         self._callbacks.append(callback)
         return callback
 
-    def _announce(self, change: Change) -> None:
+    def _announce(self, change: Change, cleared_keys: list[bytes] | None) -> None:
+        """`cleared_keys` are those that the change's ranges have deleted; None if they are unknown."""
         for wake in self._waiters.copy():
             wake()
+        if cleared_keys and self._callbacks:
+            change = with_deleted_keys(change, cleared_keys)
         for callback in self._callbacks.copy():
             try:
-                callback(decode_change(change, self._values))
+                decoded = decode_change(change, self._values)
+                callback(guarded(decoded) if cleared_keys is None else decoded)
             except Exception:
                 _LOG.exception("on_change of a live copy of table %s failed", self._calls.table)
 
@@ -270,20 +275,22 @@ class AsyncLive(LiveRows[Key, V]):
             else:
                 return
             self._recent.clear()
+            old_keys = list(self._rows) if self._failure is None else None  # a failure has emptied the copy
             self._replace(fresh)
             self._followed = self._watch
             (self._table_id, self._applied) = progress.position()
             rows: list[tuple[bytes, bytes | None]] = list(fresh.items()) if self._callbacks else []
             everything = [(self._prefix, after_prefix(self._prefix) or None)]
             self._announce(
-                Change(revision=0, time_ms=0, rows=rows, cleared=everything, _times=[(0, 0, 0, 0)] * len(rows))
+                Change(revision=0, time_ms=0, rows=rows, cleared=everything, _times=[(0, 0, 0, 0)] * len(rows)),
+                old_keys,
             )
             on_known()
             async for change in changes:
-                self._apply(change)
+                cleared_keys = self._apply(change)
                 if len(self._recent) > RECENT_KEYS_MAX:
                     self._recent.clear()
                 for key, _ in change.rows:
                     self._recent[key] = change.revision
                 self._applied[change.shard_index, change.shard_count] = change.revision
-                self._announce(change)
+                self._announce(change, cleared_keys)

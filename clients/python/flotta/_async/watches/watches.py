@@ -32,7 +32,7 @@ from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.rpc_failures import transient_watch_error
 from flotta._core.values import decode_change
 from flotta._core.watches.watch_progress import WatchProgress
-from flotta.changes import Change
+from flotta.changes import Change, guarded
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Consistency, Duration, V
 from flotta.transport.methods import service
@@ -141,9 +141,9 @@ class AsyncWatch(Generic[V]):
         if change is None:
             return None
         try:
-            return decode_change(change, self._calls.values)
+            return guarded(decode_change(change, self._calls.values))
         except DecodeError as error:
-            error.change = change
+            error.change = guarded(change)
             raise
 
     async def _next_received(self) -> Change | None:

@@ -126,19 +126,21 @@ class LiveRows(Mapping[Key, V]):
             raise self._form.error(failure).with_traceback(None)
         return rows
 
-    def _apply(self, change: Change, rows: dict[bytes, bytes] | None = None) -> None:
-        """Make a change to `rows`, or to those that readers see."""
+    def _apply(self, change: Change, rows: dict[bytes, bytes] | None = None) -> list[bytes]:
+        """Make a change to `rows`, or to those that readers see. Returns the keys that readers have lost by its
+        ranges."""
+        ranges = change.cleared  # which a watch's change wants read before its rows
         if end := self._form.end:
             change.rows[:] = [row for row in change.rows if row[0] < end]
         if rows is not None:
             change.update(rows)
-            return
+            return []
         rows = self._rows
         index = self._index
         cleared: list[tuple[bytes, None]] = []
-        if change.cleared:  # readers need not wait for the search, since only this task changes the rows
+        if ranges:  # readers need not wait for the search, since only this task changes the rows
             index = self._index = index or SortedKeys(rows)
-            cleared = [(key, None) for bounds in change.cleared for key in index.between(*bounds) if change._owns(key)]
+            cleared = [(key, None) for bounds in ranges for key in index.between(*bounds) if change._owns(key)]
         with self._writing:
             self._is_torn = True
             for key, value in chain(cleared, change.rows):
@@ -149,6 +151,7 @@ class LiveRows(Mapping[Key, V]):
                 elif rows.pop(key, None) is not None and index:
                     index.remove(key)
             self._is_torn = False
+        return [key for key, _ in cleared]
 
     def _replace(self, rows: dict[bytes, bytes]) -> None:
         """Show these rows from now on."""

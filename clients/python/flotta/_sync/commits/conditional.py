@@ -78,8 +78,7 @@ class Conditional(Generic[V]):
         client reads up to 5 MiB for that. If other clients keep changing the rows, it reserves them, or raises
         UnavailableError at the timeout.
 
-        `if_version` always takes one round trip. It also notices changes to unknown fields, and works with defaults
-        that differ on each read, such as `uuid4`.
+        `if_version` always takes one round trip. It also notices changes to unknown fields.
         """
         if relation in ("<", ">") and (values := self._calls.values) is not None and not values.is_ordered:
             raise InvalidArgumentError(

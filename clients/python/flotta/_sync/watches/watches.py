@@ -33,7 +33,7 @@ from flotta._sync.calls import Calls
 from flotta._sync.channels import Stream
 from flotta._sync.gateways import Gateways
 from flotta._sync.primitives import Event
-from flotta.changes import Change
+from flotta.changes import Change, guarded
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Consistency, Duration, V
 from flotta.transport.methods import service
@@ -142,9 +142,9 @@ class Watch(Generic[V]):
         if change is None:
             return None
         try:
-            return decode_change(change, self._calls.values)
+            return guarded(decode_change(change, self._calls.values))
         except DecodeError as error:
-            error.change = change
+            error.change = guarded(change)
             raise
 
     def _next_received(self) -> Change | None:
