@@ -153,13 +153,17 @@ def test_snapshot_checks_its_own_invalid_rows(orders):
             view.index("recent").count("ann", start=NOON)
 
 
-def test_transaction_does_not_miss_its_own_invalid_row(orders):
-    def book(t):
+def test_transaction_writes_no_row_that_its_query_could_miss(orders):
+    def put(t):
         t.put("4", Order("bob", NAIVE_NOON))
+
+    def query(t):
         return t.index("recent").count("bob", start=NOON)
 
-    with pytest.raises(InvalidArgumentError, match="row b'4' does not fit"):
-        orders.transact(book)
+    for book in (lambda t: put(t) or query(t), lambda t: query(t) and put(t)):
+        with pytest.raises(InvalidArgumentError, match="row b'4' does not fit"):
+            orders.transact(book)
+    assert orders.get("4") is None
 
 
 def test_row_that_is_repaired_during_the_query_is_found(orders):

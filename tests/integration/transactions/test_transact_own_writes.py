@@ -255,7 +255,7 @@ def test_own_invalid_rows_and_counters_match_as_stored_ones_do(table):
         return index.count(), index.count("blue"), index.count("blue", start=0)
 
     def write_and_read(t):
-        t.increment("counter")
+        t.table("bookings", int).increment("counter")
         t.put("a", booking("blue", "today"))
         return read(t)
 

@@ -115,3 +115,22 @@ def test_mirror_keeps_each_extraction_and_option(sites, monkeypatch):
     assert [spec.extraction for spec in mirror.table(USERS).index_specs] == [0, 2, 2]
     offered = offer_indexes(wire.table_options(source.table(USERS)))
     assert [(index.name, index.extraction) for index in offered.definitions] == [("first", 0), ("second", 0)]
+
+
+def test_mirror_follows_an_index_that_is_declared_again(sites):
+    source, mirror = sites
+    create(source, "n")
+    mirror.until(lambda: ready(mirror), USERS)
+    ids = [place.table(USERS).indexes[0].id for place in sites]
+
+    def declare(**choice):
+        index = {"name": "n", "fields": [{"path": "n", "type": "INT"}], **choice}
+        source.order(IndexesStub, "CreateExtended", pb.CreateIndexRequest(table=USERS, index=index, index_id=ids[0]))
+        mirror.until(lambda: mirror.table(USERS).index_specs == source.table(USERS).index_specs, USERS)
+        return mirror.table(USERS).indexes[0]
+
+    skipping = declare(skips_invalid=True)
+    assert (skipping.id, skipping.ready, skipping.spec.skips_invalid) == (ids[1], True, True)
+    assert declare(strict=True).spec.strict
+    mirror.until(lambda: ready(mirror), USERS)
+    assert query(source, "n") == query(mirror, "n") == (b"dcba", b"")

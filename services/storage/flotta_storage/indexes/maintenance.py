@@ -24,10 +24,10 @@ from flotta_storage.core.locking.entry_ranges import EntryRanges
 from flotta_storage.core.locking.query_locks import QueryLocks, blocking_query, changed_entries, read_query_locks
 from flotta_storage.core.log_commands import Effect, LogCommand
 from flotta_storage.core.rows import READ_AT_ONCE
-from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.deletion.clear_command import has_rows_outside
 from flotta_storage.indexes.refusals import REFUSALS
-from flotta_storage.indexes.write_checks import WriteObstacle, find_obstacle, is_uncontended
+from flotta_storage.indexes.run_checks import all_fit, passes_unique, row_versions
+from flotta_storage.indexes.write_checks import WriteObstacle, find_obstacle
 from flotta_storage.merge.merge_target import MERGE
 from flotta_storage.txns.txn_steps import UncachedView
 
@@ -109,14 +109,15 @@ def _apply_bulk(
         return made
     writes = dict.fromkeys(made.deletes) | dict(made.puts)
     rows = _written(writes, keys.DATA_PREFIX)
-    results = made.results
-    if catalog.checking:
-        has_distinct_keys = isinstance(results, WriteResults) and len(rows) == len(results) - len(results.others)
-        if not has_distinct_keys or (catalog.unique and decode_ledger(kept[keys.LEDGER_KEY]).parts):
+    parts = _written(writes, keys.PART_PREFIX)
+    if catalog.unique:
+        if not passes_unique(view, catalog, kept[keys.LEDGER_KEY], made, rows):
             return None
-        if not is_uncontended(view, catalog.checking, rows, made.now_ms):
+    elif catalog.checking:
+        prepared = [row for _, part in parts for row in _rows_of_part(part)]
+        if not all_fit(catalog, [*row_versions(made, payloads, rows), *prepared]):
             return None
-    for entry, value in _entry_writes(catalog, view.multi_get, rows, _written(writes, keys.PART_PREFIX)).items():
+    for entry, value in _entry_writes(catalog, view.multi_get, rows, parts).items():
         if value is None:
             made.deletes.append(entry)
         else:

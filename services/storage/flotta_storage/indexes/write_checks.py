@@ -62,8 +62,7 @@ def find_obstacle(
 
 
 def is_uncontended(view: LiveView, specs: Sequence[IndexSpec], rows: Rows, until_ms: int) -> bool:
-    """Whether separate writes of these rows pass in any order, at any time up to `until_ms`. A unique index
-    also needs that no part is open."""
+    """Whether separate writes of these rows pass in any order, at any time up to `until_ms`, if no part is open."""
     if any(_refuses_queue_row(spec, rows) for spec in specs):
         return False
     return not any(

@@ -70,6 +70,7 @@ GUARANTEES: Final = (READ_GUARANTEE_UNSPECIFIED, LINEARIZABLE, SESSION, BOUNDED,
 _FITTING_ROWS: Final = (
     "its value must be a JSON object whose indexed fields have their declared types and at most "
     f"{INDEXED_BYTES_MAX} encoded bytes, with up to {LIST_ITEMS_MAX} items in a list; "
+    "a `datetime` needs a time zone, and a `naive_datetime` has none; "
     "in a unique index, `$tag` needs a key with a tag"
 )
 

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 from flotta_consensus.api import NoFailpoints
+from flotta_proto.flotta.cross_shard_pb2 import Finish, Prepare
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.calls.calls_command import RoundKind
@@ -13,6 +14,7 @@ from flotta_storage.core.index_catalog import POSITION_AT, IndexPhase, IndexSpec
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import FORMAT_TIMED_IDS_LEDGER
 from flotta_storage.core.writes import WriteKind, write_payload
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.indexes.build_commands import VIOLATIONS_MAX, build_payload, define_payload, tighten_payload
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
@@ -20,14 +22,15 @@ from flotta_storage.replicas.digest import digest
 from flotta_storage.split.child_machines import begin_children, complete_children
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
 from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
-from flotta_storage.txns.txn_command import TxnKind
+from flotta_storage.txns.txn_command import TxnKind, txn_payload
 
-from tests.unit.storage.indexed_shard import PLAIN, Shard, document
+from tests.unit.storage.indexed_shard import PLAIN, Shard, document, txn_of
 from tests.unit.storage.split_children import CHILDREN, REGISTRY, T0, VOTERS, content, entry, make, records
 
 pytestmark = pytest.mark.slow
 
 UNIQUE = PLAIN._replace(unique=True)
+STRICT = PLAIN._replace(rules=SecondRules(is_strict=True))
 PLAN = ChildPlan("default", 3, {child.shard_index: child.group for child in CHILDREN})
 
 
@@ -40,7 +43,7 @@ def check_entries(machine):
     assert [key[POSITION_AT:] for key, _ in machine.view().scan(b"i", b"j")] == sorted(expected)
 
 
-@pytest.mark.parametrize("spec", [PLAIN, UNIQUE])
+@pytest.mark.parametrize("spec", [PLAIN, UNIQUE, STRICT])
 @pytest.mark.parametrize("seed", range(3))
 def test_entries_follow_all_writers_however_the_log_is_batched(spec, seed):
     shard, other, random, ready_steps = Shard(), Shard(), Random(seed), 0
@@ -218,7 +221,6 @@ async def test_digest_finds_a_stale_entry():
     assert shard.query().part.count == 1
 
 
-STRICT = PLAIN._replace(rules=SecondRules(is_strict=True))
 UNIQUE_LIST = UNIQUE._replace(rules=SecondRules(is_strict=True, list_at=0, skips_queues=True))
 
 
@@ -238,6 +240,31 @@ def test_strict_index_refuses_an_invalid_put_that_its_batch_overwrites():
     puts = [write_payload(T0, b"a", document(field), False, 1, 0, 0, False, "") for field in (7, "x")]
     first, second = shard.machine.apply_many([entry(2 + len(shard.log) + at, put) for at, put in enumerate(puts)])
     assert (first.kind, second.kind is WriteKind.VIOLATION) == (WriteKind.VIOLATION, False)
+
+
+def writes_in_one_run(kind, field):
+    """Entries that write the field, and end with a valid row or none."""
+    if kind == "puts":
+        return [write_payload(T0, b"a", document(value), False, 1, 0, 0, False, "") for value in (field, "x")]
+    if kind == "transactions":
+        return [txn_payload(T0, 1, b"a", "", txn_of(a=value).SerializeToString()) for value in (field, "x")]
+    prepare = Prepare(attempt={"id": bytes(16)}, group=10, epoch=1, txn=txn_of(a=field))
+    payloads = [prepare_payloads[2](T0, prepare.SerializeToString())]
+    if kind == "aborted part":
+        payloads.append(finish_payload(T0, Finish(attempt_id=bytes(16)).SerializeToString()))
+    return payloads
+
+
+@pytest.mark.parametrize("kind", ["puts", "transactions", "part", "aborted part"])
+@pytest.mark.parametrize("field", ["valid", 7])
+def test_strict_index_leaves_only_doubtful_runs_to_python(kind, field):
+    shard = Shard(STRICT)
+    shard.finish(shard.prepare(z="x").vote)  # the first part creates the ledger
+    machine = shard.machine
+    payloads = writes_in_one_run(kind, field)
+    kept = {key: machine.kept_row(key) for key in (keys.SHARD_KEY, keys.LEDGER_KEY, keys.INDEXES_KEY, keys.SPLIT_KEY)}
+    runs = [bulk(machine.view(), kept, payloads, machine.applied_index() + 1, T0) for bulk in REGISTRY.bulk_handlers]
+    assert any(runs) == (field == "valid" and kind != "aborted part")
 
 
 @pytest.mark.parametrize("spec", [STRICT, STRICT._replace(unique=True)])

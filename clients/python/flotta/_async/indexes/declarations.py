@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, is_strict, without_state
 from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
@@ -64,7 +65,7 @@ async def warn_of_incomplete_rows(calls: AsyncCalls, index: IndexDefinition, att
     review = _review(calls, index)
     if values is None or review is None or not review.required:
         return
-    first_rows = QueryRequest(scan={"limit": FIRST_ROWS, "limit_bytes": FIRST_ROWS_BYTES})
+    first_rows = QueryRequest(scan=ScanRequest(limit=FIRST_ROWS, limit_bytes=FIRST_ROWS_BYTES))
     page = await read_rows(calls, QueryRequest(table=calls.table, index=index.name), first_rows, attempts)
     for row in page.entries:
         if path := missing_required_field(review.required, values, row.value):
@@ -164,7 +165,7 @@ async def _send_declaration(calls: AsyncCalls, index: IndexDefinition, attempts:
 
 
 async def _first_invalid_row(calls: AsyncCalls, index: IndexDefinition, attempts: Attempts) -> KeyValue | None:
-    lookup = QueryRequest(invalid=True, scan={"limit": 1})
+    lookup = QueryRequest(invalid=True, scan=ScanRequest(limit=1))
     while True:
         page = await read_rows(calls, QueryRequest(table=calls.table, index=index.name), lookup, attempts)
         if page.entries or not page.next_page_token:

@@ -6,14 +6,13 @@ rows, or another default than the class.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.indexes.definitions import is_strict
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
-from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.default_checks import check_default
@@ -25,14 +24,12 @@ from flotta._core.indexes.query_rules import QueryRules, depends_on_order, refus
 from flotta._core.messages import raise_unless_read
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
-from flotta._core.transactions.txn_accesses import WrittenRow
 from flotta.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from flotta._core.indexes.class_fields import ClassReview
 
 INVALID_ROWS_MAX: Final = 1_000  # that a query reads to rule them out
-_INVALID_POSITION: Final = b"!"
 
 
 def needs_check(calls: AsyncCalls, query: QueryRequest, reply: ScanReply) -> bool:
@@ -41,12 +38,12 @@ def needs_check(calls: AsyncCalls, query: QueryRequest, reply: ScanReply) -> boo
     rules = _rules(calls, columns.index_definition)
     if rules.tag_place is not None:
         refuse_ambiguous_tag(query, rules.tag_place)
-    return rules.review is not None or (columns.has_invalid_rows and not rules.index.skips_invalid)
+    return rules.review is not None or (columns.has_invalid_rows and not rules.definition.skips_invalid)
 
 
 async def checked_page(calls: AsyncCalls, query: QueryRequest, reply: ScanReply, attempts: Attempts) -> ScanReply:
     """The page, which may have been read again. Raises InvalidArgumentError if it could lack a row."""
-    stored = _rules(calls, reply.columns.index_definition).index
+    stored = _rules(calls, reply.columns.index_definition).definition
     index = indexes_of(calls.connections).as_declared(calls.table, stored)
     if reply.columns.has_invalid_rows and not index.skips_invalid:
         reply = await _rule_out_invalid_rows(calls, index, query, reply, attempts)
@@ -56,12 +53,9 @@ async def checked_page(calls: AsyncCalls, query: QueryRequest, reply: ScanReply,
     return reply
 
 
-def check_own_puts(calls: AsyncCalls, index: IndexDefinition, query: QueryRequest, puts: Sequence[WrittenRow]) -> None:
-    """Raises InvalidArgumentError if a transaction's query could miss a row that the transaction has written."""
-    invalid = [put.entry for put in puts if any(position.startswith(_INVALID_POSITION) for position in put.positions)]
-    if invalid and not indexes_of(calls.connections).as_declared(calls.table, index).skips_invalid:
-        rows = [KeyValue(key=entry.key, value=entry.value) for entry in invalid]
-        refuse_missed_rows(index, query, rows, is_whole=False)
+def may_miss_own_puts(calls: AsyncCalls, index: IndexDefinition) -> bool:
+    """Whether the index accepts invalid rows, although its owner has not chosen to skip them."""
+    return not is_strict(index) and not indexes_of(calls.connections).as_declared(calls.table, index).skips_invalid
 
 
 def _rules(calls: AsyncCalls, definition: bytes) -> QueryRules:

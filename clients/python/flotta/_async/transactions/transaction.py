@@ -587,6 +587,8 @@ class AsyncTransaction(Generic[V]):
                 for name, row in duplicates:
                     self._run.jobs.drop(self._run, name, row)
         for name, table in list(self._run.tables.items()):
+            for check in () if self._run.closed_by else table.write_checks:
+                check(table.indexed_writes().values())
             if table.absent and not self._run.closed_by:
                 keys = list(table.absent)
                 for key, entry in zip(keys, await self._get_stored(name, keys), strict=True):

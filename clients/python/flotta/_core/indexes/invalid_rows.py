@@ -7,7 +7,7 @@ Invariant: in doubt, the query could miss the row.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
@@ -16,6 +16,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, tag_of
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, LIST_ITEMS_MAX, POSITIONS_BYTES_MAX, TAG, is_strict
 from flotta_cluster.indexes.values import INDEXED_BYTES_MAX, NULL, encode_part, encode_tag
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.flotta.txn_pb2 import Step
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
@@ -55,6 +56,12 @@ def refuse_missed_rows(index: IndexDefinition, query: QueryRequest, rows: Sequen
             continue
         reason = read.reason and f" ({read.reason})"
         raise incomplete_query(index, query, f"row {row.key!r:.200} does not fit the index{reason}")
+
+
+def refuse_missed_puts(index: IndexDefinition, query: QueryRequest, steps: Iterable[Step], is_whole: bool) -> None:
+    """Like `refuse_missed_rows`, for those of a transaction's writes that are invalid."""
+    rows = (KeyValue(key=step.put.key, value=step.put.value) for step in steps if step.HasField("put"))
+    refuse_missed_rows(index, query, [row for row in rows if invalid_reason(index, row)], is_whole)
 
 
 def incomplete_query(index: IndexDefinition, query: QueryRequest, cause: str) -> InvalidArgumentError:

@@ -27,7 +27,7 @@ _TEXT_PART: Final = b"s:"
 class QueryRules(NamedTuple):
     """What the queries of one index must check, for one class."""
 
-    index: IndexDefinition
+    definition: IndexDefinition
     tag_place: int | None
     review: ClassReview | None  # None: the class and the index agree about every row
 

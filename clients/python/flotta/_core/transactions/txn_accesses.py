@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -46,6 +46,7 @@ class TableAccesses:
     queries: list[pb.IndexRead] = field(default_factory=list)
     query_places: dict[tuple[int, bytes], int] = field(default_factory=dict)  # in `queries`, by index id and request
     written_rows: dict[int, dict[bytes, WrittenRow]] = field(default_factory=dict)  # by index id and key
+    write_checks: list[Callable[[Iterable[pb.Step]], None]] = field(default_factory=list)  # raise before the commit
     has_queues: bool = False
 
     def write(self, key: bytes, step: pb.Step) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, is_strict, without_state
 from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
@@ -65,7 +66,7 @@ def warn_of_incomplete_rows(calls: Calls, index: IndexDefinition, attempts: Atte
     review = _review(calls, index)
     if values is None or review is None or not review.required:
         return
-    first_rows = QueryRequest(scan={"limit": FIRST_ROWS, "limit_bytes": FIRST_ROWS_BYTES})
+    first_rows = QueryRequest(scan=ScanRequest(limit=FIRST_ROWS, limit_bytes=FIRST_ROWS_BYTES))
     page = read_rows(calls, QueryRequest(table=calls.table, index=index.name), first_rows, attempts)
     for row in page.entries:
         if path := missing_required_field(review.required, values, row.value):
@@ -165,7 +166,7 @@ def _send_declaration(calls: Calls, index: IndexDefinition, attempts: Attempts, 
 
 
 def _first_invalid_row(calls: Calls, index: IndexDefinition, attempts: Attempts) -> KeyValue | None:
-    lookup = QueryRequest(invalid=True, scan={"limit": 1})
+    lookup = QueryRequest(invalid=True, scan=ScanRequest(limit=1))
     while True:
         page = read_rows(calls, QueryRequest(table=calls.table, index=index.name), lookup, attempts)
         if page.entries or not page.next_page_token:

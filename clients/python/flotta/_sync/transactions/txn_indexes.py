@@ -9,19 +9,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, Generic, NamedTuple
 
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._core.indexes.index_fields import index_name
 from flotta._core.indexes.index_queries import only_entry, query_of
+from flotta._core.indexes.invalid_rows import refuse_missed_puts
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.txn_accesses import RunAccesses
 from flotta._core.transactions.txn_queries import merged_result, record_query, stored_result
 from flotta._core.transactions.txn_scans import rows_needed
 from flotta._sync.calls import Calls
-from flotta._sync.indexes.page_checks import check_own_puts
+from flotta._sync.indexes.page_checks import may_miss_own_puts
 from flotta._sync.observed_methods import observed, on_index, one_row
 from flotta._sync.open_calls import OpenCalls, tracked_read
 from flotta._sync.transactions.queried_rows import QueryReader
@@ -124,10 +126,13 @@ class TransactionIndex(Generic[V]):
             with nothing_written():
                 reader.read(None, run.new_attempts())
         stored = reader.stored
+        if may_miss_own_puts(self._calls, stored.definition):
+            refuse_missed_puts(stored.definition, query, written.values(), is_whole=not needed)
+            # A later invalid row would cause no conflict for a rival with the same query.
+            table.write_checks.append(partial(refuse_missed_puts, stored.definition, query, is_whole=True))
         if reader.has_positions:
             cache = table.written_rows.setdefault(stored.definition.id, {})
             puts = locate_puts(self._calls, stored.definition, written, cache, run.new_attempts())
-            check_own_puts(self._calls, stored.definition, query, puts)
             result = merged_result(query, needed, stored, written, puts)
         else:
             result = stored_result(query, needed, stored)

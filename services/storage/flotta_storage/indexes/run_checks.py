@@ -1,0 +1,49 @@
+"""Decides whether a run of entries that was applied natively may stand beside unique and strict indexes. Pure.
+
+A run yields only its final rows, but an index checks each entry. So an invalid row that a later entry of the run
+replaces must be found too. No run has an abort, so each part that it prepares is written or stays open.
+
+Invariant: a run passes only if `find_obstacle` would pass each of its entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flotta_replica.api import BulkResult, LiveView
+from flotta_replica.codec import HEAD, NAME_AT
+
+from flotta_storage.core import keys
+from flotta_storage.core.index_catalog import INVALID, POSITION_AT, IndexCatalog, Rows
+from flotta_storage.core.ledger import decode_ledger
+from flotta_storage.core.rows import encode_row
+from flotta_storage.core.write_runs import WriteResults
+from flotta_storage.core.writes import decode_write
+from flotta_storage.indexes.write_checks import is_uncontended
+
+
+def passes_unique(view: LiveView, catalog: IndexCatalog, ledger: bytes | None, made: BulkResult, rows: Rows) -> bool:
+    """For a shard with a unique index. `rows`: the final rows of the run."""
+    if not _has_distinct_keys(made, rows) or decode_ledger(ledger).parts:
+        return False
+    return is_uncontended(view, catalog.checking, rows, made.now_ms)
+
+
+def all_fit(catalog: IndexCatalog, rows: Rows) -> bool:
+    """The entries of invalid rows sort first."""
+    return not any(min(spec.entries(rows), default=b"").startswith(INVALID, POSITION_AT) for spec in catalog.checking)
+
+
+def row_versions(made: BulkResult, payloads: Sequence[bytes], rows: Rows) -> Rows:
+    """Every row that an entry of the run has written. `rows`: the final ones."""
+    if made.notes is not None:
+        return [row for note in made.notes for row in note.rows]
+    if _has_distinct_keys(made, rows):
+        return rows
+    writes = (decode_write(payload[NAME_AT + HEAD.unpack_from(payload)[2] :]) for payload in payloads)
+    return [(keys.data_key(write.key), encode_row(1, 1, 1, 0, write.value)) for write in writes if not write.delete]
+
+
+def _has_distinct_keys(made: BulkResult, rows: Rows) -> bool:
+    results = made.results
+    return isinstance(results, WriteResults) and len(rows) == len(results) - len(results.others)
