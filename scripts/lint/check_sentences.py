@@ -24,7 +24,6 @@ SKIPPED = (
 )
 FOR_DISPLAY: dict[str, str] = {
     "_warning_types.with_code": "puts a code before a warning, unless a filter of the program matches its beginning",
-    "_warning_types.without_code": "removes the code that `with_code` has added",
     "access.access_log": "the console's full-text search",
     "addresses.__init__": "masks what may be a token",
     "certificate_times.with_prefix": "renames settings",

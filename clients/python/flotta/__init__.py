@@ -231,6 +231,8 @@ def _lazy_attribute(name: str) -> Any:
         return version("flotta")
     if name in ("key", "split_key"):
         return globals().setdefault(name, _import_name("flotta.keys", name))
+    if name == "IndexWarning":  # `from flotta import …` would drop the message of an AttributeError
+        raise ImportError("flotta.IndexWarning does not exist: a query that could miss rows raises. Use FlottaWarning")
     module = _MODULES.get(name.removeprefix("Async"))
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,4 +1,4 @@
-"""The base class and the codes of the client's warnings, which even the types of results can import.
+"""The class and the codes of the client's warnings. A call that would give a wrong result raises instead of warning.
 
 Programs filter by the codes, so none is ever renamed or given another meaning. docs/reference/warnings.md lists them.
 """
@@ -16,40 +16,13 @@ from flotta._pickled_codes import State, with_enum_codes, with_plain_codes
 class WarningCode(enum.StrEnum):
     """The kind of a warning. Unlike the rest of its message, a code stays the same in later releases."""
 
-    BYPASSED_TRANSACTION = "bypassed-transaction"
-    UNPROTECTED_READ = "unprotected-read"
-    UNPROTECTED_QUERY = "unprotected-query"
-    UNFINISHED_READ = "unfinished-read"
-
-    UNBOUNDED_DELETE = "unbounded-delete"
-    TAG_IS_NONE = "tag-is-none"
-    PREFIX_IS_NONE = "prefix-is-none"
-    EMPTY_TABLE_NAME = "empty-table-name"
-    ALWAYS_TRUE = "always-true"
-
-    GENERATED_DEFAULT = "generated-default"
-    ROUNDED_NUMBER = "rounded-number"
-
-    INDEX_INVALID_ROWS = "index-invalid-rows"
-    INDEX_MISPLACED_ROWS = "index-misplaced-rows"
-    INDEX_INCOMPLETE_ROWS = "index-incomplete-rows"
-    INDEX_CLASS_MISMATCH = "index-class-mismatch"
-    INDEX_TEXT_ORDER = "index-text-order"
-    INDEX_OTHER_DEFAULT = "index-other-default"
-    INDEX_TAG_FORM = "index-tag-form"
-
-    BACKOFF_WITHOUT_ATTEMPTS = "backoff-without-attempts"
-    LONG_CRON_STEP = "long-cron-step"
-    DUPLICATE_SCHEDULE = "duplicate-schedule"
-    RETURNED_TASK = "returned-task"
-    RETURNED_GENERATOR = "returned-generator"
     IGNORED_OPTION = "ignored-option"
+    INDEX_INCOMPLETE_ROWS = "index-incomplete-rows"
 
 
 class FlottaWarning(UserWarning):
-    """A call is valid, but probably does not do what the program means. The message names the call to use instead. The
-    base class of the client's warnings: make it an error in tests. `code` is its `WarningCode`, which also ends the
-    message, in brackets."""
+    """A call has its documented result, but something in the program or its data needs attention. `code` is its
+    `WarningCode`, which also ends the message, in brackets."""
 
     __module__ = "flotta.errors"  # its public name, for tracebacks and pickles
     code: WarningCode | None = None
@@ -81,9 +54,3 @@ def with_code(message: object, code: WarningCode) -> str:
             if pattern.fullmatch(code):
                 return f"{code}: {text}"
     return text
-
-
-def without_code(warning: Warning | str) -> str:
-    """The message for a reader who has no filters, as on the command line."""
-    code = getattr(warning, "code", None)
-    return str(warning).removeprefix(f"{code}: ").removesuffix(f" [{code}]")

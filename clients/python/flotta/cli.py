@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import re
 import sys
-from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from flotta_runtime.process.program import RESOLVER, RESOLVER_VARIABLE
@@ -48,12 +47,8 @@ def main() -> None:
     if words[:1] == ["help"]:
         words = [*words[1:], "--help"]
     _check_places(words)
-    from flotta.command_line.support import printed_warnings
-
     try:
-        # A worker's warnings are about the application's code, so they keep its filters and line numbers.
-        with nullcontext() if words[:1] == ["worker"] else printed_warnings():
-            _run(words)
+        _run(words)
     finally:
         sys.stdout.flush()
 

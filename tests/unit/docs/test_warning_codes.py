@@ -11,7 +11,8 @@ from pathlib import Path
 
 import flotta
 import pytest
-from flotta import FlottaWarning, IndexWarning, WarningCode
+from flotta import FlottaWarning, WarningCode
+from flotta.contrib._tables import warn_of_unknown_options
 
 from tests.harness.docs.manual_examples import DOCS, code_of
 
@@ -40,50 +41,52 @@ def test_each_warning_is_issued_with_a_code():
     assert [call for call in calls if not re.search(r"\bcode=|with_code\(", call)] == []
 
 
+def ignore_option():
+    warn_of_unknown_options("OPTIONS", ["pool_class"], "timeout")
+
+
 def test_filters_of_the_pages_pytest_settings_silence_only_their_code():
     settings = configparser.ConfigParser()
     settings.read_string(code_of(PAGE, "ini"))
     _, ignored = settings["pytest"]["filterwarnings"].split()
-    action, pattern = ignored.split(":")
-    warnings.filterwarnings(action, pattern)
-    assert flotta.key(tag=None) == b""
-    with (
-        pytest.raises(FlottaWarning, match=r" \[empty-table-name\]$") as caught,
-        flotta.Client("localhost:1") as client,
-    ):
-        client.table("")
-    assert caught.value.code is WarningCode.EMPTY_TABLE_NAME
+    warnings.filterwarnings(*ignored.split(":"))
+    ignore_option()
+    with pytest.raises(FlottaWarning, match=r"^text \[index-incomplete-rows\]$"):
+        warnings.warn(FlottaWarning("text", code=WarningCode.INDEX_INCOMPLETE_ROWS), stacklevel=1)
 
 
 def test_option_of_the_interpreter_silences_only_its_code():
     options = re.search(r"`PYTHONWARNINGS=(.*?)`", PAGE)[1].split(",")
-    program = "import flotta; print(flotta.key(tag=None)); flotta.Client('localhost:1').table('')"
+    program = (
+        "import flotta, warnings\n"
+        "for code in flotta.WarningCode: print(code); warnings.warn(flotta.FlottaWarning('text', code=code))"
+    )
     command = [sys.executable, *(f"-W{option}" for option in options), "-c", program]
     result = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
-    assert (result.returncode, result.stdout) == (1, "b''\n")
-    assert result.stderr.endswith(" [empty-table-name]\n")
+    assert (result.returncode, result.stdout.split()) == (1, list(WarningCode))
+    assert result.stderr.endswith(" [index-incomplete-rows]\n")
 
 
 def test_last_filter_decides_between_a_code_and_the_start_of_a_message():
-    warnings.filterwarnings("ignore", "tag-is-none")
-    warnings.filterwarnings("error", r"key\(tag=None\)")
+    warnings.filterwarnings("ignore", "ignored-option")
+    warnings.filterwarnings("error", "Flotta ignores")
     with pytest.raises(FlottaWarning):
-        flotta.key(tag=None)
-    warnings.filterwarnings("ignore", "tag-.*")
-    assert flotta.key(tag=None) == b""
+        ignore_option()
+    warnings.filterwarnings("ignore", "ignored-.*")
+    ignore_option()
 
 
 def test_filter_for_a_message_that_begins_like_a_code_does_not_select_it():
-    warnings.filterwarnings("ignore", "tag")
+    warnings.filterwarnings("ignore", "ignored")
     with pytest.raises(FlottaWarning):
-        flotta.key(tag=None)
-
-
-def test_filter_by_the_start_of_a_message_still_matches():
-    warnings.filterwarnings("ignore", r"key\(tag=None\) is the empty prefix", FlottaWarning)
-    assert flotta.key(tag=None) == b""
+        ignore_option()
 
 
 def test_pickled_warning_has_its_code_once():
-    copy = pickle.loads(pickle.dumps(IndexWarning("text", index="name", code=WarningCode.INDEX_TAG_FORM)))
-    assert (str(copy), copy.code, copy.index) == ("text [index-tag-form]", "index-tag-form", "name")
+    copy = pickle.loads(pickle.dumps(FlottaWarning("text", code=WarningCode.IGNORED_OPTION)))
+    assert (str(copy), copy.code) == ("text [ignored-option]", "ignored-option")
+
+
+def test_import_of_the_removed_class_names_its_replacement():
+    with pytest.raises(ImportError, match="Use FlottaWarning"):
+        from flotta import IndexWarning  # noqa: F401

@@ -10,7 +10,6 @@ import os
 import re
 import stat
 import sys
-import warnings
 from collections.abc import Coroutine, Iterator
 from contextvars import ContextVar
 from dataclasses import replace
@@ -21,7 +20,6 @@ from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta import errors
 from flotta._core.plain_text import printable
-from flotta._warning_types import without_code
 from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 
@@ -138,25 +136,6 @@ def explained(
     except tuple(explanations) as error:
         code, hint = next(explanation for kind, explanation in explanations.items() if isinstance(error, kind))
         fail(str(error), code, hint.removeprefix(NOTHING_DONE) if in_parts else hint)
-
-
-@contextlib.contextmanager
-def printed_warnings() -> Iterator[None]:
-    """Prints each FlottaWarning once, without Python's file name and line."""
-    printed: set[str] = set()
-    show_other = warnings.showwarning
-
-    def show(message: Warning | str, category: type[Warning], *more: Any, **options: Any) -> None:
-        if not issubclass(category, errors.FlottaWarning):
-            show_other(message, category, *more, **options)
-        elif str(message) not in printed:
-            printed.add(str(message))
-            print_warning(without_code(message))
-
-    with warnings.catch_warnings():
-        warnings.simplefilter("always", errors.FlottaWarning)
-        warnings.showwarning = show
-        yield
 
 
 def print_warning(text: str) -> None:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
-import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
@@ -17,7 +15,6 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import single_line
 from flotta._sync.queues.queues import Queue
-from flotta._warning_types import without_code
 from flotta.command_line import tables
 from flotta.command_line.commands.jobs.queue_tables import OwnTable, queue_in_own_table
 from flotta.command_line.commands.rows.key_commands import client_of
@@ -55,15 +52,12 @@ def schedule(
     Examples:
         flotta queue schedule mail digest '0 9 * * *' all
     """
-    with _open_queue(queue, table, gateway, timeout) as handle, warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", UserWarning)
+    with _open_queue(queue, table, gateway, timeout) as handle:
         body = value_bytes(value, file)
         catch_up_ms = duration_ms(catch_up, "--catch-up")
         is_changed = handle.schedule(
             name, cron, body, zone=zone, priority=priority, catch_up_ms=catch_up_ms, overlap=not no_overlap
         )
-    for warning in caught:
-        print(f"flotta: warning: {without_code(warning.message)}", file=sys.stderr)
     if json_:
         print(json.dumps({"name": name, "changed": is_changed}))
     else:
