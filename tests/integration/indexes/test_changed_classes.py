@@ -201,7 +201,7 @@ def test_rows_without_a_required_field_are_reported(client, name):
     client.table(name, dict).put_many({"another class": {"cents": 1}, "old": {"title": "One"}})
     with pytest.warns(FlottaWarning, match=r"lack 'team', such as b'old'.*index-incomplete-rows") as caught:
         index = client.table(name, Ticket).create_index("team", ["team"])
-    assert [warning.filename for warning in caught] == [__file__]
+    assert [f"index team of {name} " in str(warning.message) for warning in caught] == [True]
     assert index.count("red") == 0
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import logging
+import warnings
 from typing import TYPE_CHECKING, Final
 
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, is_strict, without_state
@@ -13,7 +14,6 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
-from flotta._core.caller_warnings import warn
 from flotta._core.error_fields import in_steps
 from flotta._core.indexes.client_indexes import indexes_of
 from flotta._core.indexes.index_fields import WantedIndex
@@ -71,11 +71,11 @@ def warn_of_incomplete_rows(calls: Calls, index: IndexDefinition, attempts: Atte
     for row in page.entries:
         if path := missing_required_field(review.required, values, row.value):
             message = (
-                f"index {index.name} has rows that lack {path!r}, such as {row.key!r:.200}, although {values.name} "
-                "requires it. They are indexed as null, and reading them raises DecodeError: add the field with the "
-                "table's `rewrite`"
+                f"index {index.name} of {calls.table} has rows that lack {path!r}, such as {row.key!r:.200}, although "
+                f"{values.name} requires it. They are indexed as null, and reading them raises DecodeError: add the "
+                "field with the table's `rewrite`"
             )
-            warn(FlottaWarning(message, code=WarningCode.INDEX_INCOMPLETE_ROWS))
+            warnings.warn(FlottaWarning(message, code=WarningCode.INDEX_INCOMPLETE_ROWS), stacklevel=1)
             return
 
 
