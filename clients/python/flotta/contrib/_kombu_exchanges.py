@@ -28,6 +28,7 @@ from typing import Any
 from kombu.utils import json
 
 import flotta
+from flotta._core.transactions.outside_calls import refuse_in_transaction
 from flotta._threads import new_waiter, wake
 from flotta.contrib._tables import SharedTable, fit_key
 
@@ -42,6 +43,11 @@ FLUSH_TIMEOUT_S = 5.0
 
 def _matches(pattern: str, routing_key: str) -> bool:
     return re.fullmatch(pattern, routing_key, re.DOTALL) is not None
+
+
+def _bound_queues(row: flotta.Entry[bytes] | None, routing_key: str) -> set[str]:
+    bindings = json.loads(row.value) if row else []
+    return {queue for pattern, queue in bindings if _matches(pattern, routing_key)}
 
 
 class StoredExchange:
@@ -76,17 +82,17 @@ class StoredExchange:
         commit.get(self._bindings).otherwise().get(self._bindings)
         return self._table.run(lambda _: commit.commit())
 
-    def route(self, routing_key: str, message: str | None) -> tuple[set[str], bool]:
-        """Sends `message`, if given, to the subscribers. Returns the matching queues, and whether it was sent."""
-        if message is None:
-            row = self._table.run(lambda table: table.get(self._bindings))
-            was_sent = False
-        else:
-            outcome = self.publish([(routing_key, message)])
-            row = outcome.results[-1]
-            was_sent = outcome.succeeded
-        bindings = json.loads(row.value) if row else []
-        return {queue for pattern, queue in bindings if _matches(pattern, routing_key)}, was_sent
+    def route(self, routing_key: str, message: str) -> tuple[set[str], bool]:
+        """Sends `message` to the subscribers. Returns the matching queues, and whether it was sent."""
+        outcome = self.publish([(routing_key, message)])
+        return _bound_queues(outcome.results[-1], routing_key), outcome.succeeded
+
+    def queues_for_transaction(self, routing_key: str) -> set[str]:
+        """The matching queues. Subscribers are served by a table of their own, which no transaction joins."""
+        bindings, subscribed = self._table.run(lambda table: table.get_many([self._bindings, self._subscribed]))
+        if subscribed is not None:
+            refuse_in_transaction(f"a broadcast to the exchange {self.name!r}")
+        return _bound_queues(bindings, routing_key)
 
     def watch(self, prefix: str) -> flotta.Watch[bytes]:
         """Starts a watch of the messages whose routing keys have this prefix."""

@@ -11,12 +11,13 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cache, cached_property
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 import flotta
 from flotta import AlreadyExistsError, FlottaWarning, InvalidArgumentError, NoTableError, WarningCode, split_url
+from flotta._core.transactions.outside_calls import refuse_in_transaction, transaction_to_join
 from flotta.urls import parse_url
 
 R = TypeVar("R")
@@ -31,21 +32,24 @@ class SharedTable:
     """The table that an adapter's URL names, with its clients.
 
     Get one from `shared_table`. Threads, event loops and forked processes may share it.
+
+    In a transaction's function, its calls take effect at once. With `refused_as`, they are refused under that name.
     """
 
-    def __init__(self, url: str, timeout_ms: int) -> None:
+    def __init__(self, url: str, timeout_ms: int, refused_as: str = "") -> None:
+        self._refused_as = refused_as
         self._url, self.name = split_url(url)
         if not self.name:
             raise InvalidArgumentError("the URL has no path; it must name a table, as in flotta://localhost:7000/name")
         self.timeout_ms = parse_url(url).timeout_ms or timeout_ms
         self.client = flotta.Client(self._url, timeout_ms=self.timeout_ms)
-        self.client._calls.connections.is_of_adapter = True
+        self.client._calls.connections.is_of_adapter = not refused_as
         self.table = self.client.table(self.name)
 
     @cached_property
     def async_client(self) -> flotta.AsyncClient:
         client = flotta.AsyncClient(self._url, timeout_ms=self.timeout_ms)
-        client._calls.connections.is_of_adapter = True
+        client._calls.connections.is_of_adapter = not self._refused_as
         return client
 
     def sibling(self, name: str) -> SharedTable:
@@ -60,6 +64,8 @@ class SharedTable:
 
         Trying first costs no request while the table exists, needs no permission to create it, and survives a drop.
         """
+        if self._refused_as:
+            refuse_in_transaction(self._refused_as)
         try:
             return call(self.table)
         except NoTableError:
@@ -70,6 +76,8 @@ class SharedTable:
 
     async def arun(self, call: Callable[[flotta.AsyncTable[bytes]], Awaitable[R]]) -> R:
         """Call a function with the table, and create the table if it is missing. The asyncio form of `run`."""
+        if self._refused_as:
+            refuse_in_transaction(self._refused_as)
         table = self.async_client.table(self.name)
         try:
             return await call(table)
@@ -79,18 +87,34 @@ class SharedTable:
         await table.get("ready", timeout_ms=CREATE_TIMEOUT_MS)
         return await call(table)
 
+    def running_transaction(self) -> object | None:
+        """The caller's transaction, if there is one. Raises InvalidArgumentError if it may be in another cluster."""
+        return transaction_to_join(self.client._calls.connections)
+
+    def enqueue(self, transaction: object | None, queue_name: str, attempts_max: int, body: str, **options: Any) -> str:
+        """Add a job to a queue of this table: when `transaction` commits, or at once if that is None."""
+        if transaction is None:
+            return str(self.client.queue(queue_name, table=self.name, attempts_max=attempts_max).put(body, **options))
+        if isinstance(transaction, flotta.Transaction):
+            queue = self.client.queue(queue_name, table=self.name, attempts_max=attempts_max)
+            return transaction.enqueue(queue, body, any_client=True, **options)
+        if isinstance(transaction, flotta.AsyncTransaction):
+            async_queue = self.async_client.queue(queue_name, table=self.name, attempts_max=attempts_max)
+            return transaction.enqueue(async_queue, body, any_client=True, **options)
+        raise InvalidArgumentError("transaction must be the argument that `transact` passes to its function")
+
     def __repr__(self) -> str:
         return f"<table {self.name!r} of {self.client!r}>"
 
 
 @cache
-def shared_table(url: str, *, timeout_ms: int = 5_000) -> SharedTable:
+def shared_table(url: str, *, timeout_ms: int = 5_000, refused_as: str = "") -> SharedTable:
     """One object for each URL, since frameworks make an adapter for each thread or request.
 
     `timeout_ms` applies unless the URL has its own. A table that has to be created gets one shard and tags,
     so that it can also hold queues, whichever adapter comes first.
     """
-    return SharedTable(url, timeout_ms)
+    return SharedTable(url, timeout_ms, refused_as)
 
 
 def warn_of_unknown_options(setting: str, names: Iterable[str], *known: str) -> None:

@@ -26,6 +26,7 @@ from celery.utils.time import get_exponential_backoff_interval
 
 import flotta
 from flotta._core.arguments import as_ttl
+from flotta._core.transactions.outside_calls import refuse_in_transaction
 from flotta.contrib._tables import OUTAGE_ERRORS, SharedTable, fit_key, shared_table, warn_of_unknown_options
 from flotta.models import Duration
 
@@ -123,7 +124,12 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         except flotta.AlreadyExistsError:
             self._table.table.transact(store)
 
+    def store_result(self, *arguments: Any, **options: Any) -> Any:
+        refuse_in_transaction("storing a task's result")
+        return super().store_result(*arguments, **options)
+
     def delete(self, key: bytes) -> None:
+        refuse_in_transaction("deleting a result")
         self._table.run(lambda table: table.delete(fit_key(key)))
 
     def wait_for(
@@ -160,6 +166,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
         It watches one pending task at a time, since a watch of all would deliver every result in the table.
         """
+        refuse_in_transaction("waiting for a result")  # a task of this transaction cannot start before its commit
         deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         watched = None
         with ExitStack() as stack:

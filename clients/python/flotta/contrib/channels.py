@@ -69,7 +69,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no t
             cache = settings.CACHES.get("default", {})
             url = _cache_url(cache)
             prefix = f"{cache.get('KEY_PREFIX', '')}{prefix}"
-        self._table = shared_table(url, timeout_ms=TIMEOUT_MS)
+        self._table = shared_table(url, timeout_ms=TIMEOUT_MS, refused_as="a call of the channel layer")
         self._prefix = f"channels/{quote(prefix)}:"
         self._id = os.urandom(12).hex()
         self._last_sent_ns = 0

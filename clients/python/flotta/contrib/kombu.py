@@ -36,6 +36,7 @@ from kombu.transport import virtual
 from kombu.utils import json
 
 import flotta
+from flotta._core.transactions.outside_calls import refuse_in_transaction
 from flotta._observers.observed_jobs import ticket_of
 from flotta._observers.registry import is_tracing
 from flotta._threads import new_waiter, wake
@@ -68,6 +69,11 @@ def _delay_ms(eta: Any) -> int:
     except (TypeError, ValueError):  # no ETA, or another application's header
         return 0
     return max(0, math.ceil((due.replace(tzinfo=due.tzinfo or EARLIEST_ZONE).timestamp() - time.time()) * 1000))
+
+
+def _continues_task(headers: dict[str, Any]) -> bool:
+    """`Task.retry` and `Task.replace` raise after sending, which would discard their message with the transaction."""
+    return bool(headers.get("retries") or headers.get("replaced_task_nesting"))
 
 
 def _deliver(message: Any, callback: Callable[[Any], object]) -> None:
@@ -124,12 +130,14 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         return waiting
 
     def _purge(self, queue: str) -> int:
+        refuse_in_transaction("purging a queue")
         return self._transport.queue(queue).purge()
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         if queue in self._subscriptions:
             self._subscriptions.pop(queue).stop()
         elif not (if_empty and self._size(queue)):
+            refuse_in_transaction("deleting a queue")
             for binding in list(self.state.queue_bindings(queue)):
                 self.queue_unbind(queue, binding.exchange, binding.routing_key)
             self._purge(queue)
@@ -180,8 +188,6 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         properties = dict(message["properties"])
         message["properties"] = properties
         transaction = properties.pop("transaction", None)
-        if transaction is not None and not isinstance(transaction, flotta.Transaction):
-            raise flotta.InvalidArgumentError("transaction must be the argument of a Client.transact function")
         if JOB_GROUP in properties:  # a retry of the task keeps only its headers
             headers = {**headers, JOB_GROUP: properties.pop(JOB_GROUP)}
             message = {**message, "headers": headers}
@@ -199,9 +205,12 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         if exchange == EVENTS:
             self._transport.send_event(routing_key, body)
             return
-        if exchange:
-            stored = self._transport.exchange(exchange)
-            queues, was_sent = stored.route(routing_key, body if transaction is None else None)
+        if transaction is None and not _continues_task(headers):
+            transaction = self._transport.jobs.running_transaction()
+        if exchange and transaction is None:
+            queues, was_sent = self._transport.exchange(exchange).route(routing_key, body)
+        elif exchange:
+            queues = self._transport.exchange(exchange).queues_for_transaction(routing_key)
         if not queues and not was_sent and "task" in headers:
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
         options: dict[str, Any] = {
@@ -210,11 +219,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             "group": "" if headers.get(JOB_GROUP) is None else headers[JOB_GROUP],
         }
         for name in queues:
-            queue = self._transport.queue(name, attempts_max)
-            if transaction is None:
-                queue.put(body, **options)
-            else:
-                transaction.enqueue(queue, body, any_client=True, **options)
+            self._transport.jobs.enqueue(transaction, self._transport.queue_name(name), attempts_max, body, **options)
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count
@@ -373,21 +378,21 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             raise flotta.InvalidArgumentError("broker_use_ssl is not supported; begin the URL with flottas:// for TLS")
         check_options(self.options)
         self._prefix = name_prefix(self.options)
-        self._jobs = shared_table(url, timeout_ms=TIMEOUT_MS)
-        self._exchanges = self._jobs.sibling(f"{self._jobs.name}-exchanges")
-        self._jobs.run(lambda table: table.get("ready"))
+        self.jobs = shared_table(url, timeout_ms=TIMEOUT_MS)
+        self._exchanges = self.jobs.sibling(f"{self.jobs.name}-exchanges")
+        self.jobs.run(lambda table: table.get("ready"))
         return super().establish_connection()
 
-    def queue(self, name: str, attempts_max: int | None = None) -> flotta.Queue[bytes]:
-        if attempts_max is None:
-            attempts_max = self.options["attempts_max"]
-        return self._jobs.client.queue(
-            _queue_name(self._prefix + name), table=self._jobs.name, attempts_max=attempts_max
-        )
+    def queue_name(self, name: str) -> str:
+        return _queue_name(self._prefix + name)
+
+    def queue(self, name: str) -> flotta.Queue[bytes]:
+        attempts_max = self.options["attempts_max"]
+        return self.jobs.client.queue(self.queue_name(name), table=self.jobs.name, attempts_max=attempts_max)
 
     def check_unprefixed_queue(self, name: str) -> None:
         if self._prefix:
-            unprefixed = self._jobs.client.queue(_queue_name(name), table=self._jobs.name)
+            unprefixed = self.jobs.client.queue(_queue_name(name), table=self.jobs.name)
             warn_of_stranded_tasks(unprefixed, self.queue(name))
 
     def exchange(self, name: str) -> StoredExchange:

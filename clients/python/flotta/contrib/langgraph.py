@@ -51,7 +51,8 @@ class Saver(BaseCheckpointSaver[int]):
         checked_ms = 0 if ttl_ms == 0 else arguments.ttl_ms(ttl_ms)
         self._ttl_ms = arguments.as_ttl(checked_ms)
         self._writes_ttl_ms = arguments.as_ttl(checked_ms + WRITES_MARGIN_MS) if checked_ms else None
-        self._table = shared_table(url, timeout_ms=10_000)  # a run should outlast a failover
+        # A run should outlast a failover.
+        self._table = shared_table(url, timeout_ms=10_000, refused_as="a call of the checkpointer")
 
     def put(
         self, config: Config, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions

@@ -1,5 +1,7 @@
 """The broker's behaviour that kombu's and Celery's own tests do not cover: test_kombu_checks.py URL. CI runs it too."""
 
+import asyncio
+import json
 import logging
 import os
 import shlex
@@ -14,9 +16,10 @@ from pathlib import Path
 from unittest import mock
 
 import flotta
-from celery import Celery
+from celery import Celery, chord
 from celery.contrib.testing.worker import start_worker
 from celery.exceptions import Ignore, Reject
+from flotta._core.transactions import outside_calls
 from flotta._sync.queues import last_attempts
 from flotta_cluster.queue_rows import QueueKeys
 from kombu import Connection, Exchange, Queue, binding
@@ -188,16 +191,81 @@ class Checks(unittest.TestCase):
         self.assertEqual(self.app.control.purge(), 2)
 
     def test_task_is_sent_only_if_its_transaction_commits(self):
+        bound = Queue(self.name, Exchange(self.name, "topic"), "a.b")
+        bound(self.connection.default_channel).declare()
+
         def send(t, name):
             t.put("order", name)
-            self.app.send_task(name, transaction=t)
+            self.app.send_task(name)
+            self.app.send_task(name, queue=bound)
             if name == "aborted":
+                with flotta.outside_transaction():
+                    self.app.send_task("outside")
                 raise LookupError
 
+        async def send_in_asyncio(name):
+            async def run(t):
+                send(t, name)
+
+            async with flotta.AsyncClient(URL, timeout_ms=30_000) as client:
+                await client.transact(run)
+
         self.assertRaises(LookupError, self.client.transact, lambda t: send(t, "aborted"))
+        self.assertRaises(LookupError, asyncio.run, send_in_asyncio("aborted"))
         self.client.transact(lambda t: send(t, "committed"))
-        self.consume()
-        self.assertEqual(self.receive().headers["task"], "committed")
+        asyncio.run(send_in_asyncio("committed"))
+        names = [json.loads(job.body)["headers"]["task"] for job in self.jobs.peek()]
+        self.assertCountEqual(names, ["outside"] * 2 + ["committed"] * 4)
+
+    def test_canvas_joins_a_transaction(self):
+        self.app.conf.result_backend = f"{URL}/results?timeout_ms=30000"
+
+        @self.app.task(name="total", shared=False)
+        def total(numbers):
+            return sum(numbers)
+
+        def send(_, fails):
+            result = chord([total.s([1]), total.s([2])])(total.s())
+            if fails:
+                raise LookupError
+            return result
+
+        self.assertRaises(LookupError, self.client.transact, lambda t: send(t, True))
+        result = self.client.transact(lambda t: send(t, False))
+        self.assertEqual(self.jobs.stats().ready, 2)
+        with start_worker(self.app, perform_ping_check=False):
+            self.assertEqual(result.get(timeout=60), 3)
+
+    def test_retry_and_replacement_outlive_the_transaction_that_they_abort(self):
+        self.app.conf.result_backend = f"{URL}/results?timeout_ms=30000"
+
+        @self.app.task(name="total", shared=False)
+        def total(numbers):
+            return sum(numbers)
+
+        @self.app.task(name="detour", bind=True, shared=False)
+        def detour(task):
+            if not task.request.retries:
+                self.client.transact(lambda _: task.retry(countdown=0))
+            self.client.transact(lambda _: task.replace(chord([total.s([1]), total.s([2])], total.s())))
+
+        with start_worker(self.app, perform_ping_check=False):
+            self.assertEqual(detour.delay().get(timeout=60), 3)
+
+    def test_calls_that_cannot_join_a_transaction_are_refused(self):
+        self.app.conf.result_backend = f"{URL}/results?timeout_ms=30000"
+        self.consume(Broadcast(self.name))
+        for call, text in (
+            (lambda _: self.publish(1, exchange=self.name), "broadcast"),
+            (lambda _: self.app.control.purge(), "purging"),
+            (lambda _: self.app.send_task("index").get(), "waiting for a result"),
+            (lambda _: self.app.AsyncResult("id").forget(), "deleting a result"),
+        ):
+            self.assertRaisesRegex(flotta.InvalidArgumentError, text, self.client.transact, call)
+        self.enterContext(mock.patch.object(outside_calls, "_is_same_cluster", return_value=False))
+        with self.assertRaisesRegex(flotta.InvalidArgumentError, "another cluster"):
+            self.client.transact(lambda _: self.publish(1))
+        self.assertEqual(self.jobs.stats().ready, 0)
 
     def test_cancel_keeps_delivered_messages_and_close_returns_the_rest(self):
         self.publish(1, 2, 3)

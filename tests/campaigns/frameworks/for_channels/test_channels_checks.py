@@ -184,6 +184,18 @@ class AsyncChecks(unittest.IsolatedAsyncioTestCase):
         await layer.send("jobs", {"n": 2})
         self.assertEqual(await layer.receive("jobs"), {"n": 1})
 
+    async def test_sending_in_a_transaction_is_refused(self):
+        layer = new_layer()
+
+        async def send(_):
+            await layer.send("jobs", {"n": 1})
+
+        async with flotta.AsyncClient(URL, timeout_ms=30_000) as client:
+            with self.assertRaisesRegex(flotta.InvalidArgumentError, "channel layer cannot be part of a transaction"):
+                await client.transact(send)
+        await layer.send("jobs", {"n": 2})
+        self.assertEqual(await layer.receive("jobs"), {"n": 2})
+
     async def test_flush_spares_other_rows(self):
         flushed = new_layer("a")
         other = new_layer("a:b")

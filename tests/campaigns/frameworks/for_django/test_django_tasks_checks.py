@@ -16,6 +16,7 @@ from pathlib import Path
 from unittest import mock
 
 import django
+import flotta
 import pages
 from django.conf import settings
 from django.core.management import CommandError, call_command, execute_from_command_line
@@ -117,23 +118,35 @@ class Checks(unittest.TestCase):
                 with mock.patch.object(tasks, "echo", in_mail):  # as if its decorator had changed
                     self.assertTrue(backend.schedule("digest", "@yearly", in_mail))
                 self.assertEqual(listed(), [("mail", "digest"), ("mail", "foreign")])
-                with self.assertWarnsRegex(UserWarning, "'mail' has another schedule named 'digest'"):
+                with self.assertRaisesRegex(flotta.InvalidArgumentError, r"queue\('mail'\).unschedule\('digest'\)"):
                     backend.schedule("digest", "@yearly", tasks.echo, ["other"])
-                self.assertEqual(len(listed()), 3)
+                self.assertEqual(len(listed()), 2)
                 wanted = [TaskSchedule("sync", "@yearly", tasks.echo, overlap=False)]
                 self.assertEqual([backend.set_schedules(wanted) for _ in range(2)], [True, False])
                 self.assertEqual(listed(), [("default", "sync"), ("mail", "foreign")])
                 self.assertFalse(backend.queue("default").schedules()[0].overlap)
                 self.assertTrue(backend.set_schedules([]))
 
-    def test_one_call_can_be_scheduled_in_several_queues(self):
+    def test_one_call_can_be_scheduled_in_several_queues_under_several_names(self):
         queues = ["mail", "default", "images"]
         self.enterContext(override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": queues}}))
-        for is_first_start in (True, False):
-            with self.assertWarnsRegex(UserWarning, "both tick"):
-                changed = [backend.schedule("pulse", "@yearly", tasks.echo.using(queue_name=name)) for name in queues]
-            self.assertEqual(changed, [is_first_start] * 3)
-            self.assertEqual([len(backend.queue(name).schedules()) for name in queues], [1, 1, 1])
+        for name in queues:
+            backend.schedule(f"pulse-{name}", "@yearly", tasks.echo.using(queue_name=name))
+        with self.assertRaisesRegex(flotta.InvalidArgumentError, "both would tick"):
+            backend.schedule("pulse-mail", "@yearly", tasks.echo.using(queue_name="images"))
+        self.assertEqual([len(backend.queue(name).schedules()) for name in queues], [1, 1, 1])
+
+    def test_enqueue_joins_the_running_transaction(self):
+        def enqueue_and_fail(_):
+            tasks.echo.enqueue("aborted")
+            raise LookupError
+
+        with flotta.Client(URL, timeout_ms=30_000) as client:
+            self.assertRaises(LookupError, client.transact, enqueue_and_fail)
+            result = client.transact(lambda _: tasks.echo.enqueue("committed"))
+            with self.assertRaisesRegex(flotta.InvalidArgumentError, "scheduling a task cannot be part"):
+                client.transact(lambda _: backend.set_schedules([]))
+        self.assertEqual([f"{job.id}:default" for job in backend.queue("default").peek()], [result.id])
 
     def test_result_and_signals(self):
         seen = []

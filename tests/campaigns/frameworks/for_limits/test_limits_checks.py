@@ -31,9 +31,9 @@ class Checks(unittest.TestCase):
 
     def test_reset_clears_its_range_in_one_step(self):
         with comparison.new_table(URL) as name, flotta.Client(URL) as client, spy("delete_range") as delete_range:
-            client.table(name).put_many({"limits:a": "1", "limits:b": "1", "other": "1"})
+            client.table(name).put_many({"limits:count:a": "1", "limits:hits:b": "1", "limits:other": "1"})
             self.assertEqual(adapter.Storage(f"{URL}/{name}").reset(), 2)
-            self.assertEqual([row.key for row in client.table(name).scan()], [b"other"])
+            self.assertEqual([row.key for row in client.table(name).scan()], [b"limits:other"])
         self.assertIs(delete_range.call_args.kwargs["count"], False)
 
     def test_unknown_option_warns(self):

@@ -120,6 +120,29 @@ def check_gets(operation: str, calls: TableCalls, keys: Iterable[bytes], consist
         run.has_outside_reads = True
 
 
+def refuse_in_transaction(subject: str) -> None:
+    """Refuse an adapter's call that cannot be part of the caller's transaction. `subject` begins the message."""
+    if transactions := open_transactions():
+        _fail(
+            f"{subject} cannot be part of a transaction. Call it before or after the transaction", transactions[0].run
+        )
+
+
+def transaction_to_join(connections: ClientConnections) -> object | None:
+    """The `t` through which an adapter with this client sends a task. None outside a transaction's function."""
+    transactions = open_transactions()
+    if not transactions:
+        return None
+    innermost = transactions[0]
+    if not _is_same_cluster(innermost.connections, connections):
+        _fail(
+            "a task was sent in a transaction's function, but its queue may be in another cluster. If it is not, list "
+            "the same gateways in the queue's URL as in that of the transaction's client",
+            innermost.run,
+        )
+    return innermost.handle
+
+
 def _transaction_in_cluster(connections: ClientConnections) -> OpenTransaction | None:
     if connections.is_of_adapter:
         return None
@@ -145,15 +168,17 @@ def _normalized(addresses: Iterable[str]) -> set[str]:
 
 
 def _refuse(operation: str, run: RunAccesses) -> NoReturn:
-    """The run fails too: the error may end in a task that nothing awaits, and the rest must not commit without it."""
     if replacement := _READS.get(operation) or _WRITES.get(operation):
         advice = f"Use {replacement}, where t is the argument that `transact` passes to its function, or t.table(...)"
     else:
         advice = "Call it before or after the transaction"
-    message = (
-        f"{operation}() was called in a transaction's function, but would not be part of the transaction. {advice}. "
-        "To keep it outside on purpose, put the call in `with flotta.outside_transaction():`"
-    )
+    problem = f"{operation}() was called in a transaction's function, but would not be part of the transaction"
+    _fail(f"{problem}. {advice}", run)
+
+
+def _fail(reason: str, run: RunAccesses) -> NoReturn:
+    """The run fails too: the error may end in a task that nothing awaits, and the rest must not commit without it."""
+    message = f"{reason}. To keep it outside on purpose, put the call in `with flotta.outside_transaction():`"
     run.refusal = run.refusal or message
     raise InvalidArgumentError(message)
 

@@ -34,6 +34,7 @@ from flotta_cluster.queue_rows import (
 from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 
 from flotta import Queue, Schedule
+from flotta._core.transactions.outside_calls import refuse_in_transaction
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
 from flotta.contrib.django_tasks.groups import group_of, with_group
 from flotta.contrib.django_tasks.schedules import OVERRIDES_QUEUE, BackendSchedules, TaskSchedule
@@ -67,7 +68,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         self.attempts_max = max(self._option("ATTEMPTS_MAX"), self.retries + 1)
         self.lease_ms = self._option("LEASE_MS")
         self.result_ttl_ms = self._option("RESULT_TTL_MS")
-        self.shared = shared_table(params["LOCATION"], timeout_ms=10_000)
+        self.shared = shared_table(params["LOCATION"], timeout_ms=10_000, refused_as="this call of the task backend")
 
     def validate_task(self, task: Task) -> None:
         super().validate_task(task)
@@ -86,9 +87,10 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         delay_ms = max(0, math.ceil(((run_after or now) - now) * 1000))
         if group := group_of(task):
             call["group"] = group
-        queue = self.queue(task.queue_name)
-        job_id = queue.put(json.dumps(call), delay_ms=delay_ms, priority=call["priority"], group=group)
-        result = self.build_result(task, str(job_id), call | {"status": "READY"})
+        transaction = self.shared.running_transaction()
+        options = {"delay_ms": delay_ms, "priority": call["priority"], "group": group}
+        job_id = self.shared.enqueue(transaction, task.queue_name, self.attempts_max, json.dumps(call), **options)
+        result = self.build_result(task, job_id, call | {"status": "READY"})
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -105,7 +107,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         overlap: bool = True,
     ) -> bool:
         """Like `Queue.schedule`, in the task's queue. `zone` defaults to the setting `TIME_ZONE`. If the queue in the
-        task's decorator has changed, its schedule moves too."""
+        task's decorator has changed, its schedule moves too. Any other task's schedule of that name in another queue
+        raises InvalidArgumentError."""
         schedule = TaskSchedule(name, cron, task, args, kwargs, zone=zone, catch_up_ms=catch_up_ms, overlap=overlap)
         return self._schedules().declare(schedule)
 
@@ -155,6 +158,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         return result
 
     def _schedules(self) -> BackendSchedules:
+        refuse_in_transaction("scheduling a task")
         return BackendSchedules(self.shared, self.queues, self._queue_schedule)
 
     def _queue_schedule(self, schedule: TaskSchedule) -> tuple[Queue[bytes], Schedule[str]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta, tzinfo
@@ -15,7 +14,7 @@ from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_proto.flotta.schedules_pb2 import Schedule as ScheduleRow
 from google.protobuf.message import DecodeError
 
-from flotta import Entry, FlottaWarning, Queue, Schedule, WarningCode
+from flotta import Entry, InvalidArgumentError, Queue, Schedule
 from flotta._core.queues.schedule_spec import checked_set, new_declaration, new_declarations
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta._sync.queues.schedules import declare_schedule, replace_schedules
@@ -56,21 +55,23 @@ class BackendSchedules:
         self._queues = queues
 
     def declare(self, task_schedule: TaskSchedule) -> bool:
-        """A schedule of this name in another queue may be wanted, so it stays unless its task has moved."""
+        """A schedule of this name in another queue may be wanted, so it goes only if its task has clearly moved."""
         handle, schedule = self._translate(task_schedule)
         name = schedule.name
         declared = new_declaration(handle._spec, schedule)
         others = {QueueKeys(queue).schedule(name): queue for queue in self._all_queues() if queue != declared.queue}
         moved: dict[bytes, str] = {}
         for row in self._read(others):
-            if _has_moved(_call_in(row.value), json.loads(declared.row.body)):
-                moved[row.key] = others[row.key]
-            else:
-                message = (
-                    f"the queue {others[row.key]!r} has another schedule named {name!r}, and both tick; "
-                    "if it is outdated, unschedule it or use set_schedules"
+            stored = _call_in(row.value)
+            if stored is None:  # another program's
+                continue
+            queue = others[row.key]
+            if not _has_moved(stored, json.loads(declared.row.body)):
+                raise InvalidArgumentError(
+                    f"the queue {queue!r} already has a schedule named {name!r}, and both would tick. If it is "
+                    f"outdated, call the backend's queue({queue!r}).unschedule({name!r}); otherwise choose another name"
                 )
-                warnings.warn(FlottaWarning(message, code=WarningCode.DUPLICATE_SCHEDULE), stacklevel=3)
+            moved[row.key] = queue
         if not moved:
             return declare_schedule(self._calls, declared, None)
         queues = [declared.queue, *moved.values()]
@@ -92,9 +93,9 @@ class BackendSchedules:
         return [row for row in self._shared.run(lambda table: table.get_many(list(keys))) if row is not None]
 
 
-def _has_moved(stored: dict[str, Any] | None, declared: dict[str, Any]) -> bool:
+def _has_moved(stored: dict[str, Any], declared: dict[str, Any]) -> bool:
     """With `Task.using`, a program can schedule one call in several queues."""
-    if stored is None or OVERRIDES_QUEUE in stored or OVERRIDES_QUEUE in declared:
+    if OVERRIDES_QUEUE in stored or OVERRIDES_QUEUE in declared:
         return False
     return all(stored[key] == declared[key] for key in _CALL_KEYS)
 
