@@ -166,14 +166,16 @@ def test_updates_in_a_transaction_keep_unknown_fields_and_ttl(client, address, n
 
 def test_if_value_compares_decoded_json(client, name):
     raw, sets = client.table(name), client.table(name, set[int])
-    raw.put_many({"same": "[1,2]", "reordered": "[2,1]", "other": "[3]", "bad": "x"})
+    raw.put_many({"same": "[1,2]", "reordered": "[2,1]", "other": "[3]", "bad": "x", "runs": "[0]"})
     holds = {"same": "==", "reordered": "==", "other": "!=", "bad": "!=", "missing": None}
     for runs, (key, relation, needed) in enumerate(itertools.product(holds, ("==", "!="), ("same", "missing")), 1):
         commit = sets.conditional().if_value(key, {1, 2}, relation).if_exists(needed)
         expected = holds[key] == relation and needed == "same"
         assert commit.commit().succeeded == expected
-        outcome = commit.increment("runs").otherwise().get("missing").increment("runs").commit()
-        assert (outcome.succeeded, outcome.results) == (expected, [runs] if expected else [None, runs])
+        commit.put("runs", {runs}, previous=True).otherwise().get("missing").put("runs", {runs}, previous=True)
+        outcome = commit.commit()
+        results = [entry and entry.value for entry in outcome.results]
+        assert (outcome.succeeded, results) == (expected, [{runs - 1}] if expected else [None, {runs - 1}])
 
 
 @pytest.mark.parametrize(
@@ -190,9 +192,10 @@ def test_if_value_sees_a_write_after_its_read(client, name, monkeypatch, first, 
 
     raw.put("a", first)
     monkeypatch.setattr(transactions, "commit", write_after_read)
-    steps = client.table(name, set[int]).conditional().if_value("a", {1, 2}).increment("n").otherwise()
-    assert steps.increment("n", -1).commit().succeeded == expected
-    assert raw.get("n").value == (b"1" if expected else b"-1")
+    steps = client.table(name, set[int]).conditional().if_value("a", {1, 2}).put("n", {1}, previous=True)
+    outcome = steps.otherwise().put("n", {-1}, previous=True).commit()
+    assert (outcome.succeeded, outcome.results) == (expected, [None])
+    assert raw.get("n").value == (b"[1]" if expected else b"[-1]")
 
 
 def test_failed_if_value_reads_a_key_that_keeps_changing(client, name, monkeypatch):

@@ -299,6 +299,30 @@ def test_changing_a_list_with_unread_items_is_rejected(write, fields):
         write(Profile, PROFILE, changed(**fields))
 
 
+SPELLINGS = st.recursive(
+    st.sampled_from(["1", "1.0", "1.50", "1e-05", "1E3", "true", "null", '"a"']),
+    lambda inner: (
+        st.lists(inner, max_size=3).map(lambda items: f"[{','.join(items)}]")
+        | st.dictionaries(st.sampled_from("xyz"), inner).map(
+            lambda members: "{" + ",".join(f'"{name}":{text}' for name, text in members.items()) + "}"
+        )
+    ),
+    max_leaves=8,
+)
+
+
+@settings(max_examples=150)
+@given(SPELLINGS, SPELLINGS, SPELLINGS)
+def test_mere_spellings_are_kept_and_refuse_no_write(kept, old, new):
+    values = Values(dict)
+    stored = f'{{"kept":{kept},"changed":{old}}}'.encode()
+    expected = json.loads(f'{{"kept":{kept},"changed":{new}}}')
+    _, by_update = values.update(b"k", stored, lambda row: row | {"changed": json.loads(new)})
+    for data in (by_update, values.encode_over(b"k", expected, stored)):
+        assert data.startswith(f'{{"kept":{kept},'.encode())
+        assert json.dumps(json.loads(data)) == json.dumps(expected)
+
+
 def test_rewrite_normalises():
     assert rewritten(Profile, PROFILE, copy.copy) == {
         "name": "Ann",

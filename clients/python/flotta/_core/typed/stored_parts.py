@@ -12,7 +12,7 @@ from typing import Any
 from flotta._core.typed.field_names import FieldNames
 from flotta._core.typed.item_pairs import pair_decoded
 from flotta._core.typed.json_trees import CONTAINERS, format_tree, is_same_tree, members_of
-from flotta._core.typed.long_numbers import is_rounded
+from flotta._core.typed.long_numbers import is_rounded, number_in
 
 
 @dataclass(slots=True, eq=False)
@@ -51,9 +51,8 @@ class PartReader:
         elif type(stored) is type(known) is list:
             sources = self._pair(part, stored, known)
         else:
-            is_long_number = is_rounded(stored, known)
-            part.is_verbatim = is_long_number or not self._normalises
-            part.is_lossy = is_long_number or (part.is_verbatim and bool(_characters(stored) - _characters(known)))
+            part.is_verbatim = not self._normalises or is_rounded(stored, known)
+            part.is_lossy = part.is_verbatim and _has_more_data(stored, known)
         children = children_of(known, value, self._names)
         reads_all = type(known) is list and bool(sources or children)  # items are matched among all the others
         for name, member in members_of(known):
@@ -137,8 +136,14 @@ def _objects_at(tree: Any, value: Any, field_names: FieldNames, names: list[Any]
     return {name: children.get(name) for name in names}
 
 
+def _has_more_data(stored: Any, known: Any) -> bool:
+    """True for nanoseconds, but not for `+00:00` in place of `Z`, or `1e-05` in place of `0.00001`."""
+    if number_in(stored) and number_in(known):
+        return is_rounded(stored, known)
+    return bool(_characters(stored) - _characters(known))
+
+
 def _characters(tree: Any) -> Counter[str]:
-    """Those that carry data. Nanoseconds add some, but `+00:00` in place of `Z` and `1.50` in place of `1.5` do not."""
     return Counter(filter(str.isalnum, format_tree(tree).replace("0", "").casefold()))
 
 
