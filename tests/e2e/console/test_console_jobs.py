@@ -188,10 +188,10 @@ def test_viewer_sees_and_changes_only_what_the_token_permits(cluster, client):
         stack.callback(cluster.cli, "table", "drop", table, "--yes")
         client.queue("mail", table=table).put(b'{"task": "shop.mail"}')
         token = credential("create", "job-reader")
-        stack.callback(credential, "drop", "job-reader", "--yes")
+        stack.callback(credential, "drop", "job-reader")
         credential("grant", "job-reader", "read", "--table", table)
         credential("revoke", "anonymous", "--table", table)
-        stack.callback(credential, "drop", "anonymous", "--yes")  # which opens all tables again
+        stack.callback(credential, "grant", "anonymous", "admin", "--table", table)
         console = f"{cluster.endpoints()['admin']}/console/"
         web = stack.enter_context(httpx.Client(base_url=console, headers={"sec-fetch-site": "same-origin"}, timeout=60))
         wait_until(lambda: web.post("sign-in", data={"secret": token}).status_code == 303)

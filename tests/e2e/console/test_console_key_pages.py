@@ -208,8 +208,8 @@ def test_gateways_authorize_with_the_viewers_token(client: Client, cluster: Dev)
     token = cluster.cli("credential", "create", "key-reader").stdout.decode().strip()
     assert b"left out" not in cluster.cli("table", "list").stderr
     with ExitStack() as at_the_end:
-        for credential in ("anonymous", "key-reader"):  # without the first, everybody may do everything again
-            at_the_end.callback(cluster.cli, "credential", "drop", credential, "--yes")
+        at_the_end.callback(cluster.cli, "credential", "grant", "anonymous", "admin", "--table", name)
+        at_the_end.callback(cluster.cli, "credential", "drop", "key-reader")
         assert cluster.cli("credential", "grant", "key-reader", "read", "--table", name).returncode == 0
         assert cluster.cli("credential", "revoke", "anonymous", "--table", name).returncode == 0
         operator = at_the_end.enter_context(visitor(cluster))

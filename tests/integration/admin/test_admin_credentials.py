@@ -33,6 +33,7 @@ async def test_credentials_are_created_granted_rotated_and_dropped(tmp_path: Pat
         await check_cluster_permissions(web, replaced["token"])
 
         await check_wrong_tokens(web)
+        await check_ineffective_changes(web)
 
         assert (await web.delete(f"{AT}/billing")).json()["message"] == "billing is gone"
         assert (await web.delete(f"{AT}/billing")).status_code == 404
@@ -40,6 +41,18 @@ async def test_credentials_are_created_granted_rotated_and_dropped(tmp_path: Pat
         assert [decision["kind"] for decision in log][:2] == ["credential-created", "credential-granted"]
         reasons = " ".join(decision["reason"] for decision in log)
         assert "the admin key created it" in reasons and "credential billing created it" in reasons
+
+
+async def check_ineffective_changes(web: httpx.AsyncClient) -> None:
+    (await web.post(AT, json={"name": "sso", "signed": True})).raise_for_status()
+    rotated = await web.post(f"{AT}/sso/token", json={})
+    assert rotated.status_code == 400 and "without --signed" in rotated.json()["message"]
+    for scope, option in (({"table": "default"}, "--table default"), ({"scope": "tables"}, "--all-tables")):
+        (await web.post(f"{AT}/sso/grants", json=scope | {"right": "none"})).raise_for_status()
+        (await web.post(f"{AT}/anonymous/grants", json=scope | {"right": "read"})).raise_for_status()
+        defeated = await web.post(f"{AT}/sso/grants", json=scope | {"right": "none"})
+        assert defeated.status_code == 400 and f"revoke anonymous {option}`" in defeated.json()["message"]
+    assert (await web.delete(f"{AT}/anonymous")).status_code == 400
 
 
 async def check_bad_input(web: httpx.AsyncClient) -> None:

@@ -316,7 +316,7 @@ class MatrixCluster:
 
     async def new_credential(self) -> str:
         name = self.unique()
-        await self.call("Access/Create", name=name)
+        await self.call("Access/Create", name=name, digest=digest_of(name))
         return name
 
     async def new_node(self, *, dead: bool = False) -> str:

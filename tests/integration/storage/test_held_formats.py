@@ -135,6 +135,9 @@ async def work(sites, name, *, is_finished=False):
     await rome.ended(await rome.order("/admin/backups", directory=f"saved-{name}", tables=[name]))
     copy = {"directory": f"saved-{name}", "tables": [name], "names": {name: f"{name}-copy"}}
     await rome.ended(await rome.order("/admin/restores", **copy))
+    site = rome if is_finished else sites.paris  # only the first grant to `anonymous` stores its initial permissions
+    grant = {"table": name, "right": "admin"}
+    (await site.web.post("/admin/credentials/anonymous/grants", json=grant)).raise_for_status()
     await client.drop_table(f"{name}-copy")
     await until(lambda: any((rome.backup_dir / "archive").glob("full-*/manifest.json")))
     refusal = await keep_rows(sites.paris, name)

@@ -141,6 +141,7 @@ def test_a_caller_that_has_lost_its_permission_wins_no_job(cluster):
 def test_a_token_that_expires_during_the_wait_sees_no_job_and_is_no_final_error(cluster):
     users, context = Users(cluster), new_context(cluster)
     users.create("worker")
+    users.grant("worker", access_pb2.WRITE, scope=access_pb2.ALL_TABLES)
     users.order("Rotate", access_pb2.RotateRequest(name="worker", digest=digest("new"), keep_ms=2_000, by="ann"))
     idle = park(cluster, metadata=bearer("worker"), consumer="b", wait_ms=4_000)
     parked = park(cluster, metadata=bearer("worker"), ctx=context)

@@ -9,6 +9,10 @@ import grpc
 import pytest
 from flotta_cluster.errors import Timeout
 from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_consensus.levels import LEVEL
+from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.commands.access_commands import DropCredential
+from flotta_coordinator.core.commands.coordinator_commands import FinishUpgrade
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import kv_tables_pb2 as kv
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -36,9 +40,17 @@ DENIED_ITEM = Status.PERMISSION_DENIED
 NO_TOKEN = grpc.StatusCode.UNAUTHENTICATED
 
 
+def submit(cluster: CalmCluster, command: ClusterCommand) -> None:
+    leader = cluster.world.leader()
+    assert leader is not None and leader.parts is not None
+    cluster.run(leader.parts.pipeline.submit(command))
+    cluster.wait(300)
+
+
 @pytest.fixture(scope="module")
 def shared() -> Iterator[CalmCluster]:
     with calm_cluster() as cluster:
+        submit(cluster, FinishUpgrade(LEVEL))
         for name in ("orders", "lines"):
             cluster.call(TablesStub, "Create", CreateTableRequest(name=name))
         yield cluster
@@ -49,20 +61,33 @@ def users(shared: CalmCluster) -> Iterator[Users]:
     users = Users(shared)
     yield users
     state = next(iter(shared.world.coordinators)).parts.store.state()
-    for name in state.credentials:
-        users.order("Drop", pb.DropRequest(name=name))
+    for name in state.credentials:  # as a command, because the API refuses to drop `anonymous`
+        submit(shared, DropCredential(name, "ann"))
 
 
 def test_tokens_are_ignored_without_credentials(users: Users) -> None:
     assert [users.put(token) for token in (None, "whatever", "")] == ["OK"] * 3
     users.create("billing")
     assert [users.put(token) for token in (None, "whatever", "")] == ["OK", "UNAUTHENTICATED", "UNAUTHENTICATED"]
-    assert users.put("billing") == "OK", "its token takes nothing away"
-    users.grant("anonymous", pb.NONE, scope=pb.ALL_TABLES)
-    assert users.put("billing") == "PERMISSION_DENIED", "it was granted nothing"
-    users.order("Drop", pb.DropRequest(name="anonymous"))
     users.order("Drop", pb.DropRequest(name="billing"))
     assert users.put("billing") == "OK"
+
+
+def test_credential_has_only_what_was_granted_to_it_or_to_anonymous(users: Users) -> None:
+    users.create("billing")
+    users.grant("billing", pb.READ, scope=pb.ALL_TABLES)
+    assert [users.get("billing"), users.put("billing"), users.put(None)] == ["OK", "PERMISSION_DENIED", "OK"]
+    users.grant("anonymous", pb.WRITE, "lines")
+    assert [users.put("billing", table) for table in ("lines", "orders")] == ["OK", "PERMISSION_DENIED"]
+    users.grant("anonymous", pb.ADMIN, scope=pb.ALL_TABLES)
+    assert users.put("billing", "orders") == "OK"
+
+
+def test_anonymous_cannot_be_dropped(users: Users) -> None:
+    users.grant("anonymous", pb.NONE, "orders")
+    with pytest.raises(grpc.aio.AioRpcError, match="flotta credential revoke anonymous"):
+        users.order("Drop", pb.DropRequest(name="anonymous"))
+    assert users.put(None, "orders") == "PERMISSION_DENIED"
 
 
 def test_tables_are_closed_one_by_one(users: Users) -> None:
@@ -71,7 +96,7 @@ def test_tables_are_closed_one_by_one(users: Users) -> None:
     users.grant("billing", pb.READ, "lines")
     users.grant("anonymous", pb.NONE, "orders")
     assert [users.put(None, table) for table in ("orders", "lines", "default")] == ["PERMISSION_DENIED", "OK", "OK"]
-    assert [users.put("billing", table) for table in ("orders", "lines", "default")] == ["OK"] * 3
+    assert [users.put("billing", table) for table in ("orders", "lines")] == ["OK", "PERMISSION_DENIED"]
     users.grant("anonymous", pb.NONE, scope=pb.ALL_TABLES)
     assert [users.put("billing", table) for table in ("orders", "lines")] == ["OK", "PERMISSION_DENIED"]
     assert [users.get("billing", table) for table in ("orders", "lines", "default")] == [

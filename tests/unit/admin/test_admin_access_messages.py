@@ -98,6 +98,8 @@ def test_effects_of_a_change_are_described(
     name: str, order: GrantRequest, known: list[Credential], title: str, effects: list[str]
 ) -> None:
     assert permission_effects.title_of(name, order) == title
-    messages = permission_effects.of_grant(name, order, known)
+    messages = permission_effects.of_grant(
+        name, order, known, "none" if CLOSED in known or order.scope == "cluster" else "admin"
+    )
     assert len(messages) == len(effects), messages
     assert all(wanted in text for wanted, text in zip(effects, messages, strict=True)), messages

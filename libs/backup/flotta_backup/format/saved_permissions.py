@@ -2,7 +2,7 @@
 
 For a table: `{"anonymous": {"right": "none"}, "app": {"right": "write", "rate": 100}}`. Only grants for this table are
 saved, not those for all tables. `anonymous` is the exception: its permission is always saved, even if it comes from a
-grant for all tables. A table with unrestricted access has no saved permissions.
+grant for all tables. A table that is open to everybody, and has no other grant, has no saved permissions.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ TablePermissions = Mapping[str, Mapping[str, Any]]
 
 
 def permissions_of(state: access.AccessState, table_id: str) -> dict[str, dict[str, Any]]:
-    """The permissions on a table; empty if access is unrestricted."""
+    """The permissions on a table; empty if it is open to everybody, and has no other grant."""
     anonymous = grant_of_anonymous(state, table_id)
-    if anonymous.right == access.ADMIN and not _limits(anonymous):
-        return {}
     grants = ((credential.name, grant) for credential in state.credentials for grant in credential.grants)
     by_credential = {name: grant for name, grant in grants if (grant.scope, grant.table) == (access.TABLE, table_id)}
     by_credential[ANONYMOUS] = anonymous
+    if len(by_credential) == 1 and anonymous.right == access.ADMIN and not _limits(anonymous):
+        return {}
     return {name: _saved(grant) for name, grant in sorted(by_credential.items())}
 
 
@@ -54,8 +54,9 @@ def credentials_of(state: access.AccessState, now_ms: int) -> dict[str, SavedCre
 
 
 def grants_by_scope(credential: access.Credential) -> dict[str, dict[str, Any]]:
+    """Implicit permissions are left out, because restoring them would grant them."""
     scopes = {number: scope for scope, number in SCOPES.items()}
-    return {scopes.get(grant.scope, grant.table): _saved(grant) for grant in credential.grants}
+    return {scopes.get(grant.scope, grant.table): _saved(grant) for grant in credential.grants if not grant.implicit}
 
 
 def grant_of_anonymous(state: access.AccessState, table_id: str) -> access.Grant:

@@ -6,6 +6,8 @@ Invariants:
 - The same holds until a coordinator has sent the credentials. So a gateway must serve nothing before `are_known`.
 - The first credential takes no permissions from callers without a token. They keep theirs until an operator changes
   those of `anonymous`.
+- A credential has its own permissions, and those granted to `anonymous`, but none of its implicit ones.
+- A signed token can name only a credential that has no token of its own.
 - Once a credential exists, `holder` refuses an invalid token, even if anonymous callers have the permission.
 - If a process knows credentials, but no coordinator responds for `TRUSTED_MS`, `holder` rejects all callers, because it
   would miss a revocation.
@@ -50,8 +52,8 @@ class GrantLimits(NamedTuple):
 
 
 class KnownCredential:
-    """A credential and its permissions. `anonymous`: callers without a token, whose permissions it has as well; None:
-    it has only its own. `services`: the only gRPC services that the credential is for; None: all."""
+    """A credential and its permissions. `anonymous`: what was granted to all callers, which it has as well; None: it
+    has only its own. `services`: the only gRPC services that the credential is for; None: all."""
 
     __slots__ = ("_all", "_anonymous", "_permissions", "cluster", "is_limited", "limits", "name", "services")
 
@@ -114,6 +116,7 @@ class KnownCredential:
 
 ALL_ALLOWED: Final = KnownCredential(ANONYMOUS, {ALL_TABLES: Right.ADMIN, CLUSTER: Right.READ})
 """The permissions of all callers while no credential exists, and of `anonymous` until an operator changes them."""
+NOTHING_GRANTED: Final = KnownCredential(ANONYMOUS, {})
 
 Verify = Callable[[str], tuple[str, float]]
 """Returns the name in a signed token, and its end in seconds since 1970. Raises Unauthenticated for an invalid token,
@@ -140,6 +143,7 @@ class Credentials:
         self._first = asyncio.Event()
         self.is_enforced = False
         self.anonymous = ALL_ALLOWED
+        self.granted_to_anonymous = NOTHING_GRANTED  # without its implicit permissions
         self.on_change: list[Callable[[], None]] = []  # called when any right may have changed
 
     @classmethod
@@ -184,7 +188,9 @@ class Credentials:
         }
         revoked = [(digest, name) for digest, name in earlier.items() if digest not in self._by_digest]
         self._revoked = dict(revoked[-REVOKED_MAX:])
-        self.anonymous = _holder(self._by_name[ANONYMOUS]) if ANONYMOUS in self._by_name else ALL_ALLOWED
+        stored = self._by_name.get(ANONYMOUS)
+        self.anonymous = ALL_ALLOWED if stored is None else _holder(stored)
+        self.granted_to_anonymous = granted_to_anonymous(state)
         self._holders = {ANONYMOUS: self.anonymous}
         self.is_enforced = bool(self._by_name)
         self._first.set()
@@ -305,11 +311,13 @@ class Credentials:
         name, ends_s = self.verify(token)
         if name not in self._by_name or name == ANONYMOUS:
             raise Unauthenticated("the signed token names a credential that does not exist")
+        if self._by_name[name].tokens:
+            raise Unauthenticated("the signed token names a credential that was not created with --signed")
         return self._named(name), now_ms + max(1, int(ends_s * 1000) - self._clock.wall_ms())
 
     def _named(self, name: str) -> KnownCredential:
         if name not in self._holders:
-            self._holders[name] = _holder(self._by_name[name], self.anonymous)
+            self._holders[name] = _holder(self._by_name[name], self.granted_to_anonymous)
         return self._holders[name]
 
 
@@ -328,6 +336,12 @@ PRESENTED: Final[ContextVar[str | None]] = ContextVar("presented", default=None)
 def digest_of(token: str) -> str:
     """The digest under which a token is stored."""
     return sha256(token.encode()).hexdigest()
+
+
+def granted_to_anonymous(state: pb.AccessState) -> KnownCredential:
+    """The permissions that an operator has granted to `anonymous`, which every credential has as well."""
+    grants = (grant for known in state.credentials if known.name == ANONYMOUS for grant in known.grants)
+    return _holder(pb.Credential(name=ANONYMOUS, grants=[grant for grant in grants if not grant.implicit]))
 
 
 def _holder(credential: pb.Credential, anonymous: KnownCredential | None = None) -> KnownCredential:

@@ -55,10 +55,6 @@ def limits(grant: Grant | GrantRequest) -> str:
     return f"{', '.join(rates)} per second per gateway" if rates else ""
 
 
-def grants_of_anonymous(credentials: Sequence[Credential]) -> list[Grant]:
-    return next((credential.grants for credential in credentials if credential.name == ANONYMOUS), DEFAULT_GRANTS)
-
-
 def permission_on(grants: Sequence[Grant], table: str) -> str:
     """The right on a table. Its own grant counts alone, if there is one."""
     own = next((grant.right for grant in grants if grant.scope == "table" and grant.table == table), None)
@@ -112,8 +108,8 @@ def title_of(name: str, order: GrantRequest) -> str:
     return f"Revoke access for {who} to {'the cluster' if order.scope == 'cluster' else _what(order)}"
 
 
-def of_grant(name: str, order: GrantRequest, credentials: Sequence[Credential]) -> list[str]:
-    """What a change of a right does."""
+def of_grant(name: str, order: GrantRequest, credentials: Sequence[Credential], granted_to_all: str) -> list[str]:
+    """What a change of a right does. `granted_to_all`: the right that `anonymous` was granted in the same scope."""
     known = next(
         (credential.grants for credential in credentials if credential.name == name),
         DEFAULT_GRANTS if name == ANONYMOUS else [],
@@ -131,25 +127,17 @@ def of_grant(name: str, order: GrantRequest, credentials: Sequence[Credential]) 
     ]
     if order.right != "none":
         effects.append(f"Rate limit: {limits(order)}." if limits(order) else "There is no rate limit.")
-    if name != ANONYMOUS and order.scope != "cluster":
-        theirs = grants_of_anonymous(credentials)
-        given = permission_on(theirs, order.table)
-        if PERMISSIONS.index(given) > PERMISSIONS.index(order.right):
-            effects.append(
-                f"However, anonymous clients can {ON_TABLES[given]} {_what(order)}, so {name} can too. To prevent "
-                f"that, change the permissions of {ANONYMOUS}."
-            )
+    if name != ANONYMOUS and PERMISSIONS.index(granted_to_all) > PERMISSIONS.index(order.right):
+        effects.append(
+            f"However, anonymous clients can {ON_TABLES[granted_to_all]} {_what(order)}, so {name} can too. To prevent "
+            f"that, change the permissions of {ANONYMOUS}."
+        )
     if name == ANONYMOUS and order.scope == "table" and PERMISSIONS.index(order.right) < PERMISSIONS.index(before):
         effects.append(_still(order.table, order.right, credentials))
     return effects
 
 
 def of_drop(credential: Credential) -> list[str]:
-    if credential.name == ANONYMOUS:
-        return [
-            "Anonymous permissions will be reset to their defaults.",
-            "Any client that can reach a gateway will be able to read, write, create and drop all tables.",
-        ]
     tokens = count(credential.tokens, "token")
     permissions = count(len(credential.grants), "permission")
     return [

@@ -5,13 +5,15 @@ tokens are issued elsewhere.
 from __future__ import annotations
 
 import secrets
+import shlex
 from dataclasses import dataclass
 from typing import Any, Final
 
-from flotta_cluster.permissions import ANONYMOUS
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_cluster.tables.table_records import tables_of
 from flotta_proto.flotta import access_pb2 as pb
-from flotta_runtime.security.credentials import digest_of
+from flotta_runtime.security.credentials import digest_of, granted_to_anonymous
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models import credentials as models
@@ -48,6 +50,32 @@ class KnownCredentials:
         following = wanted[limit - 1].name if len(wanted) > limit else ""
         return [_shown(credential, self.tables) for credential in wanted[:limit]], following
 
+    def granted_to_all(self, order: models.GrantRequest) -> Right:
+        """What every credential may do with the order's tables, because it was granted to `anonymous`."""
+        ids = {name: table_id for table_id, name in self.tables.items()}
+        scope = ALL_TABLES if order.scope == "tables" else ids.get(order.table)
+        return Right.NONE if scope is None else Right(granted_to_anonymous(self.state).permission_on(scope))
+
+    def check_revocation(self, name: str, order: models.GrantRequest) -> None:
+        """Refuse a revocation that a grant to `anonymous` would defeat. The admin API ignores such grants, so a
+        permission on the cluster can always be revoked."""
+        if order.right != "none" or name == ANONYMOUS or self.find(name) is None:
+            return
+        if right := self.granted_to_all(order):
+            scope = "--all-tables" if order.scope == "tables" else f"--table {shlex.quote(order.table)}"
+            raise InvalidArgument(
+                f"{name} would keep {right.name.lower()}, which is granted to {ANONYMOUS} and so to every client: "
+                f"run `flotta credential revoke {ANONYMOUS} {scope}` first"
+            )
+
+    def check_rotation(self, name: str) -> None:
+        """Refuse to give a token to a credential for signed tokens, which would then be rejected."""
+        credential = self.find(name)
+        if credential is not None and name != ANONYMOUS and not credential.tokens:
+            raise InvalidArgument(
+                f"{name} is for signed tokens, and has no token to rotate: create another credential, without --signed"
+            )
+
     def token_lifetimes(self, name: str) -> list[int]:
         """The remaining validity of each of a credential's tokens, in ms; 0 means no expiry."""
         return [
@@ -65,7 +93,13 @@ class CredentialCommands:
         self._coordinators = coordinators
 
     async def known(self) -> KnownCredentials:
-        state = await self._coordinators.credentials()
+        return await self._with_tables(await self._coordinators.credentials())
+
+    async def _newest(self) -> KnownCredentials:
+        """Like `known`, with every acknowledged change."""
+        return await self._with_tables((await self._coordinators.dated_credentials()).state)
+
+    async def _with_tables(self, state: pb.AccessState) -> KnownCredentials:
         tables = tables_of(await self._coordinators.state(all_tables=True))
         return KnownCredentials(state, {table.table_id: table.name for table in tables})
 
@@ -78,6 +112,8 @@ class CredentialCommands:
         return models.NewToken(name=order.name, token=token, message=await self._change("Create", asked))
 
     async def grant(self, name: str, order: models.GrantRequest, by: str) -> models.CredentialChanged:
+        if order.right == "none":
+            (await self._newest()).check_revocation(name, order)
         asked = pb.Grant(
             scope=SCOPES[order.scope],
             table=order.table,
@@ -90,6 +126,7 @@ class CredentialCommands:
         return models.CredentialChanged(name=name, message=message)
 
     async def rotate(self, name: str, order: models.RotateRequest, by: str) -> models.NewToken:
+        (await self._newest()).check_rotation(name)
         token = new_token()
         asked = pb.RotateRequest(name=name, digest=digest_of(token), keep_ms=order.keep_ms, by=by)
         return models.NewToken(name=name, token=token, message=await self._change("Rotate", asked))

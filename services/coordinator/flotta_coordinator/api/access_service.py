@@ -161,6 +161,11 @@ class AccessService(access_pb2_grpc.AccessServicer):
 
     @at_leader()
     async def Drop(self, request: pb.DropRequest, context: Context) -> pb.ChangeReply:
+        if request.name == ANONYMOUS:
+            raise InvalidArgument(
+                f"{ANONYMOUS} stands for all clients without a token, and cannot be dropped: to take its permissions "
+                f"away, run `flotta credential revoke {ANONYMOUS} --all-tables`"
+            )
         return await self._submit(request.name, access_commands.DropCredential(request.name, request.by), context)
 
     @at_leader()
@@ -216,6 +221,7 @@ def _credential(credential: Credential, now_ms: int) -> pb.Credential:
                 *(pb.Grant, grant),
                 scope=scopes.get(grant.scope, pb.TABLE),
                 table="" if grant.scope in scopes else grant.scope,
+                implicit=credential.is_implicit(grant),
             )
             for grant in credential.grants
         ],

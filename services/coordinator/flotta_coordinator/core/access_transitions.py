@@ -21,7 +21,12 @@ from flotta_coordinator.core.commands.copy_commands import SavedGrant
 from flotta_coordinator.core.credentials import Credential, Grant, Token
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.tables.table_grants import close, limit_kept_tables
+from flotta_coordinator.core.tables.table_grants import (
+    apply_saved_revocations,
+    close,
+    limit_kept_tables,
+    with_derived_lowered,
+)
 
 CREDENTIALS_MAX: Final = 10_000
 TOKENS_MAX: Final = 8  # per credential
@@ -56,12 +61,13 @@ def create_credential(draft: Draft, command: CreateCredential) -> Applied:
         raise checks.unmet(ErrorReason.LIMIT_REACHED, "name", f"there are {CREDENTIALS_MAX} credentials, the limit")
     draft.put_credential(Credential(command.name, draft.now_ms, tokens))
     draft.log_access("credential-created", command.name, by=_who(command.by))
+    apply_saved_revocations(draft, command.name)
     return draft.finish(f"{command.name} is created")
 
 
 def drop_credential(draft: Draft, command: DropCredential) -> Applied:
-    """Drop a credential with its tokens. Dropping `anonymous` restores its initial permissions: everybody may then do
-    everything with all tables."""
+    """Drop a credential with its tokens. The API refuses to drop `anonymous`, but older logs have such entries, which
+    restore its initial permissions."""
     if command.name == ANONYMOUS and ANONYMOUS not in draft.base.credentials:
         return draft.finish(f"{ANONYMOUS} is gone")
     _known(draft, command.name)
@@ -73,8 +79,7 @@ def drop_credential(draft: Draft, command: DropCredential) -> Applied:
 
 
 def rotate_credential(draft: Draft, command: RotateCredential) -> Applied:
-    """Add a token. Gateways that have received it accept the earlier ones for at most `keep_ms`. This ends no signed
-    tokens, which name the credential and are not stored."""
+    """Add a token. Gateways that have received it accept the earlier ones for at most `keep_ms`."""
     known = _known(draft, command.name)
     _check_digest(command.digest)
     checks.check_range("keep_ms", command.keep_ms, 0, ROTATION_KEEP_MS_MAX)
@@ -122,7 +127,7 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
         if sum(len(credential.grants) for credential in draft.base.credentials.values()) >= GRANTS_IN_ALL_MAX:
             raise checks.unmet(ErrorReason.LIMIT_REACHED, "table", f"there are {GRANTS_IN_ALL_MAX} grants, the limit")
     there[grant.scope] = grant
-    changed = replace(known, grants=tuple(there[scope] for scope in sorted(there)))
+    changed = with_derived_lowered(replace(known, grants=tuple(there[scope] for scope in sorted(there))))
     may = f"{_MAY[command.right]} {subject}"
     if changed == draft.base.credentials.get(command.name):
         return draft.finish(f"{command.name} {may}")

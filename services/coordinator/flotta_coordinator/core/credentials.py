@@ -4,15 +4,17 @@ Grants name tables by id, and ids are never used again. So no credential gets pe
 dropped one with its name. But a credential that had fewer permissions on the dropped table than on others gets no more
 on the new one, as long as `former` has this limit. Only tables that replace others, and restored ones, take over grants
 (`table_grants.py`). A credential's grant for all tables counts only for those tables for which it has no other grant. A
-client with a valid token may also do what clients without one may do.
+client with a valid token may also do what an operator has granted to `anonymous`.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+
+from flotta_coordinator.core.codec import later
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +34,8 @@ class Grant:
     rate: int = 0  # requests a second at each gateway; 0: no limit
     bytes: int = 0  # of keys and values written a second at each gateway; 0: no limit
     keys: int = 0  # that requests name or scans find, a second at each gateway; 0: no limit
+    # Nobody granted this. On a table, it only limits the grant for all tables, and is lowered with that.
+    derived: bool = later(False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +53,29 @@ class Credential:
         by_scope = {grant.scope: grant.right for grant in self.grants}
         return by_scope.get(scope, 0 if scope == CLUSTER else by_scope.get(ALL_TABLES, 0))
 
+    def grant_for(self, scope: str) -> Grant | None:
+        return next((grant for grant in self.grants if grant.scope == scope), None)
+
+    def is_implicit(self, grant: Grant) -> bool:
+        """Whether one of its grants stems from the initial permissions of `anonymous`, rather than from an operator."""
+        if not grant.derived:
+            return False
+        origin = grant if grant.scope == CLUSTER else self.grant_for(ALL_TABLES)
+        return origin is not None and origin.derived
+
+    def granted_on(self, scope: str) -> int:
+        """Like `permission_on`, but without implicit permissions."""
+        grant = self.grant_for(scope)
+        if grant is None and scope != CLUSTER:
+            grant = self.grant_for(ALL_TABLES)
+        return Right.NONE if grant is None or self.is_implicit(grant) else grant.right
+
 
 OPEN: Final = Credential(ANONYMOUS, grants=(Grant(ALL_TABLES, Right.ADMIN), Grant(CLUSTER, Right.READ)))
 """The initial permissions of clients without a token. Everybody had these before credentials existed."""
+
+IMPLICITLY_OPEN: Final = replace(OPEN, grants=tuple(replace(grant, derived=True) for grant in OPEN.grants))
+"""The same, marked so that storing them along with another change does not grant them."""
 
 
 def is_closed(anonymous: Credential, table_id: str) -> bool:

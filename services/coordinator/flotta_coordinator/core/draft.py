@@ -18,11 +18,12 @@ from typing import TypeVar
 
 from flotta_cluster.cluster_limits import DROPPED_UIDS_MAX, TABLE_NUMBER_MIN
 from flotta_cluster.error_info import ErrorReason
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ANONYMOUS
 
 from flotta_coordinator.core import checks
-from flotta_coordinator.core.credentials import OPEN, Credential
+from flotta_coordinator.core.credentials import IMPLICITLY_OPEN, OPEN, Credential
 from flotta_coordinator.core.decision_arguments import Value, arguments_of
 from flotta_coordinator.core.decisions.sentences import as_older_releases_store, sentence_of
 from flotta_coordinator.core.operation_progress import left
@@ -153,7 +154,12 @@ class Draft:
 
     def anonymous(self) -> Credential:
         """The permissions of clients without a token."""
-        return self.credential(ANONYMOUS) or OPEN
+        return self.credential(ANONYMOUS) or (IMPLICITLY_OPEN if self.derives_grants else OPEN)
+
+    @property
+    def derives_grants(self) -> bool:
+        """Whether `Feature.DERIVED_GRANTS` is in use. The level is in the log, so older entries replay unchanged."""
+        return self.counters.level >= Feature.DERIVED_GRANTS.level
 
     def log_access(self, code: str, credential: str, /, **arguments: Value) -> None:
         """Record a change of permissions, as `decide` records a decision."""

@@ -281,6 +281,7 @@ class Table:
     origin: Origin | None = later(None)  # noqa: RUF009 - it is a field
     uid: int = later(0)  # random, unlike `number`, which a rollback reuses; 0: of `default`, or none yet
     kept: KeptRecord | None = later(None)  # noqa: RUF009 - it is a field
+    revoked_from: tuple[str, ...] = later(())  # credentials that its backup excludes, and that do not exist here yet
 
     @property
     def index_specs(self) -> list[TableIndexSpec]:

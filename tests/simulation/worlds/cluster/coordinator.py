@@ -76,6 +76,7 @@ class Parts:
     store: MetadataStore
     leadership: Leadership
     machine: Machine
+    pipeline: Pipeline
 
 
 class CoordinatorNode(ClusterNode):
@@ -214,7 +215,7 @@ class CoordinatorNode(ClusterNode):
         self.shipping.opened(known)
         group.attach(groups)
         store.attach(machine.view)
-        self.parts = Parts(store, leadership, machine)
+        self.parts = Parts(store, leadership, machine, pipeline)
         groups.on_role(leadership.on_role)
         supervisor = await supervised("coordinator", self)
         supervisor.spawn("raft", groups.run())

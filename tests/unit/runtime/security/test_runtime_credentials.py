@@ -92,6 +92,14 @@ def test_invalid_tokens_are_refused(presented: str | None, text: str) -> None:
     assert refusal(credentials, presented) == text
 
 
+def test_signed_token_names_only_a_credential_without_a_token() -> None:
+    credentials = Credentials(ManualClock())
+    credentials.verify = lambda token: (token.partition(".")[0], time.time() + 60)
+    credentials.take(state())
+    assert credentials.holder("Bearer idle.b.c").name == "idle"
+    assert refusal(credentials, "Bearer billing.b.c").endswith("was not created with --signed")
+
+
 def test_revocation_applies_to_the_next_request() -> None:
     credentials = Credentials(ManualClock())
     credentials.take(state())
@@ -194,7 +202,7 @@ def test_a_signed_token_names_its_credential(signers: SignedTokens, key: Any, al
     credentials = Credentials(ManualClock(int(time.time() * 1000)))
     credentials.verify = signers.verify
     credentials.take(state())
-    assert credentials.holder(f"Bearer {signed(key, algorithm, kid)}").name == "billing"
+    assert credentials.holder(f"Bearer {signed(key, algorithm, kid, sub='idle')}").name == "idle"
     assert "names a credential that does not exist" in refusal(
         credentials, f"Bearer {signed(key, algorithm, kid, sub='nobody')}"
     )

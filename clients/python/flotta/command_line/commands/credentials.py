@@ -53,8 +53,8 @@ def create(
 ) -> None:
     """Create a credential and print its token.
 
-    The token is shown only once. Requests without a token keep their access until you revoke the permissions of
-    `anonymous`. As soon as any credential exists, invalid tokens are rejected.
+    The token is shown only once. The credential has no permissions until you grant some. As soon as any credential
+    exists, invalid tokens are rejected.
 
     Examples:
         flotta credential create billing > billing-token
@@ -129,8 +129,8 @@ def revoke(
 ) -> None:
     """Revoke a permission from a credential.
 
-    Revoking a table by name overrides a permission on all tables. A credential always keeps the permissions of
-    `anonymous`. Once you revoke a table from `anonymous`, only credentials with a permission on that table can use it.
+    Revoking a table by name overrides a permission on all tables. Every credential has what you have granted
+    to `anonymous`, so revoke such a table from `anonymous` first.
 
     Examples:
         flotta credential revoke anonymous --table orders
@@ -159,21 +159,14 @@ def rotate(
 
 @group.command()
 @admin_command("30s", ABOUT)
-def drop(
-    service: Service,
-    name: Name,
-    yes: Annotated[bool, Option("--yes", help="Do not ask before dropping `anonymous`.")] = False,
-) -> None:
+def drop(service: Service, name: Name) -> None:
     """Delete a credential.
 
-    Its tokens stop working shortly afterwards. Deleting `anonymous` opens all tables to every client again.
+    Its tokens stop working shortly afterwards.
 
     Examples:
         flotta credential drop billing
     """
-    if name == ANONYMOUS and not yes:
-        text = "Any client that can reach the cluster will be able to read and write all tables. Continue?"
-        typer.confirm(text, abort=True, err=True)
     _print_result(service, service.ask("delete", "credentials", name))
 
 

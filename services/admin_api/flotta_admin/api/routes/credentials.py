@@ -40,7 +40,7 @@ def router(context: Context) -> APIRouter:
     @routes.post("/{name}/grants", responses=REFUSALS, summary="Set Permission")
     async def grant(name: NamePath, body: models.GrantRequest, request: Request) -> models.CredentialChanged:
         """Set a credential's permission on one table, on all tables that have no grant of their own, or on the
-        cluster."""
+        cluster. Revoking a table that is granted to `anonymous` is refused."""
         return await orders.grant(name, body, _by(request))
 
     @routes.post("/{name}/token", responses=REFUSALS, summary="Rotate Token")
@@ -51,8 +51,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.delete("/{name}", responses=REFUSALS)
     async def drop_credential(name: NamePath, request: Request) -> models.CredentialChanged:
-        """Drop a credential and invalidate its tokens. Dropping `anonymous` restores full anonymous access to all
-        tables."""
+        """Drop a credential and invalidate its tokens. `anonymous` cannot be dropped."""
         return await orders.drop(name, _by(request))
 
     return routes

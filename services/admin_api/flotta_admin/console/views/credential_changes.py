@@ -44,7 +44,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
 
     @routes.get("/rotate-token")
     async def ask_rotate(visit: MayAdminister, name: str = "", keep_ms: str = "0") -> Response:
-        credential = find(await orders.known(), name)
+        known = await orders.known()
+        credential = find(known, name)
+        known.check_rotation(name)
         kept = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", keep_ms)).keep_ms
         old = f"Its old {'token' if credential.tokens == 1 else 'tokens'}"
         effects = [f"{name} will get a new token, which is shown only once."]
@@ -82,9 +84,10 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         find(known, name)
         if order.scope == "table" and order.table not in known.tables.values():
             raise InvalidArgument(f"Table {order.table!r:.150} not found. Go back and correct the name.")
+        known.check_revocation(name, order)
         return visit.confirm(
             title=permission_effects.title_of(name, order),
-            effects=permission_effects.of_grant(name, order, known.all()),
+            effects=permission_effects.of_grant(name, order, known.all(), known.granted_to_all(order).name.lower()),
             button="Revoke permission" if order.right == "none" else "Set permission",
             back=_page(name),
             fields={"name": name, **{field: str(value) for field, value in order.model_dump().items()}},
@@ -141,9 +144,9 @@ def _grant(given: dict[str, str]) -> models.GrantRequest:
     table = given.get("table", "").strip()
     if scope == "table" and not table:
         raise InvalidArgument("Enter a table name, or choose all tables or the cluster.")
-    return _parse_form(
-        models.GrantRequest, scope=scope, table=table if scope == "table" else "", right=given.get("right"), **numbers
-    )
+    if scope != "table" and table:
+        raise InvalidArgument("Choose the scope “one table”, or clear the table name.")
+    return _parse_form(models.GrantRequest, scope=scope, table=table, right=given.get("right"), **numbers)
 
 
 def _parse_form(model: type[M], **fields: Any) -> M:

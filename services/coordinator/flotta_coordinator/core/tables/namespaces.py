@@ -31,7 +31,7 @@ def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
     anonymous = draft.anonymous()
 
     def permission_on(scope: str) -> int:
-        return max(owner.permission_on(scope), anonymous.permission_on(scope))
+        return max(owner.permission_on(scope), anonymous.granted_on(scope))
 
     right = permission_on(known.table_id) if known is not None else Right.NONE
     if right >= Right.WRITE or (command.shared and known is not None):

@@ -49,8 +49,34 @@ def _set_right(draft: Draft, known: Credential, table_id: str, right: int) -> No
     living = {ALL_TABLES, CLUSTER, *draft.base.tables, *draft.tables}
     grants = {grant.scope: grant for grant in known.grants if grant.scope in living}
     earlier = grants.get(table_id) or grants.get(ALL_TABLES) or Grant(table_id, Right.NONE)
-    grants[table_id] = replace(earlier, scope=table_id, right=int(right))
+    grants[table_id] = replace(earlier, scope=table_id, right=int(right), derived=_is_derived(draft, known, table_id))
     draft.put_credential(replace(known, grants=tuple(grants[scope] for scope in sorted(grants))))
+
+
+def _is_derived(draft: Draft, known: Credential, table_id: str) -> bool:
+    """Whether the credential's permission on a table comes from its grant for all tables."""
+    own = known.grant_for(table_id)
+    return draft.derives_grants and (own is None or own.derived)
+
+
+def with_derived_lowered(known: Credential) -> Credential:
+    """The credential with no derived grant above its grant for all tables."""
+    most = known.permission_on(ALL_TABLES)
+    grants = (
+        replace(grant, right=min(grant.right, most)) if grant.derived and grant.scope != CLUSTER else grant
+        for grant in known.grants
+    )
+    return replace(known, grants=tuple(grants))
+
+
+def apply_saved_revocations(draft: Draft, name: str) -> None:
+    """Revoke from a new credential the restored tables that its namesake in their backup could not use."""
+    for table in draft.base.tables.values():
+        known = draft.credential(name)
+        if known is not None and name in table.revoked_from:
+            give(draft, known, table.table_id, Right.NONE)
+            draft.put_table(replace(table, revoked_from=tuple(other for other in table.revoked_from if other != name)))
+            draft.log_access("credential-granted/restored", name, table=table.name)
 
 
 def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
@@ -69,7 +95,7 @@ def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
 
 def limit_kept_tables(draft: Draft, credential_name: str, table: Table, most: int) -> None:
     """Apply a credential's permission on a table to the kept tables of its name, where that is not more than they
-    allow. The grant is explicit, so that a later one for all tables does not open them."""
+    allow. They get a grant of their own, so that a later one for all tables does not open them."""
     name = table.stands_for or table.name
     for kept in draft.base.tables.values():
         if kept.kept is None or kept.kept.name != name or kept.dropping:
@@ -107,7 +133,8 @@ def apply_limits_of_name(draft: Draft, table: Table) -> Table:
         former_grant = next((grant for grant in known.former if grant.scope == name), None)
         if former_grant is not None:
             right = min(former_grant.right, known.permission_on(ALL_TABLES))  # no more than on any new table
-            there = {table.table_id: replace(former_grant, scope=table.table_id, right=right)}
+            limit = replace(former_grant, scope=table.table_id, right=right, derived=draft.derives_grants)
+            there = {table.table_id: limit}
             there |= {current.scope: current for current in known.grants if current.scope in living}
             # Another table with this name may still be created before a staged table gets it.
             left = [grant for grant in known.former if grant is not former_grant or table.stands_for]
@@ -138,17 +165,24 @@ def limit_restored_table(draft: Draft, table_id: str, copied: RestoredTable) -> 
             limits.append(Grant(table_id, Right.NONE))
         if known.name == ANONYMOUS:
             limits.append(Grant(table_id, now))
-        if all(replace(grant, scope=table_id) == Grant(table_id, now) for grant in limits):
+        if all(replace(grant, scope=table_id, derived=False) == Grant(table_id, now) for grant in limits):
             continue
         least = Grant(
             *(table_id, min(grant.right for grant in limits)),
             rate=min((grant.rate for grant in limits if grant.rate), default=0),
             bytes=min((grant.bytes for grant in limits if grant.bytes), default=0),
             keys=min((grant.keys for grant in limits if grant.keys), default=0),
+            derived=_is_derived(draft, known, table_id) and (known.name == ANONYMOUS or known.name not in saved),
         )
         there = {grant.scope: grant for grant in known.grants if grant.scope in living} | {table_id: least}
         draft.put_credential(replace(known, grants=tuple(there[scope] for scope in sorted(there))))
         draft.log_access("credential-granted/restored", known.name, table=copied.name)
+    if draft.derives_grants:
+        absent = saved.keys() - draft.credentials().keys() - {ANONYMOUS}
+        revoked_from = tuple(name for name in sorted(absent) if saved[name].right == Right.NONE)
+        if revoked_from:
+            table = draft.tables.get(table_id) or draft.base.tables[table_id]
+            draft.put_table(replace(table, revoked_from=revoked_from))
     close(draft, [table_id])
 
 
