@@ -10,7 +10,6 @@ with a strategy of its own, which can reach the pool without its request.
 
 from __future__ import annotations
 
-from functools import cache
 from typing import Any
 from weakref import WeakSet
 
@@ -51,8 +50,6 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
         return
     _inboxes.add(message.inbox)
     attach_ticket(request, message.job)
-    if not message.job.group and getattr(request.task, "job_group", None):
-        _warn_of_ignored_group(request.name)
     if request.task.Strategy != Task.Strategy:  # its start is invisible, so it must count as running
         return
     if message.is_exhausted:
@@ -62,12 +59,6 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
     message.inbox.await_start(message.delivery_tag)
     RunWatcher(request, _on_run_end).install()
     guard_start(request, sender.pool, _try_start)
-
-
-@cache  # once for each registered task
-def _warn_of_ignored_group(task_name: str) -> None:
-    """Celery passes only its own options from a task's decorator to the broker."""
-    logger.warning("task %s has no group: job_group is ignored in its decorator; pass it to apply_async", task_name)
 
 
 def _on_decode_error(message: Any, error: Exception) -> None:

@@ -40,6 +40,7 @@ from flotta._core.transactions.outside_calls import refuse_in_transaction
 from flotta._observers.observed_jobs import ticket_of
 from flotta._observers.registry import is_tracing
 from flotta._threads import new_waiter, wake
+from flotta.contrib._celery_groups import declared_group
 from flotta.contrib._kombu_declarations import Declaration
 from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
 from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox, JobMessage
@@ -188,6 +189,8 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         properties = dict(message["properties"])
         message["properties"] = properties
         transaction = properties.pop("transaction", None)
+        if "task" in headers and JOB_GROUP not in headers and (group := declared_group(headers["task"])):
+            properties.setdefault(JOB_GROUP, group)
         if JOB_GROUP in properties:  # a retry of the task keeps only its headers
             headers = {**headers, JOB_GROUP: properties.pop(JOB_GROUP)}
             message = {**message, "headers": headers}

@@ -163,16 +163,16 @@ class Checks(unittest.TestCase):
         errors = [job.error.partition(":")[0] for job in self.jobs.dead()]
         self.assertEqual(errors, ["it was rejected", "rejected by its consumer", *["a worker could not decode it"] * 2])
 
-    def test_group_in_a_decorator_is_warned_of(self):
+    def test_group_in_a_decorator_is_the_default(self):
         @self.app.task(name="decorated", job_group="ann", shared=False)
         def decorated():
             pass
 
-        logger = logging.getLogger("flotta.contrib.kombu")
-        with start_worker(self.app, perform_ping_check=False), mock.patch.object(logger, "warning") as warn:
-            decorated.delay()
-            wait_until(lambda: warn.called)
-        self.assertIn("job_group is ignored", warn.call_args.args[0])
+        decorated.delay()
+        decorated.apply_async(job_group="bob")
+        decorated.apply_async(job_group="")
+        self.consume()
+        self.assertCountEqual([self.receive().job.group for _ in range(3)], ["ann", "bob", ""])
 
     def test_higher_priorities_come_first(self):
         for priority in (0, 255, 3):
