@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from flotta_cluster.values import value_of
+from flotta_coordinator.core.state import ClusterState
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
@@ -101,26 +102,39 @@ class Sites:
     def values_of(self, table: Any) -> dict[bytes, bytes]:
         return {key: row[0] for key, row in rows_of(self.paris.world, table).items()}
 
-    def disks(self) -> dict[Any, ProcessImage]:
-        world = self.rome.world
+    def disks(self, world: Any = None) -> dict[Any, ProcessImage]:
+        """Of Rome, unless `world` is another site."""
+        world = world or self.rome.world
         return {node: ProcessImage(node, random.Random(1)) for node in (*world.coordinators, *world.storages)}
 
     def restart(self, disks: dict[Any, ProcessImage] | None = None, settle_ms: int = 8_000) -> None:
         """Restart all of Rome, perhaps from older disks."""
-        world = self.rome.world
+        self._restart(self.rome.world, disks or {}, InvariantChecker(self.rome.world.world.scheduler))
+        self.rome.wait(settle_ms)
+
+    def restart_paris(self, disks: dict[Any, ProcessImage] | None = None) -> None:
+        """Restart all of Paris, perhaps from older disks. Returns once its coordinators have a leader."""
+        world = self.paris.world
+        coordination = InvariantChecker(world.world.scheduler)
+        coordination.on_applied = world.map_rules.applied
+        world.map_rules.newest = ClusterState()
+        self._restart(world, disks or {}, coordination)
+        self.until(world.leader)
+        world.map_rules.newest = world.leader().state()
+
+    def _restart(self, world: Any, disks: dict[Any, ProcessImage], coordination: InvariantChecker) -> None:
         processes = [*world.coordinators, *world.storages, *world.gateways]
         for node in processes:
             node.on_crash = None
             if node.alive:
                 node.crash(power=True, why="the site restarts")
         self.rome.wait(1_000)
-        coordination, shards = (InvariantChecker(world.world.scheduler) for _ in range(2))
-        for node, image in (disks or {}).items():
+        shards = InvariantChecker(world.world.scheduler)
+        for node, image in disks.items():
             node.observer = coordination if node in world.coordinators else shards
             image.start_on(node)
         for node in processes:
             node.start()
-        self.rome.wait(settle_ms)
 
     def reshard(self, count: int) -> None:
         order(self.rome, OperatorStub, "SetShardCount", SetShardCountRequest(table="default", num_shards=count))

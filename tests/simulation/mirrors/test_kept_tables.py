@@ -18,7 +18,12 @@ from flotta_gateway.mirrors.replication.kept_rows import CANNOT_KEEP
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.flotta import kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
-from flotta_proto.flotta.mirror_pb2 import DescribeRequest, RestoreKeptRequest
+from flotta_proto.flotta.mirror_pb2 import (
+    CopyMirrorRequest,
+    DescribeRequest,
+    RestoreKeptRequest,
+    SetMirrorIndexesRequest,
+)
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -252,6 +257,24 @@ def test_mirror_that_has_stopped_for_a_rollback_outlives_a_drop_and_its_gateways
     sites.restart_gateways()
     sites.rome.wait(15_000)
     assert sites.values_of(sites.table("orders")) == MONDAY | {b"lost": b"tuesday"}
+
+
+def test_coordinators_refuse_what_an_older_gateway_takes_from_the_source_of_a_stopped_mirror(sites: Pair) -> None:
+    sites.begin_with_orders()
+    disks = sites.disks()
+    sites.source.put_value(b"lost", b"tuesday", "orders")
+    sites.until(lambda: b"lost" in sites.values_of(sites.table("orders")))
+    sites.restart(disks)
+    sites.until(lambda: sites.table("orders").mirror.rolled_back)
+    table_id = sites.table("orders").table_id
+    index = {"name": "n", "fields": [{"path": "n", "type": "INT"}]}
+    requests = {
+        "SetIndexes": SetMirrorIndexesRequest(table_id=table_id, indexes=[index]),
+        "Copy": CopyMirrorRequest(table_id=table_id, copy=1),
+    }
+    for method, request in requests.items():
+        with pytest.raises(grpc.aio.AioRpcError, match="takes no changes from there"):
+            sites.ask_paris(method, request)
 
 
 def test_mirror_resumes_once_the_source_has_its_right_disks_again(sites: Pair) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import grpc.aio
@@ -23,6 +24,7 @@ from flotta_sim.observed import InvariantChecker
 
 from tests.harness.cluster.features import withhold_feature
 from tests.simulation.locks.lock_programs import Program
+from tests.simulation.mirrors.mirrored_sites import Sites
 from tests.simulation.mirrors.mutual_mirrors import (
     DEFAULT,
     Place,
@@ -160,6 +162,24 @@ def test_versions_stay_unique_after_a_rejoin_delayed_by_a_split(rome: Place, par
     paris.order(MirrorsStub, "Rejoin", rejoin)
     paris.promote(unsafe=True)
     assert min(map(paris.put, keys)) > newest
+
+
+def test_a_mirror_with_disks_from_before_its_promotion_does_not_promote_itself(rome: Place, paris: Place) -> None:
+    """Rome has rejoined it since, so each mirrors the other, and only Rome has the last write."""
+    sites = Sites(rome.cluster)
+    sites.paris = SimpleNamespace(world=paris.world)
+    assert paris.world.map_rules.newest.cluster_id < rome.world.map_rules.newest.cluster_id, "it would be the one"
+    disks = sites.disks(paris.world)
+    rome.mirror(paris)
+    paris.promote()
+    paris.put(b"last")
+    rome.follows()
+    rome.until(lambda: rome.get(b"last"))
+    sites.restart_paris(disks)
+    paris.until(lambda: "mirrors this table in turn" in paris.status().problem)
+    rome.cluster.wait(10_000)
+    assert paris.table().mirror is not None and not paris.table().mirror.promotion
+    assert rome.get(b"last") is not None
 
 
 @pytest.mark.parametrize("drill", [1, 2])

@@ -92,6 +92,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         omit_unusable_options(self._member, request.indexes)
         command = MirrorIndexes(request.table_id, wire.index_specs(request.indexes))
         if not is_done(self._member, command):
+            _check_not_stopped(self._member.store.state(), request.table_id)
             check_index_level(self._member, request.indexes)
         return _answer(await self._submit(command))
 
@@ -177,6 +178,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         wanted = (request.source_id, request.num_shards, request.copy, request.by_operator)
         command = mirror_commands.CopyMirror(request.table_id, *wanted)
         await self._member.ready_session()
+        if request.copy and not request.by_operator:
+            _check_not_stopped(self._member.store.state(), request.table_id)
         is_resharding = request.copy and request.num_shards and not request.source_id
         if is_resharding and _is_late(request, await self._member.fresh(context)):
             return pb.MirrorResponse(message="the shards of the mirror have changed, or are about to")
@@ -371,6 +374,17 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         """Mirrors that this leader has made so lately that no gateway may have reported about them."""
         made = self._member.leadership.require().new_mirrors
         return {table_id: made_ms for table_id, made_ms in made.items() if now_ms - made_ms < REPORTED_MS}
+
+
+def _check_not_stopped(state: ClusterState, table_id: str) -> None:
+    """Refuse a change that comes from the source of a mirror that has stopped for a rollback."""
+    table = state.tables.get(table_id)
+    if table is not None and table.mirror is not None and table.mirror.rolled_back:
+        raise PreconditionFailed(
+            f"{table.name} may have rows that its source has lost, so it takes no changes from there: "
+            "promote it with --unsafe to keep its rows, or request a new copy to replace them",
+            ErrorInfo(ErrorReason.MIRROR_STALLED),
+        )
 
 
 def _check_indexes_built(member: CoordinatorMember, table: Table | None) -> None:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from math import gcd
 from typing import Any, Final
 
-from flotta_cluster.errors import ServiceError
+from flotta_cluster.error_info import ErrorReason
+from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import ShardMap
-from flotta_cluster.witnesses import shows_all
 from flotta_proto.flotta.mirror_pb2 import (
     CopyMirrorRequest,
     CreateMirrorRequest,
@@ -28,7 +27,7 @@ from flotta_proto.flotta.mirror_pb2 import (
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.coordinators import CoordinatorChannels
-from flotta_gateway.core.mirror_failures import MirrorFailure, SourceDoubtful
+from flotta_gateway.core.mirror_failures import MirrorFailure, MirrorStalled, SourceDoubtful
 from flotta_gateway.dispatch.call import Maps
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.shard_calls import PinnedTable
@@ -38,20 +37,18 @@ from flotta_gateway.mirrors.mirrored_indexes import method_to_set
 from flotta_gateway.mirrors.replication.coordinator_calls import CoordinatorCalls
 from flotta_gateway.mirrors.replication.local_shard import Landed, LocalShard
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
-from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, has_lost_change, why_doubtful
 from flotta_gateway.mirrors.replication.source_splits import can_follow_split, is_at_split, record_split
 from flotta_gateway.mirrors.replication.table_mirror import Gone, TableMirror
 from flotta_gateway.mirrors.replication.table_plan import (
     LocalMirror,
     Renewal,
     SourceTables,
-    guarded_from,
     missing_mirrors,
     new_indexes,
     renewal_of,
     replacement_of,
 )
-from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, SourceId
+from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID
 
 CREATED_AT_ONCE: Final = 16
 
@@ -154,15 +151,23 @@ class MirrorCommands:
     async def give(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Submit the command that a mirror needs now. Returns whether there was one. Raises a MirrorFailure,
         RequestFailed or ServiceError."""
-        if table.is_doubtful and await self._note_source(table, rolled_back=True):
+        if await self._record_trust(table, there):
             return True
         if table.mirror.of.replacing_copy and table.mirror.uid and await self._end_replacement(table):
             return True
-        try:
-            return await self._give(table, there)
-        except SourceDoubtful:
-            await self._note_source(table, rolled_back=True)
-            raise
+        return await self._give(table, there)
+
+    async def prepare(self, table: TableMirror, there: SourceTables | None) -> bool:
+        """Submit the command that a planned promotion needs first. Returns and raises the same as `give`."""
+        table.trust.watch()
+        return await self._record_trust(table, there) or await self._renew_if_needed(table, there)
+
+    async def _record_trust(self, table: TableMirror, there: SourceTables | None) -> bool:
+        """Record that the mirror has stopped, or that the source has proved itself and still lists the table."""
+        if table.trust.doubt:
+            return await self._note_source(table, rolled_back=True)
+        is_listed = there is not None and there.source_of(table.mirror) is not None
+        return is_listed and await self._note_source(table, rolled_back=False)
 
     async def _give(self, table: TableMirror, there: SourceTables | None) -> bool:
         mirror = table.mirror
@@ -174,7 +179,7 @@ class MirrorCommands:
             return await self._handle_gone_source(table, there)
         if there is not None:
             table.gone = None  # it has older disks: what it said does not count any more
-        if await self.renew(table, there):
+        if await self._renew_if_needed(table, there):
             return True
         if mirror.is_hidden and table.is_whole:
             return await self._run_command("Show", MirrorRequest(table_id=mirror.table.table_id))
@@ -183,16 +188,18 @@ class MirrorCommands:
         if source is not None and is_verified and await self._note_source(table, rolled_back=False, uid=source.uid):
             return True
         if there is not None and (indexes := new_indexes(mirror, there)) is not None:
+            await table.trust.check()  # the list of tables may be the first answer that comes from older disks
             request = SetMirrorIndexesRequest(table_id=mirror.table.table_id, indexes=indexes)
             return await self._run_command(method_to_set(indexes), request)
         return False
 
     async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:
-        """Two clusters have made mirrors of each other's table at the same time, so neither takes writes. If no client
-        has written there, one of the two becomes an ordinary table again. After a rejoin an operator decides: both may
-        have rows, or the source's gateway may have a map from before its promotion."""
+        """Two clusters have made mirrors of each other's table at the same time, so neither takes writes. If neither
+        has rows, one of the two becomes an ordinary table again. Otherwise an operator decides: this cluster may have
+        disks from before its promotion, which the source has rejoined since. After a rejoin here, the source's gateway
+        may also have a map from before its own promotion."""
         mirror = table.mirror
-        if mirror.of.first_copy:
+        if mirror.of.first_copy or table.trust.is_stopped or await table.proofs.has_any_row():
             table.problem = "the source mirrors this table in turn: promote the one with the right rows with --unsafe"
             return False
         if self._maps.current.cluster_id > there.cluster_id:
@@ -200,10 +207,12 @@ class MirrorCommands:
         self._log.info("abandoning a mirror because its source mirrors this table", table=mirror.name)
         return await self._run_command("Promote", PromoteMirrorRequest(name=mirror.name, unsafe=True))
 
-    async def renew(self, table: TableMirror, there: SourceTables | None) -> bool:
+    async def _renew_if_needed(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Request a split or a new copy if the mirror cannot continue without one. Returns and raises the same as
         `give`."""
         mirror = table.mirror
+        if table.trust.is_stopped:
+            return False
         if (reason := table.forgotten) and not mirror.is_changing and not table.only_unsafe:
             self._log.info("copying a mirror from scratch", table=mirror.name, reason=reason)
             return await self._copy(table, Renewal("", 0))
@@ -217,7 +226,7 @@ class MirrorCommands:
                 table.awaits_split = True
                 return False
             if not is_ordered:
-                await self._check_source(mirror, landed, renewal.num_shards)
+                await _check_resharded(table, landed, renewal.num_shards)
             if follows and not is_at_split(table):
                 return False  # a shard has lost contact with the source meanwhile
             if follows and (count := await record_split(table)):
@@ -233,13 +242,19 @@ class MirrorCommands:
         """Record what the map does not say yet, so that it outlives this gateway. A mirror that an earlier release
         created learns its source's uid like this."""
         mirror = table.mirror
-        is_news = rolled_back != mirror.of.rolled_back or bool(uid and not mirror.of.source_uid)
-        if not is_news or not mirror.uid:
+        if not mirror.uid:
+            uid = 0
+        if rolled_back == mirror.of.rolled_back and (not uid or mirror.of.source_uid):
             return False
         request = NoteSourceRequest(table_id=mirror.table.table_id, copy=mirror.of.copy)
         request.rolled_back = rolled_back
         request.source_uid = uid
-        return await self._run_command("NoteSource", request)
+        try:
+            return await self._run_command("NoteSource", request)
+        except PreconditionFailed as refusal:
+            if refusal.info.reason != ErrorReason.UPGRADE_REQUIRED:
+                raise
+            return False  # the next round tries again, and a stop binds this gateway meanwhile
 
     async def _end_replacement(self, table: TableMirror) -> bool:
         """Record that no shard has rows of the old table. Another gateway may not have saved those it replaced."""
@@ -260,7 +275,7 @@ class MirrorCommands:
         if table.gone is None or table.gone.is_dropped != is_dropped:
             table.gone = Gone(now_ms, mirror.of.copy, is_dropped)
         is_overruled = mirror.of.copy != table.gone.copy and not mirror.of.guarded
-        absence = Absence(now_ms - table.gone.since_ms, is_overruled, table.is_doubtful or mirror.of.rolled_back)
+        absence = Absence(now_ms - table.gone.since_ms, is_overruled, table.trust.is_stopped)
         fate, table.problem = judge(mirror, there, absence)
         table.is_source_gone = bool(table.problem)
         if fate is Fate.STOP and not mirror.of.source_uid:  # a later drop of another table may show this one's id
@@ -311,27 +326,20 @@ class MirrorCommands:
             if landed.progress != Progress():
                 raise MirrorFailure("it was a mirror before, and clients may have written to it since")
 
-    async def _check_source(self, mirror: LocalMirror, landed: Sequence[Landed], there: int) -> None:
-        """Raise SourceDoubtful if the source's shards, of which it has `there` now, have gone back or were recovered
-        unsafely since they were copied. Splits and merges keep the source's revisions, but they erase the positions of
-        the shards here."""
-        source_id = SourceId.of(mirror.of)
-        sources = [self._parts.source.shard(source_id, mirror.name, (index, there)) for index in range(there)]
-        revisions = await asyncio.gather(*(source.revision() for source in sources))
-        logs = await asyncio.gather(*(source.terms() for source in sources))
-        shared = gcd(len(landed), there)
-        for index, shard in enumerate(landed):
-            if shard.progress.copy < min(guarded_from(mirror.of), mirror.of.copy):
-                continue  # its rows are to be replaced in any case
-            for other in range(index % shared, there, shared):  # the shards that may have keys of this one
-                if doubt := why_doubtful(shard.progress, revisions[other]):
-                    raise SourceDoubtful(doubt)
-                if not shows_all(logs[other], shard.witnesses) or has_lost_change(logs[other], shard.progress):
-                    raise SourceDoubtful(UNPROVEN)
-
     async def _run_command(self, method: str, request: Any) -> bool:
         """Returns once the command is carried out. False: the coordinators had nothing to do."""
         return bool((await self._calls.run(method, request)).map_version)
+
+
+async def _check_resharded(table: TableMirror, landed: Sequence[Landed], source_shards: int) -> None:
+    """Stop the mirror, and raise MirrorStalled, if a source with another number of shards may have lost rows."""
+    copy = table.mirror.of.copy
+    try:
+        await table.proofs.check_resharded(landed, source_shards)
+    except SourceDoubtful as failure:
+        if copy == table.mirror.of.copy:
+            table.trust.stop(failure.message)
+        raise MirrorStalled(failure.message) from failure
 
 
 def _is_ordered(mirror: LocalMirror, landed: Sequence[Landed]) -> bool:

@@ -4,7 +4,7 @@ Every few seconds, the gateway asks for the tables of the source, and compares t
 gateways with the same `mirror_source`, one copies each table; for a while it may be two, which does no harm. The others
 check its progress only while writes of their clients wait for it, and copy too if it is stalled then.
 
-`gone_sources.py` says when a mirror is removed, `replication/source_lineage.py` when it stops because its source may
+`gone_sources.py` says when a mirror is removed, `replication/table_trust.py` when it stops because its source may
 have lost rows, and `replication/kept_rows.py` how it keeps the rows that it replaces.
 """
 
@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final
 
 from flotta_cluster.change_rate import ChangeRate
-from flotta_cluster.errors import ServiceError
 from flotta_cluster.permissions import Right
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest, SourceTable
@@ -25,10 +24,9 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.coordinators import CoordinatorChannels
-from flotta_gateway.core.mirror_failures import MirrorFailure, NotReached, SourceLost
+from flotta_gateway.core.mirror_failures import NotReached, SourceLost
 from flotta_gateway.dispatch.call import Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.open_mirrors import (
     closed_unless_known,
@@ -55,6 +53,7 @@ from flotta_gateway.mirrors.replication.table_plan import (
     unmirrored,
 )
 from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, SourceId, TableSource
+from flotta_gateway.mirrors.replication.table_trust import Failures
 from flotta_gateway.settings import GatewaySettings
 
 ROUND_MS: Final = 5_000
@@ -67,7 +66,6 @@ TENDED_AT_ONCE: Final = 100  # in one step of the event loop
 COMMANDS_MAX: Final = 16  # that are given at a time
 
 MirrorCommand = Callable[[TableMirror, SourceTables | None], Awaitable[bool]]
-Failures: Final = (MirrorFailure, RequestFailed, ServiceError)
 
 
 class Mirrors:
@@ -253,6 +251,7 @@ class Mirrors:
                 if self._mirrors.get(mirror.table.table_id) != mirror:
                     continue  # the map has changed meanwhile, and the next round is soon
                 table = self._table(mirror)
+                table.note_listing(there)
                 if owner_of(mirror.table.table_id, rivals) == own:
                     tended.append(group.create_task(self._reconcile(table, there)))
                 elif table.is_followed:
@@ -339,7 +338,7 @@ class Mirrors:
             table.clear_problem()
         if mirror.is_changing or (running is not None and not running.done()):
             return False
-        if mirror.of.promotion == MirrorOf.PLANNED and await self._run_command(self._commands.renew, table, there):
+        if mirror.of.promotion == MirrorOf.PLANNED and await self._run_command(self._commands.prepare, table, there):
             return True
         self._sync_with_map()
         if self._mirrors.get(table_id) != mirror:

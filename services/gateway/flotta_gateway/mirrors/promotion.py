@@ -12,8 +12,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from collections.abc import Sequence
+from typing import Final
 
 from flotta_cluster import deprecated
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
@@ -44,8 +44,7 @@ from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import SourceTables
-
-T = TypeVar("T")
+from flotta_gateway.mirrors.replication.table_proofs import all_or_first_failure
 
 REACH_MS: Final = 60_000
 NO_REQUEST_IDS: Final = (
@@ -108,16 +107,19 @@ class MirrorPromotion:
             raise SourceDoubtful("the source has dropped this table: promote it with --unsafe to keep its rows")
         if source is None:
             raise PreconditionFailed("the source does not list this table, so it cannot be made read-only")
+        await table.trust.check()
         if source.HasField("indexes"):  # if this cluster refuses them, the source keeps taking writes
             await self._set_indexes(offered_indexes(source.indexes))
         table.promotion = "copying the source's request ids"
-        cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
+        cursors = await all_or_first_failure(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
         table.promotion = "making the source read-only"
         deadline_ms = self._in(COMMAND_TIMEOUT_MS)
         self._source = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
         await self._set_indexes(definitions_of(self._source.table.options))
         self._report_reached()
-        await _all(self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True))
+        await all_or_first_failure(
+            self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True)
+        )
 
     async def _set_indexes(self, indexes: Sequence[IndexDefinition]) -> None:
         if indexes or self._table.mirror.indexes:
@@ -198,13 +200,3 @@ class MirrorPromotion:
 
     def _in(self, ms: int) -> float:
         return self._parts.clock.monotonic_ms() + ms
-
-
-async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Like `asyncio.gather`, but the first failure cancels the rest, which would compete with the next attempt."""
-    tasks = [asyncio.create_task(coroutine) for coroutine in work]
-    try:
-        return await asyncio.gather(*tasks)
-    finally:
-        for task in tasks:
-            task.cancel()

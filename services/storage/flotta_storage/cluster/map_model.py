@@ -199,6 +199,7 @@ def _rules(shard_map: ShardMap, table_ids: Iterable[str]) -> dict[str, TableRule
             rules[table_id] = TableRule(
                 *(name, options.read_only, options.value_bytes_max, options.closed, options.restoring),
                 mirror_copy=options.mirror.copy,
+                mirror_stopped=options.mirror.rolled_back,
                 moved=bool(options.moved_to),
                 is_kept=options.HasField("kept"),
             )

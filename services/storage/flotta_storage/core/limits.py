@@ -32,6 +32,7 @@ class TableRule:
     closed: bool = False  # only for callers whose credentials are checked (`serving/closed_tables.py`)
     restoring: bool = False  # it lacks rows of a backup; `read_only` is then set, too
     mirror_copy: int = 0  # for a mirror: the number of its newest copy; `read_only` is then set, too
+    mirror_stopped: bool = False  # its source may have lost rows that it has, so it takes nothing from there
     moved: bool = False  # another cluster takes the table over, with its locks; `read_only` is then set, too
     is_kept: bool = False  # it has rows that a mirror has removed; `read_only` is then set, too
 

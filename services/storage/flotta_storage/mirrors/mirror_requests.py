@@ -6,6 +6,7 @@ taken because the shard is elsewhere: the gateway compares. So a gateway may ret
 Invariant: a shard takes steps only if no client ever wrote to it before the first one. A node refuses clients' writes
 once its map calls the table a mirror. An entry that makes the shard part of a mirror follows all writes that were under
 way, and finds out whether there were any. The exception is a table that has rejoined: its shards are reopened.
+Once the map says that a mirror has stopped for a rollback, no step changes its rows or its witnesses.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ UNINFORMED_GAP: Final = 8 * PROMOTION_GAP
 """Revisions that the promotion of a shard skips if it knows no revision of its source. After a rejoin, the source is
 ahead by the gap of its own promotion, or by several if the last step of that was logged more than once."""
 WRITTEN: Final = "clients wrote to {} before it became a mirror, so nothing is copied into it"
+STOPPED: Final = "the mirror {} has stopped, because its source may have lost rows"
 FOREIGN: Final = "rows: one of them does not belong to {}: the source has a different number of shards"
 
 
@@ -81,6 +83,8 @@ def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, gate:
     if rule is None or rule.mirror_copy < step.after.copy:
         text = f"this node does not know yet that {request.shard_id} takes copy {step.after.copy} of another table"
         return replies.unavailable(request, text)
+    if rule.mirror_stopped and not (step.reopens or _only_ends(step)):
+        return replies.unavailable(request, STOPPED.format(rule.name))
     if step.reopens and replica.level(shards.levels) < Feature.REJOINS.level:
         text = f"a node of the shard runs a release that does not know {Feature.REJOINS.label}"
         return replies.unavailable(request, text)
@@ -92,6 +96,11 @@ def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, gate:
     if not step.before.whole and (shortage := shards.hints.lack_of_space("the mirror copy", request.shard_id)):
         return replies.no_room(request, shortage)
     return step if gate.no_space is None else replies.refused(request, gate.no_space)
+
+
+def _only_ends(step: Step) -> bool:
+    """Whether the step promotes the shard with the rows that it has."""
+    return bool(step.after.ended_ms) and not step.rows and not step.HasField("cleared")
 
 
 def _after_first_entry(request: LeaderRequest, step: Step, result: StepOutcome) -> None:

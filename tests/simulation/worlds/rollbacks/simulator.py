@@ -17,8 +17,13 @@ SIMULATOR = Simulator(
         "ids_reused": "tables that got the id of a lost one",
         "rows_kept": "rows that a new copy replaced, and kept",
         "tables_kept": "dropped tables that were kept",
+        "tables_stopped_whole": "tables of several shards that stopped for one lost write",
+        "lost_indexes": "rollbacks that lost an index",
+        "mirrors_resumed": "mirrors that resumed with the source's right disks",
+        "mirrors_rolled_back": "rollbacks of the mirror's own disks",
     },
     (
+        "stopped_mirrors_promoted",
         "disks_from_reshards",
         "disks_from_splits",
         "disks_from_creations",

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
 import grpc.aio
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_coordinator.core.state import ClusterState, OperationStatus
-from flotta_proto.flotta import kv_tables_pb2, tables_pb2
+from flotta_proto.flotta import indexes_pb2, kv_tables_pb2, tables_pb2, txn_pb2
+from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.operator_pb2 import DrainNodeRequest, SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_sim.checkers import LivenessViolation
 from flotta_sim.rpc import TOKEN
@@ -131,12 +133,23 @@ class Source:
 
         self._calm.begin(create())
 
-    def create(self, name: str) -> None:
-        self._until_answered(TablesStub, "Create", self._creation(name))
+    def create(self, name: str, shards: int = 1) -> None:
+        self._until_answered(TablesStub, "Create", self._creation(name, shards))
 
-    def _creation(self, name: str) -> tables_pb2.CreateTableRequest:
+    def _creation(self, name: str, shards: int = 1) -> tables_pb2.CreateTableRequest:
         factor = self._cluster.profile.factor
-        return tables_pb2.CreateTableRequest(name=name, num_shards=1, replication_factor=factor, token=name)
+        return tables_pb2.CreateTableRequest(name=name, num_shards=shards, replication_factor=factor, token=name)
+
+    def create_index(self, table: str, name: str, *, unique: bool) -> None:
+        index = {"name": name, "fields": [{"path": "n", "type": "INT"}], "unique": unique}
+        self._until_answered(IndexesStub, "Create", indexes_pb2.CreateIndexRequest(table=table, index=index))
+
+    def commit(self, table: str, puts: dict[bytes, bytes], deleted: Iterable[bytes]) -> None:
+        """One transaction, which may span shards."""
+        steps = [txn_pb2.Step(put=txn_pb2.PutStep(key=key, value=value)) for key, value in puts.items()]
+        steps += [txn_pb2.Step(delete=txn_pb2.DeleteStep(key=key)) for key in deleted]
+        request = txn_pb2.CrossShardRequest(tables=[{"name": table, "txn": txn_pb2.Txn(success=steps)}])
+        self._write("Commit", request, (kv.Status.OK,), CrossShardStub)
 
     def drop(self, name: str) -> None:
         request = tables_pb2.DropTableRequest(table_id=self.table_id(name))
@@ -158,12 +171,12 @@ class Source:
             request = kv_tables_pb2.DeleteRequest(table=DEFAULT_TABLE, delete=kv.DeleteRequest(key=key))
             self._write("Delete", request, (kv.Status.OK, kv.Status.NOT_FOUND))
 
-    def _write(self, method: str, request: Any, codes: tuple[int, ...]) -> Any:
+    def _write(self, method: str, request: Any, codes: tuple[int, ...], stub: Any = KvStub) -> Any:
         answers = []
 
         def trouble() -> str:
             with suppress(grpc.aio.AioRpcError):
-                answers.append(self._calm.call(KvStub, method, request))
+                answers.append(self._calm.call(stub, method, request))
                 if answers[-1].status.code in codes:
                     return ""
             return f"its last answer is {answers[-1:]}"

@@ -4,9 +4,11 @@ every row. In the end it starts from disks that were copied at some instant, and
 It also forgets its changes, so only the ids of its terms and tables can show what has happened. What must hold:
 
 - Without a rollback, the mirrors continue without an operator.
-- After a rollback, they ask for one, and every change that the source has lost stays in place.
+- After a rollback, they ask for one, and every row stays in place, also in shards that have lost nothing.
 - Every row that a mirror had is still readable in its cluster, unless a change of the source has replaced it. That
   also holds after the operator has accepted the rollback.
+
+Half of the seeds continue with `ledger.py`.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from tests.simulation.calm_cluster import CalmCluster, small
 from tests.simulation.mirrors.mirrored_sites import KEYS, Sites
 from tests.simulation.worlds.cluster.sites.mirrored import difference, quick_mirrors
 from tests.simulation.worlds.cluster.world import ClusterWorld
+from tests.simulation.worlds.rollbacks.ledger import Ledger
 from tests.simulation.worlds.rollbacks.source import SHARD_COUNTS, STAGES, Source, settled_shards
 
 WATCH_MS = 5_000  # how long a mirror that has stopped must keep its rows; more than it outlives a dropped source
@@ -73,6 +76,9 @@ class RollbackWorld:
         if self._rng.random() < 0.3:
             self._drop_a_table()
         self._rollback()
+        ledger_rng = stream(self._cluster.world.seed, "rollbacks/ledger")
+        if ledger_rng.random() < 0.5:
+            Ledger(self._sites, self._source, ledger_rng).run()
 
     def _outage(self) -> None:
         self._change_some_rows(self._rng.choice((self._source.put, self._source.delete)))
@@ -109,7 +115,7 @@ class RollbackWorld:
         young_id = source.table_id(YOUNG)
         self._until_equal()
         is_deletion = self._rng.random() < 0.5
-        lost = self._change_some_rows(source.delete if is_deletion else source.put)
+        self._change_some_rows(source.delete if is_deletion else source.put)
         self._until_equal()
         self._count("lost_deletions" if is_deletion else "lost_puts")
         if stream(self._cluster.world.seed, "rollbacks/last change").random() < 0.4:
@@ -125,7 +131,7 @@ class RollbackWorld:
             self._reuse_id(young_id)
         self._pass_revision(revision)
         self._change_source(self._rng.randint(0, 2))
-        self._check_stopped(before, lost, young)
+        self._check_stopped(before, young)
         self._accept_rollback()
         self._check_readable(DEFAULT_TABLE, before)
         self._check_readable(YOUNG, young)
@@ -199,11 +205,9 @@ class RollbackWorld:
             gateway.crash(power=True, why="restart")
             gateway.start()
 
-    def _change_some_rows(self, change: Callable[[list[bytes]], object]) -> list[bytes]:
+    def _change_some_rows(self, change: Callable[[list[bytes]], object]) -> None:
         """Few enough that other shards have no change."""
-        keys = self._rng.sample(KEYS, self._rng.randint(1, 3))
-        change(keys)
-        return keys
+        change(self._rng.sample(KEYS, self._rng.randint(1, 3)))
 
     def _pass_revision(self, revision: int) -> None:
         """Write until no shard gives the rollback away by its revision."""
@@ -220,12 +224,12 @@ class RollbackWorld:
 
     # -- what the mirrors show ------------------------------------------------------------------------------------
 
-    def _check_stopped(self, before: Values, lost: list[bytes], young: Values) -> None:
+    def _check_stopped(self, before: Values, young: Values) -> None:
         def check_rows() -> None:
             rows = self._values(DEFAULT_TABLE)
             has_leaders = bool(settled_shards(self._sites.paris.world.map_rules.newest))
-            if changed := [key for key in lost if rows.get(key) != before.get(key) and (key in rows or has_leaders)]:
-                raise SafetyViolation(f"the mirror took {changed} from a source that has lost their changes")
+            if changed := [key for key in KEYS if rows.get(key) != before.get(key) and (key in rows or has_leaders)]:
+                raise SafetyViolation(f"the mirror took {changed} from a source that has lost changes")
             if young and self._values(YOUNG) != young:
                 raise SafetyViolation(f"the mirror has given up {YOUNG}, whose rows the source has lost")
 

@@ -12,9 +12,42 @@ from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
+from flotta_gateway.mirrors.replication.table_trust import TableTrust
+from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
 from tests.harness.manual_clock import ManualClock
 from tests.harness.mirrors.mirror_source import AskedSource, TakingShard, put
+from tests.harness.waiting import until
+
+
+class OnlyShard:
+    """The proofs of a table that has no other shard to check, and whose source never recovers."""
+
+    async def check_witnesses(self) -> frozenset[int]:
+        return frozenset()
+
+    async def prove_rows(self) -> None:
+        await asyncio.Event().wait()
+
+
+def lone_trust(running: list[asyncio.Task[None]]) -> TableTrust:
+    """Its task joins `running`."""
+
+    def spawn(work: Any) -> asyncio.Task[None]:
+        running.append(asyncio.create_task(work))
+        return running[-1]
+
+    return TableTrust(MirrorOf(), OnlyShard(), spawn, lambda reason: None)
+
+
+async def until_stalled(mirror: ShardCopier) -> str:
+    """Returns the problem."""
+    await until(lambda: doubts(mirror) or mirror.forgotten)
+    return mirror.problem
+
+
+def doubts(mirror: ShardCopier) -> bool:
+    return mirror._trust.is_stopped
 
 
 class Site:
@@ -42,6 +75,7 @@ class Site:
             source,
             cast("Any", self.local),
             ReachedRevisions(self.clock),
+            lone_trust(self.running),
             guarded_from=0 if is_guarded else None,
         )
         self.running.append(asyncio.create_task(mirror.run()))
@@ -54,13 +88,6 @@ class Site:
                 self.local.moved.clear()
                 await self.local.moved.wait()
         assert self.local.rows == self.source.states[-1]
-
-    async def stopped(self, mirror: ShardCopier) -> str:
-        async with asyncio.timeout(20):
-            await self.running[-1]
-        assert mirror.stopped is not None
-        assert mirror.problem == mirror.stopped.message
-        return mirror.problem
 
     async def leave(self) -> None:
         for task in self.running:

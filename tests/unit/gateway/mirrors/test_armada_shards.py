@@ -11,7 +11,6 @@ import pytest
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
-from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.armada import client, shard, snapshot
 from flotta_gateway.mirrors.armada import log as armada_log
@@ -29,6 +28,7 @@ from tests.harness.armada import fake_armada
 from tests.harness.armada.fake_armada import TO_THE_END, FakeArmada, Table, armada, delete, equal, put, there
 from tests.harness.mirrors.mirror_source import TakingShard
 from tests.harness.waiting import until
+from tests.unit.gateway.mirrors.followed_site import doubts, lone_trust, until_stalled
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +51,9 @@ class Move:
         now_ms, draw = SYSTEM_CLOCK.monotonic_ms(), random.Random(1)
         never, rate, turns = cast("Any", None), ChangeRate(now_ms), SourceThrottle(SYSTEM_CLOCK)
         parts = MirrorContext(never, never, SYSTEM_CLOCK, draw.random, never, rate, turns, copying=asyncio.Semaphore(1))
-        mirror = ShardCopier(parts, copy, self.source, cast("Any", self.local), ReachedRevisions(SYSTEM_CLOCK))
+        mirror = ShardCopier(
+            parts, copy, self.source, cast("Any", self.local), ReachedRevisions(SYSTEM_CLOCK), lone_trust(self.running)
+        )
         self.running.append(asyncio.create_task(mirror.run()))
         return mirror
 
@@ -254,7 +256,7 @@ async def test_full_spool_fails_a_copy_only_after_log_compaction(
     monkeypatch.setattr(large.local, "take", take_and_write)
     mirror = large.follow()
     if compacts:
-        await until(lambda: mirror.stopped is not None)
+        await until_stalled(mirror)
         assert "raise mirror_spool_bytes_max (1 bytes) before the next copy" in mirror.problem
     else:
         await large.same()
@@ -279,7 +281,7 @@ async def test_copy_that_cannot_resume_requests_no_rows(large: Move, monkeypatch
     mirror = large.follow()
     async with asyncio.timeout(20):
         await large.running[-1]
-    assert isinstance(mirror.stopped, SourceHistoryGone)
+    assert mirror.forgotten and not doubts(mirror)
     assert large.leader.copies == 1
 
 
@@ -306,7 +308,7 @@ async def test_compacted_log_requires_a_new_copy(move: Move) -> None:
     move.leader.answers_log = True
     async with asyncio.timeout(20):
         await move.running[0]
-    assert isinstance(mirror.stopped, SourceHistoryGone)
+    assert mirror.forgotten and not doubts(mirror)
     assert mirror.problem == f"Armada's log of table orders does not have entry {move.local.at.revision + 1} any more"
     move.source.rest()
     move.follow(copy=2)
@@ -341,9 +343,8 @@ async def test_restore_is_detected_regardless_of_log_contents(
     if compacted:
         restored.compact()
     move.table = move.leader.tables["orders"] = restored
-    async with asyncio.timeout(20):
-        await move.running[0]
-    assert isinstance(mirror.stopped, SourceDoubtful)
+    await until_stalled(mirror)
+    assert doubts(mirror)
     assert "was restored or created again" in mirror.problem
     assert move.local.rows == known
     move.follow(copy=2)
@@ -362,8 +363,7 @@ async def test_an_idle_mirror_compares_its_newest_entry(move: Move, monkeypatch:
     await until(lambda: mirror._is_settled)
     move.leader.tables["orders"] = restored = Table()
     restored.batch((b"a", b"new"))
-    async with asyncio.timeout(20):
-        await move.running[0]
+    await until_stalled(mirror)
     assert "has a different change at revision 3" in mirror.problem
 
 
@@ -376,9 +376,8 @@ async def test_restored_table_is_detected_by_its_shorter_log(move: Move) -> None
     await move.same()
     known = dict(move.local.rows)
     move.leader.tables["orders"] = Table()
-    async with asyncio.timeout(20):
-        await move.running[0]
-    assert isinstance(mirror.stopped, SourceDoubtful)
+    await until_stalled(mirror)
+    assert doubts(mirror)
     assert "has gone back from entry 11 to 0" in mirror.problem
     assert "promote the mirror with --unsafe to keep its rows" in mirror.problem
     assert move.local.rows == known
@@ -396,9 +395,8 @@ async def test_different_table_with_the_same_name_is_detected(move: Move) -> Non
     other.put(b"a", b"2")
     other.put(b"b", b"3")
     mirror = move.follow()
-    async with asyncio.timeout(20):
-        await move.running[1]
-    assert isinstance(mirror.stopped, SourceDoubtful)
+    await until_stalled(mirror)
+    assert doubts(mirror)
     assert {key: row.value for key, row in move.local.rows.items()} == {b"a": b"1"}
 
 

@@ -7,7 +7,6 @@ from typing import Any, cast
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors.gone_sources import DROP_AFTER_MS, LOST_AFTER_MS
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
@@ -41,7 +40,7 @@ class Site:
             never,
             self.clock,
             lambda: 0.5,
-            never,
+            lambda name, work: work.close(),
             ChangeRate(0),
             SourceThrottle(self.clock),
         )
@@ -102,21 +101,22 @@ async def test_grace_period_restarts_if_the_source_table_reappears() -> None:
 def test_a_source_with_older_disks_leaves_only_an_unsafe_promotion() -> None:
     """One that has forgotten changes is copied again."""
     table = Site().table
-    for stopped, only_unsafe in ((SourceDoubtful("older"), True), (SourceHistoryGone("late"), False), (None, False)):
-        table.shards[0].following = cast("Any", SimpleNamespace(stopped=stopped))
-        assert table.only_unsafe is only_unsafe
+    table.shards[0].following = cast("Any", SimpleNamespace(forgotten="late"))
+    assert not table.only_unsafe
+    table.trust.stop("older")
+    assert table.only_unsafe
 
 
 async def test_no_shard_requests_a_copy_while_another_doubts_the_source() -> None:
     site = Site()
-    failures = SourceHistoryGone("late"), SourceDoubtful("older")
-    shards = [
-        SimpleNamespace(following=SimpleNamespace(stopped=one, is_whole=True, is_current=False)) for one in failures
-    ]
-    site.table.shards = cast("Any", shards)
+    site.table.shards[0].following = cast("Any", SimpleNamespace(forgotten="late", is_whole=True, is_current=False))
+    site.table.trust.stop("older")
+    site.table.update(
+        site.table.mirror._replace(of=MirrorOf(cluster_id="rome", table_id="t7", copy=1, rolled_back=True))
+    )
     await site.look(THERE)
     assert not site.ordered
-    shards.pop()
+    site.table.update(site.table.mirror._replace(of=MirrorOf(cluster_id="rome", table_id="t7", copy=1)))
     await site.look(THERE)
     assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, whole=True, known_shards=1)]
 

@@ -21,7 +21,7 @@ from flotta_storage.core import unsafe_recovery
 from tests.harness.manual_clock import ManualClock
 from tests.harness.mirrors.mirror_source import put
 from tests.harness.waiting import until
-from tests.unit.gateway.mirrors.followed_site import Site
+from tests.unit.gateway.mirrors.followed_site import Site, doubts, until_stalled
 
 LOST = SourceLost(True, "the connection broke")
 
@@ -135,8 +135,8 @@ async def test_source_with_older_disks_deletes_no_mirrored_rows(site: Site) -> N
     before = dict(site.local.rows)
     site.source.revision, site.source.states[-1] = 20, {}
     mirror = site.follow()
-    assert "has gone back from revision 30 to 20" in await site.stopped(mirror)
-    assert isinstance(mirror.stopped, SourceDoubtful) and site.local.rows == before
+    assert "has gone back from revision 30 to 20" in await until_stalled(mirror)
+    assert doubts(mirror) and site.local.rows == before
 
 
 async def test_cloned_source_is_not_followed(site: Site) -> None:
@@ -149,7 +149,7 @@ async def test_cloned_source_is_not_followed(site: Site) -> None:
     site.source.changes[-1].time_ms += 1
     site.source.change(put(b"written to the copy"))
     mirror = site.follow()
-    assert "a different change at revision 32" in await site.stopped(mirror)
+    assert "a different change at revision 32" in await until_stalled(mirror)
     assert b"written to the copy" not in site.local.rows
 
 
@@ -161,7 +161,7 @@ async def test_cloned_source_is_not_followed_even_without_new_changes(site: Site
     await site.leave()
     site.source.changes[-1].time_ms += 1
     site.source.change(put(b"written to the copy"))
-    assert "a different change at revision 30" in await site.stopped(site.follow())
+    assert "a different change at revision 30" in await until_stalled(site.follow())
     assert b"written to the copy" not in site.local.rows
 
 
@@ -170,7 +170,7 @@ async def test_a_source_that_was_recovered_unsafely_is_not_followed(site: Site) 
     await site.same()
     await site.leave()
     site.source.revision += unsafe_recovery.REVISIONS_SKIPPED
-    assert "recovered unsafely" in await site.stopped(site.follow())
+    assert "recovered unsafely" in await until_stalled(site.follow())
 
 
 async def test_unsafe_recovery_is_detected_when_the_survivor_lagged_far(site: Site) -> None:
@@ -186,8 +186,8 @@ async def test_unsafe_recovery_is_detected_when_the_survivor_lagged_far(site: Si
     site.source.states[-1] = dict(site.source.states[30])
     site.source.revision = site.source.since = 30 + own_entries + unsafe_recovery.REVISIONS_SKIPPED
     mirror = site.follow()
-    assert "recovered unsafely" in await site.stopped(mirror)
-    assert isinstance(mirror.stopped, SourceDoubtful) and site.local.rows == before
+    assert "recovered unsafely" in await until_stalled(mirror)
+    assert doubts(mirror) and site.local.rows == before
 
 
 async def test_compacted_changes_require_a_new_copy(site: Site) -> None:
@@ -197,8 +197,8 @@ async def test_compacted_changes_require_a_new_copy(site: Site) -> None:
     site.source.change(put(b"missed"))
     site.source.since = 31
     mirror = site.follow()
-    assert "revision 30 is not known" in await site.stopped(mirror)
-    assert isinstance(mirror.stopped, SourceHistoryGone)
+    assert "revision 30 is not known" in await until_stalled(mirror)
+    assert mirror.forgotten and not doubts(mirror)
 
 
 async def next_wait(site: Site) -> float:
@@ -258,8 +258,8 @@ async def test_older_disks_are_detected_despite_compacted_history(site: Site) ->
     site.source.states.append({**site.source.states[-1], b"003": older})
     site.source.revision = site.source.since = 60
     mirror = site.follow()
-    assert await site.stopped(mirror) == UNPROVEN
-    assert isinstance(mirror.stopped, SourceDoubtful) and site.local.rows[b"003"].value == b"newer"
+    assert await until_stalled(mirror) == UNPROVEN
+    assert doubts(mirror) and site.local.rows[b"003"].value == b"newer"
 
 
 def term(first_revision: int, started_ms: int, index: int = 0, count: int = 1) -> Term:
@@ -303,14 +303,14 @@ async def test_overwritten_rows_are_replaced_only_with_proof(site: Site, terms: 
     site.source.terms = terms
     await leave_until_all_is_overwritten(site)
     mirror = site.follow()
-    await site.stopped(mirror)
-    assert type(mirror.stopped) is failure
+    await until_stalled(mirror)
+    assert doubts(mirror) is (failure is SourceDoubtful)
 
 
 async def test_source_rollback_after_automatic_copy_request_deletes_no_rows(site: Site) -> None:
     rows = await leave_until_all_is_overwritten(site)
     site.source.terms = [term(1, 1), term(20, 400)]
-    assert await site.stopped(site.follow(copy=2, is_guarded=True)) == UNPROVEN
+    assert await until_stalled(site.follow(copy=2, is_guarded=True)) == UNPROVEN
     assert site.local.rows == rows
 
 
@@ -319,7 +319,7 @@ async def test_automatic_copy_refuses_an_unsafely_recovered_source(site: Site) -
     await leave_until_all_is_overwritten(site)
     site.source.terms = [term(1, 1), term(20, 1)]
     site.source.revision += unsafe_recovery.REVISIONS_SKIPPED
-    assert "recovered unsafely" in await site.stopped(site.follow(copy=2, is_guarded=True))
+    assert "recovered unsafely" in await until_stalled(site.follow(copy=2, is_guarded=True))
 
 
 async def test_older_disks_with_a_history_gap_are_not_followed(
@@ -330,7 +330,7 @@ async def test_older_disks_with_a_history_gap_are_not_followed(
     await site.leave()
     del site.source.states[-1][b"029"]
     site.source.since, site.source.terms = 30, [term(1, 1), term(30, 400)]
-    assert await site.stopped(site.follow()) == UNPROVEN
+    assert await until_stalled(site.follow()) == UNPROVEN
 
 
 @pytest.mark.parametrize("older", ["source", "mirror"])
@@ -359,8 +359,8 @@ async def test_new_copy_needs_the_term_of_the_witness(site: Site, named: dict[in
     await leave_until_all_is_overwritten(site)
     site.source.named, site.source.term_id = named, 7
     mirror = site.follow()
-    await site.stopped(mirror)
-    assert type(mirror.stopped) is failure
+    await until_stalled(mirror)
+    assert doubts(mirror) is (failure is SourceDoubtful)
 
 
 async def test_changes_of_another_history_are_refused_although_no_request_has_failed(site: Site) -> None:
@@ -370,7 +370,7 @@ async def test_changes_of_another_history_are_refused_although_no_request_has_fa
     await until(lambda: site.source.waits_until_ms)
     site.source.named, site.source.term_id = {5: 29}, 7
     site.source.change(put(b"other"))
-    assert await site.stopped(mirror) == UNPROVEN
+    assert await until_stalled(mirror) == UNPROVEN
     assert b"other" not in site.local.rows
 
 

@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 from flotta_cluster.change_rate import ChangeRate
 from flotta_gateway.core.mirror_failures import MirrorStalled, NotReached
 from flotta_gateway.dispatch.forwarding import ANY_REVISION
 from flotta_gateway.dispatch.shard_calls import PinnedTable
-from flotta_gateway.mirrors.replication import shard_supervisor
+from flotta_gateway.mirrors.replication import shard_supervisor, table_proofs, table_trust
 from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorContext
 from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorShard
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
+from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
 from flotta_proto.flotta.mirror_pb2 import Progress
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
@@ -27,8 +29,8 @@ from tests.harness.waiting import until
 from tests.unit.gateway.mirrors.followed_site import Site
 
 
-def shard_of(site: Site) -> MirrorShard:
-    """The mirror's shard, as seen by a gateway that takes the writes of clients."""
+def table_of(site: Site) -> TableMirror:
+    """The mirror, as seen by a gateway that takes the writes of clients."""
 
     def spawn(name: str, work: Any) -> asyncio.Task[None]:
         site.running.append(asyncio.create_task(work, name=name))
@@ -38,12 +40,16 @@ def shard_of(site: Site) -> MirrorShard:
     followed = SourceShard(site.source.ask, (0, 1), site.clock)
     source = cast("Any", SimpleNamespace(shard=lambda *which: followed))
     parts = MirrorContext(source, cast("Any", None), site.clock, site.draw.random, spawn, rate, site.turns)
-    shard = MirrorShard(parts, LocalMirror(PinnedTable("orders", "t10001"), "orders", 1, False, of), 0)
-    shard.local = cast("Any", site.local)
-    return shard
+    with mock.patch.object(table_proofs, "LocalShard", return_value=site.local):
+        return TableMirror(parts, LocalMirror(PinnedTable("orders", "t10001"), "orders", 1, False, of))
 
 
-async def test_stalled_shard_accepts_no_writes(site: Site) -> None:
+def shard_of(site: Site) -> MirrorShard:
+    return table_of(site).shards[0]
+
+
+async def test_stalled_shard_accepts_no_writes(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(table_trust, "PROOF_EVERY_MS", 1)
     site.follow()
     await site.same()
     await site.leave()
@@ -60,10 +66,7 @@ async def test_stalled_shard_accepts_no_writes(site: Site) -> None:
             await shard.reach(1, b"000", 20_000)
         shard.leave()  # another gateway follows it from now on
     site.source.revision = 30
-    with pytest.raises(MirrorStalled):
-        shard._looked_ms = site.clock.monotonic_ms()
-        await shard.reach(1, b"000", 20_000)
-    site.clock.advance(STANDS_MS)
+    await until(lambda: not shard._trust.is_stopped)
     assert await shard.reach(1, b"000", 20_000) == site.local.revision
 
 
@@ -120,14 +123,14 @@ async def test_a_new_copy_takes_writes_again(site: Site) -> None:
     site.follow()
     await site.same()
     await site.leave()
-    shard, site.source.revision = shard_of(site), 20
-    shard.follow()
-    async with asyncio.timeout(20):
-        await site.running[-1]
+    table, site.source.revision = table_of(site), 20
+    (shard,) = table.shards
+    table.follow()
+    await until(lambda: table.trust.is_stopped)
     with pytest.raises(MirrorStalled):
         await shard.reach(1, None, 20_000)
     site.source.revision = 30
-    shard.begin_copy(MirrorOf(copy=2))
+    table.update(table.mirror._replace(of=MirrorOf(copy=2)))
     assert await shard.reach(30, None, 20_000) == site.local.revision
 
 

@@ -27,6 +27,7 @@ from flotta_proto.flotta.txn_pb2 import (
 )
 from flotta_proto.flotta.txn_pb2 import Step as TxnStep
 from flotta_proto.kvdb import coordinator_pb2, gateway_pb2
+from flotta_proto.kvdb.coordinator_pb2 import MirrorOf, TableOptions
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.group_time import AHEAD_MS
 from flotta_storage.calls.call_requests import Calls
@@ -67,6 +68,18 @@ def test_a_step_that_lost_the_race_is_not_logged() -> None:
     node.groups.term += 1
     assert node.progress(first) == first.after
     assert len(node.groups.proposals) == proposals + 1, "a new leader may not have applied the place where it begins"
+
+
+def test_stopped_mirror_takes_no_step_but_its_promotion() -> None:
+    node = Node()
+    first = first_page([row(b"a", b"1")])
+    node.progress(first)
+    node.rule(TableOptions(read_only=True, mirror=MirrorOf(copy=1, rolled_back=True)))
+    reply = node.send(step(first.after, Progress(copy=1, whole=True, revision=11), gone(b"a")))
+    assert reply.code == Status.UNAVAILABLE
+    assert node.progress() == first.after
+    assert node.promote()
+    assert node.run(get(b"a"))[0].value == b"1"
 
 
 def test_mirror_does_not_accept_client_writes() -> None:

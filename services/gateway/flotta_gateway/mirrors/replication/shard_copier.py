@@ -28,6 +28,7 @@ from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.mirror_failures import (
     MirrorFailure,
+    MirrorStalled,
     MovedOn,
     SourceChanging,
     SourceDoubtful,
@@ -60,6 +61,7 @@ from flotta_gateway.mirrors.replication.source_shard import (
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_gateway.mirrors.replication.steps import fold
 from flotta_gateway.mirrors.replication.table_sources import TableSource
+from flotta_gateway.mirrors.replication.table_trust import TableTrust
 
 COPIED_AT_ONCE: Final = 8  # shards by one gateway; its others wait, so that the source need not remember their changes
 CHANGES_BYTES_MAX: Final = 8 << 20  # that one round keeps in memory, give or take an answer
@@ -69,7 +71,6 @@ FAST_EVERY_MS: Final = 40
 """Limits how often the source is polled while mirrors change fast and no caller waits for a revision: each answer is a
 log entry."""
 TERMS_EVERY_MS: Final = 60_000  # how often a shard without a witness tries to get one, as after an upgrade
-PROOF_EVERY_MS: Final = 10_000  # how often a shard that has stopped for a rollback looks at the source
 REPORT_AFTER_MS: Final = 5_000  # shorter problems end by themselves
 AT_SPLIT_MS: Final = 1_000  # how often a shard that waits at a split asks the source again
 AT_SPLIT: Final = "the source has split its shards, and the mirror continues once its own have split too"
@@ -117,6 +118,7 @@ class ShardCopier:
         source: FollowedShard,
         local: LocalShard,
         reached: ReachedRevisions,
+        trust: TableTrust,
         *,
         guarded_from: int | None = None,
         keeper: RowKeeper | None = None,
@@ -129,6 +131,7 @@ class ShardCopier:
         self._local = local
         self._lineage = SourceLineage(source, self._keys)
         self._reached = reached
+        self._trust = trust
         self._parts = parts
         self._clock = clock = parts.clock
         self._problem = ""
@@ -144,13 +147,15 @@ class ShardCopier:
         self.has_other_keys = False  # the source's shard has split or merged, and this one cannot follow it there
         self.at = Progress()
         self.rows = 0  # that this copy has, as far as this gateway knows
-        self.stopped: SourceDoubtful | SourceHistoryGone | None = (
-            None  # why it is stalled until a new copy is requested
-        )
+        self.forgotten = ""  # why the source cannot return the next changes, so that a new copy is needed
 
     @property
     def _keys(self) -> Residue:
         return (self._local.index, self._source.num_shards)
+
+    @property
+    def _is_stalled(self) -> bool:
+        return bool(self.forgotten) or self._trust.is_stopped
 
     @property
     def is_whole(self) -> bool:
@@ -159,7 +164,7 @@ class ShardCopier:
     @property
     def is_current(self) -> bool:
         """Whether the shard follows a source that has passed all checks, and has had all its changes."""
-        return self._was_current and self.stopped is None and not self._problem
+        return self._was_current and not self._is_stalled and not self._problem
 
     @property
     def split(self) -> ShardSplit | None:
@@ -170,8 +175,8 @@ class ShardCopier:
     @property
     def problem(self) -> str:
         """Why the shard is stalled, or empty. A problem that may be transient is reported after `REPORT_AFTER_MS`."""
-        if self.stopped is not None:
-            return self.stopped.message
+        if self._is_stalled:
+            return self._trust.problem or self.forgotten
         if self.split is not None and not self._problem and self.lag_ms >= REPORT_AFTER_MS:
             return AT_SPLIT
         is_old = self._clock.monotonic_ms() - self._problem_ms >= REPORT_AFTER_MS
@@ -196,12 +201,12 @@ class ShardCopier:
     @property
     def silent_ms(self) -> int:
         """For how long the shard has failed to get the source's changes; 0 while it follows them."""
-        if self.stopped is not None:
+        if self._is_stalled:
             return self._clock.monotonic_ms() - self._heard_ms
         return self.lag_ms if self._problem else 0
 
     async def run(self) -> None:
-        """Copy and follow until the mirror has ended, or until `stopped` is set."""
+        """Copy and follow until the mirror has ended, or until `forgotten` is set. A stop is waited out."""
         pauses = 0
         while True:
             before = self.at
@@ -210,13 +215,15 @@ class ShardCopier:
                 return
             except MovedOn:
                 pass  # after a short pause, so that one of the two gateways gets ahead
-            except (SourceDoubtful, SourceHistoryGone) as failure:
-                table_id = self._local.table_id
-                get_logger("gateway.mirrors").warning("a mirror is stalled", table_id=table_id, reason=failure.message)
-                self.stopped = failure
-                if isinstance(failure, SourceDoubtful):
-                    self._reached.give_up(failure.message)
-                    self._source.rest()
+            except MirrorStalled:
+                await self._wait_while_stopped()
+            except SourceDoubtful as failure:
+                self._log_stall(failure)
+                self._trust.stop(failure.message)
+                await self._wait_while_stopped()
+            except SourceHistoryGone as failure:
+                self._log_stall(failure)
+                self.forgotten = failure.message
                 return
             except (MirrorFailure, RequestFailed, ServiceError) as failure:
                 if isinstance(failure, SourceLost):
@@ -231,25 +238,14 @@ class ShardCopier:
             await asyncio.sleep(pause_ms(pauses, self._parts.jitter()) / 1000)
             await self._parts.throttle.wait()
 
-    async def run_through_rollbacks(self) -> None:
-        """Like `run`, but a shard that has stopped for a rollback continues if the source gets its disks back."""
-        await self.run()
-        while isinstance(self.stopped, SourceDoubtful) and await self._wait_for_witnesses():
-            self.stopped = None
-            self._was_current = False
-            await self.run()
+    async def _wait_while_stopped(self) -> None:
+        self._source.rest()
+        await self._trust.until_resumed()
+        self._was_current = False
 
-    async def _wait_for_witnesses(self) -> bool:
-        """Returns once the source shows them. False: it always did, so the shard has stopped for another reason."""
-        were_missing = False
-        while self._lineage.witnesses:
-            try:
-                await self._lineage.verify()
-                break
-            except MirrorFailure as failure:  # `stopped` says why the shard waits
-                were_missing |= isinstance(failure, SourceDoubtful)
-            await asyncio.sleep(PROOF_EVERY_MS / 1000)
-        return were_missing
+    def _log_stall(self, failure: MirrorFailure) -> None:
+        table_id = self._local.table_id
+        get_logger("gateway.mirrors").warning("a mirror is stalled", table_id=table_id, reason=failure.message)
 
     def _failed(self, problem: str) -> None:
         now_ms = self._clock.monotonic_ms()
@@ -269,7 +265,8 @@ class ShardCopier:
             raise MirrorFailure("this gateway does not know yet that a new copy was requested")
         is_guarded = at.copy >= self._guarded_from
         is_overruled = at.copy < self._copy and not is_guarded
-        self._lineage = SourceLineage(self._source, self._keys, () if is_overruled else landed.witnesses)
+        witnesses = () if is_overruled else landed.witnesses
+        self._lineage = SourceLineage(self._source, self._keys, witnesses, self._trust.admit_term)
         self._note_witnesses(landed)
         if at.copy < self._copy:
             at = Progress(copy=self._copy)
@@ -279,6 +276,7 @@ class ShardCopier:
         self._split = None
         if at.key:
             self.rows = max(self.rows, 1)  # another gateway has copied some
+        self._trust.raise_if_stopped()
         try:
             await self._check_source(at)
             if not at.whole:
@@ -362,6 +360,7 @@ class ShardCopier:
                 step.witness.CopyFrom(copy_round.witness)
             if self._keeper is not None:
                 await self._keeper.save_before(step)
+            self._trust.raise_if_stopped()
             landed = await self._local.take(step)
             self._note_witnesses(landed)
             self._reached.land(landed)

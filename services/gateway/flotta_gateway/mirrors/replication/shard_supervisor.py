@@ -7,29 +7,18 @@ from contextlib import suppress
 from typing import Final
 
 from flotta_cluster.backoff import backoff
-from flotta_cluster.errors import ServiceError
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
-from flotta_gateway.core.mirror_failures import (
-    MirrorFailure,
-    MirrorStalled,
-    NotReached,
-    SourceChanging,
-    SourceDoubtful,
-    SourceHistoryGone,
-    SourceLost,
-    SourceRefused,
-)
+from flotta_gateway.core.mirror_failures import NotReached, SourceDoubtful
 from flotta_gateway.dispatch.forwarding import ANY_REVISION
-from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.replication.kept_rows import RowKeeper
-from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.source_lineage import SourceLineage
 from flotta_gateway.mirrors.replication.source_shard import check_source
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror, guarded_from
-from flotta_gateway.mirrors.replication.table_sources import SourceId
+from flotta_gateway.mirrors.replication.table_proofs import ShardPair
+from flotta_gateway.mirrors.replication.table_trust import Failures, TableTrust
 
 HELP_AFTER_MS: Final = 10  # most writes are shown sooner
 HELP_EVERY_MS_MAX: Final = 20
@@ -40,22 +29,20 @@ LINGER_MS: Final = 10_000  # and it stops this long after the last write
 class MirrorShard:
     """One shard of a mirror at this gateway, which copies it or leaves that to another gateway."""
 
-    def __init__(self, parts: MirrorContext, mirror: LocalMirror, index: int) -> None:
+    def __init__(self, parts: MirrorContext, mirror: LocalMirror, pair: ShardPair, trust: TableTrust) -> None:
         self._parts = parts
         self._of = mirror.of  # as of the beginning of the present copy
-        self._name = f"mirror {mirror.table.table_id}-{index}"
-        of = mirror.of
-        self._keys = (index, mirror.num_shards)
-        self.source = parts.source.shard(SourceId.of(of), mirror.name, self._keys)
-        self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock, of.first_copy)
+        self._trust = trust
+        self.local, self.source = pair
+        self._name = f"mirror {mirror.table.table_id}-{self.local.index}"
+        self._keys = (self.local.index, mirror.num_shards)
         self.reached = ReachedRevisions(parts.clock)
         self.following: ShardCopier | None = None
         self._keeper: RowKeeper | None = None
         self._task: asyncio.Task[None] | None = None
         self._helper: asyncio.Task[None] | None = None
         self._only_helps = False  # this gateway follows the source only because writes wait
-        self._stopped: MirrorFailure | None = None  # why the shard was stalled when this gateway last looked
-        self._looked_ms = -CHECK_AFTER_MS  # when that was
+        self._looked_ms = -CHECK_AFTER_MS  # when the source was last checked for a write
         self._looking: asyncio.Task[None] | None = None
 
     @property
@@ -77,16 +64,16 @@ class MirrorShard:
                 self.source,
                 self.local,
                 self.reached,
+                self._trust,
                 guarded_from=guarded_from(of),
                 keeper=self._keeper,
             )
             parts.waits.shards += 1
-            self._task = parts.spawn(self._name, self.following.run_through_rollbacks())
+            self._task = parts.spawn(self._name, self.following.run())
 
     def leave(self) -> None:
         """Let other gateways follow the source."""
         if self.following is not None:
-            self._stopped = self.following.stopped
             self.following = None
             self._parts.waits.shards -= 1
         if self._task is not None:
@@ -100,7 +87,6 @@ class MirrorShard:
         is_followed = self.following is not None
         self.leave()
         self._of = of
-        self._stopped = None
         if is_followed:
             self.follow()
 
@@ -113,10 +99,8 @@ class MirrorShard:
     async def reach(self, revision: int, key: bytes | None, deadline_ms: float) -> int:
         """Wait until the shard shows a revision of the source. Returns a local revision that shows it. Raises
         NotReached at the deadline, or earlier if the shard is stalled until it is copied from scratch."""
-        self._start_source_check()
-        if self._stopped is not None:
-            await self._await_source_check(deadline_ms)
         self._raise_if_stopped()
+        self._start_source_check()
         if self._helper is None or self._helper.done():
             self._helper = self._parts.spawn(f"{self._name} writes", self._help())
         shown = await self.reached.wait((revision, key), deadline_ms)
@@ -127,15 +111,15 @@ class MirrorShard:
         return shown
 
     def _raise_if_stopped(self) -> None:
-        stopped = (self.following.stopped if self.following is not None else None) or self._stopped
-        if stopped is not None:
-            raise (MirrorStalled if isinstance(stopped, SourceDoubtful) else NotReached)(stopped.message)
+        self._trust.raise_if_stopped()
+        if self.following is not None and self.following.forgotten:
+            raise NotReached(self.following.forgotten)
 
     def _start_source_check(self) -> None:
-        """Look at the source after a silence, while it does the first write, and now and then while the shard stands
-        still, because another gateway may follow the source with success."""
+        """Look at the source after a silence, while it does the first write. The other shards are left out, so that a
+        write does not depend on them."""
         now_ms = self._parts.clock.monotonic_ms()
-        is_old = now_ms - self._looked_ms >= (CHECK_AFTER_MS if self._stopped is None else STANDS_MS)
+        is_old = now_ms - self._looked_ms >= CHECK_AFTER_MS
         if is_old and (self._looking is None or self._looking.done()):
             self._looked_ms = now_ms
             self._looking = self._parts.spawn(f"{self._name} check", self._check_source())
@@ -147,21 +131,18 @@ class MirrorShard:
 
     async def _check_source(self) -> None:
         """Find out whether the source still has what the shard has copied."""
-        with suppress(SourceLost, SourceRefused, SourceChanging, RequestFailed, ServiceError):  # nothing is known then
+        with suppress(*Failures):  # nothing is known then
             landed = await self.local.progress()
-            at = landed.progress
+            copy = landed.progress.copy
+            if copy != self._of.copy:
+                return
             try:
-                if at.copy == self._of.copy:
-                    await check_source(self.source, at)
-                    if landed.witnesses:
-                        await SourceLineage(self.source, self._keys, landed.witnesses).verify()
-                    if at.whole and self._stopped is not None:
-                        await self.source.changes(at.revision, at_once=True, bytes_max=1)
-                self._stopped = None
-            except (SourceDoubtful, SourceHistoryGone) as failure:
-                self._stopped = failure
-                if isinstance(failure, SourceDoubtful):
-                    self.reached.give_up(failure.message)
+                await check_source(self.source, landed.progress)
+                if landed.witnesses:
+                    await SourceLineage(self.source, self._keys, landed.witnesses).verify()
+            except SourceDoubtful as failure:
+                if copy == self._of.copy:
+                    self._trust.stop(failure.message)
 
     async def _help(self) -> None:
         """Find out how far the shard is, as long as a caller waits."""
@@ -174,7 +155,7 @@ class MirrorShard:
                 idle_ms += pause_ms
                 continue
             idle_ms = 0
-            with suppress(MirrorFailure, RequestFailed, ServiceError):  # the next look is soon
+            with suppress(*Failures):  # the next look is soon
                 await self._poll_progress()
             stands_ms = self._parts.clock.monotonic_ms() - self.reached.moved_ms
             if self.reached.lowest_wanted and self.following is None and stands_ms >= STANDS_MS:

@@ -10,7 +10,7 @@ witness of these rows. A source that does not show it is never assumed to have i
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from flotta_cluster.witnesses import has_all_keys, shows_all
@@ -28,10 +28,18 @@ class SourceLineage:
     """Checks that each answer of the source continues the history that the mirror's shard has copied.
 
     The witnesses of a mirror's shard with these keys, and of the answers that it is about to take. Without any, as
-    with Armada or a source of a release up to 0.9.0, every answer is admitted.
+    with Armada or a source of a release up to 0.9.0, every answer is admitted. `admit_term` raises unless the
+    other shards of the mirror agree to a new term (`table_trust.py`).
     """
 
-    def __init__(self, source: FollowedShard, keys: Residue, witnesses: Sequence[Witness] = ()) -> None:
+    def __init__(
+        self,
+        source: FollowedShard,
+        keys: Residue,
+        witnesses: Sequence[Witness] = (),
+        admit_term: Callable[[int], Awaitable[None]] | None = None,
+    ) -> None:
+        self._admit_term = admit_term
         self._source = source
         self._keys = keys
         self._current_id = 0  # of the source's term, when it was last asked
@@ -53,10 +61,9 @@ class SourceLineage:
     async def admit(self, term_id: int, revision: int) -> None:
         """Take over the witness of an answer. An answer from the same term as the last one needs no further request.
         Raises SourceDoubtful, or MirrorFailure if the answer must be read again."""
-        is_same_term = {witness.term_id for witness in self.witnesses} == {term_id}
         if not term_id and self.witnesses and all(revision < witness.revision for witness in self.witnesses):
             await self.verify()  # the changes are older than the source's first named term, which a page has shown
-        elif self.witnesses and not is_same_term:
+        elif self._is_new(term_id):
             await self._check(term_id, revision)
         self._advance(term_id, revision)
 
@@ -70,6 +77,11 @@ class SourceLineage:
     async def _check(self, term_id: int, revision: int) -> None:
         if not shows_all(await self.verify(), [self._witness_at(term_id, revision)]):
             raise MirrorFailure(UNNAMED)
+        if self._admit_term is not None and self._is_new(term_id):
+            await self._admit_term(term_id)
+
+    def _is_new(self, term_id: int) -> bool:
+        return any(witness.term_id != term_id for witness in self.witnesses)
 
     def _advance(self, term_id: int, revision: int) -> None:
         """A page may be newer than the changes that are read after it."""

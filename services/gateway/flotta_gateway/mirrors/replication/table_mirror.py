@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
 
-from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone
+from flotta_gateway.core.mirror_failures import SourceDoubtful
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import newest_change
-from flotta_gateway.mirrors.replication.table_plan import LocalMirror
+from flotta_gateway.mirrors.replication.table_plan import LocalMirror, SourceTables
+from flotta_gateway.mirrors.replication.table_proofs import TableProofs
 from flotta_gateway.mirrors.replication.table_sources import ARMADA_CLUSTER_ID, SourceId
+from flotta_gateway.mirrors.replication.table_trust import TableTrust
 
 TEXT_CHARS_MAX: Final = 400  # of a problem, in which the source may say anything
 PROBLEMS_MAX: Final = 5
@@ -34,7 +37,10 @@ class TableMirror:
     def __init__(self, parts: MirrorContext, mirror: LocalMirror) -> None:
         self.mirror = mirror
         self._clock = parts.clock
-        self.shards = [MirrorShard(parts, mirror, index) for index in range(mirror.num_shards)]
+        self.proofs = TableProofs(parts, mirror)
+        spawn = partial(parts.spawn, f"proof of mirror {mirror.table.table_id}")
+        self.trust = TableTrust(mirror.of, self.proofs, spawn, self._fail_waiting_writes)
+        self.shards = [MirrorShard(parts, mirror, pair, self.trust) for pair in self.proofs.pairs]
         self.is_followed = False  # this gateway copies it
         self.problem = ""  # of the whole table
         self.is_source_gone = False  # it was dropped, for example, so only an unsafe promotion can end
@@ -62,8 +68,7 @@ class TableMirror:
         its reports continue without a gap."""
         self._was_whole = earlier.is_followed and earlier.is_whole and earlier.mirror.of.copy == self.mirror.of.copy
         earlier.close()
-        for shard in earlier.shards:
-            shard.reached.give_up("the mirror has other shards or another source now")
+        earlier._fail_waiting_writes("the mirror has other shards or another source now")
         if self._was_whole:
             self.follow()
 
@@ -74,7 +79,17 @@ class TableMirror:
             self._was_whole = False
             for shard in self.shards:
                 shard.begin_copy(mirror.of)
-        self.mirror = mirror
+        self.mirror = self.proofs.mirror = mirror
+        self.trust.update(mirror.of)
+
+    def note_listing(self, there: SourceTables | None) -> None:
+        """Take over what the source says about its tables now."""
+        if there is not None and (source := there.source_of(self.mirror)) is not None:
+            self.proofs.source_shards = source.num_shards
+
+    def _fail_waiting_writes(self, reason: str) -> None:
+        for shard in self.shards:
+            shard.reached.give_up(reason)
 
     def fail(self, failure: Exception) -> None:
         """Record why a command or a promotion has failed."""
@@ -87,6 +102,7 @@ class TableMirror:
 
     def follow(self) -> None:
         self.is_followed = True
+        self.trust.watch()
         for shard in self.shards:
             shard.follow()
 
@@ -97,6 +113,7 @@ class TableMirror:
 
     def close(self) -> None:
         self.is_followed = False
+        self.trust.close()
         for shard in self.shards:
             shard.close()
 
@@ -113,18 +130,12 @@ class TableMirror:
     @property
     def forgotten(self) -> str:
         """Why the source cannot return the next changes of a shard that is followed here; empty if it can."""
-        stopped = (shard.stopped for shard in self._following())
-        return next((failure.message for failure in stopped if isinstance(failure, SourceHistoryGone)), "")
+        return next((copier.forgotten for copier in self._following() if copier.forgotten), "")
 
     @property
     def only_unsafe(self) -> bool:
         """Whether a planned promotion would wait for ever."""
-        return self.is_source_gone or self.is_doubtful
-
-    @property
-    def is_doubtful(self) -> bool:
-        """Whether a shard that is followed here has stopped, because the source may have lost its rows."""
-        return any(isinstance(copier.stopped, SourceDoubtful) for copier in self._following())
+        return self.is_source_gone or self.trust.is_stopped
 
     @property
     def is_current(self) -> bool:
@@ -135,8 +146,7 @@ class TableMirror:
     def trouble(self) -> str:
         """Why the mirror, or a shard that is followed here, has stopped; empty if it has not. A transient problem
         is reported only once it has lasted. A problem that needs an operator's decision comes first."""
-        shards = sorted(self._following(), key=lambda shard: not isinstance(shard.stopped, SourceDoubtful))
-        problems = (self.problem, *(shard.problem for shard in shards))
+        problems = (self.problem, self.trust.problem, *(shard.problem for shard in self._following()))
         return next(filter(None, problems), "")[:TEXT_CHARS_MAX]
 
     def status(self, source: str, silent_ms: int = 0) -> MirrorStatus:
