@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import grpc
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsServicer
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -28,6 +29,11 @@ class FakeSnapshots(SnapshotsServicer):
 
     async def Close(self, request: pb.CloseRequest, context: Any) -> pb.CloseResponse:
         return pb.CloseResponse()
+
+    async def OpenTables(self, request: Any, context: Any) -> Any:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has only plain snapshots and scans")
+
+    Read = ScanExtended = ScanFrom = OpenTables
 
     def _rows_of(self, table: str) -> Any:
         return self._gateway if table == "default" else self._gateway.tables.rows.get(table)
