@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from flotta._core.key_ranges import KeyRange, tag_prefix
@@ -44,16 +45,24 @@ class _Part(NamedTuple):
 class BoundTypes:
     """The types of the parts of a range's bounds. Raises InvalidArgumentError if the two bounds disagree."""
 
-    def __init__(self, keys: KeyRange, start: list[_Part], end: list[_Part]) -> None:
+    def __init__(self, keys: KeyRange, start_head: bytes, end_head: bytes) -> None:
         self._keys = keys
-        self._start = start
-        self._end = end
-        if start and end:
+        self._start_head = start_head
+        self._end_head = end_head
+        if start_head and end_head and start_head != end_head:
             self._check_pair()
+
+    @cached_property  # most scans need only the heads, which cost far less
+    def _start(self) -> list[_Part]:
+        return _parts_of("start", self._keys.start) if self._start_head else []
+
+    @cached_property
+    def _end(self) -> list[_Part]:
+        return _parts_of("end", self._keys.end) if self._end_head else []
 
     def shape(self) -> tuple[bytes, ...]:
         """What the bounds of one query have in common from call to call: their types and labels."""
-        bound = self._keys.start if self._start else self._keys.end
+        bound = self._keys.start if self._start_head else self._keys.end
         tag_length = len(tag_prefix(bound))
         parts = _PART.finditer(bound)
         return tuple(part[0] if part.start() >= tag_length and _LABEL.match(part[0]) else part[1] for part in parts)
@@ -75,12 +84,14 @@ class BoundTypes:
 
     def is_confirmed_by(self, keys: Iterable[bytes]) -> bool:
         """Whether a row has the type of a bound's last part."""
-        prefixes = tuple(parts[-1].stem + parts[-1].letter for parts in (self._start, self._end) if parts)
-        return any(key.startswith(prefixes) for key in keys)
+        heads = tuple(head for head in (self._start_head, self._end_head) if head)
+        return any(key.startswith(heads) for key in keys)
 
     def check_inside(self, keys: Iterable[bytes]) -> None:
         """Refuse a range that includes a row because of its type."""
         for key in keys:
+            if key.startswith(self._start_head) and key.startswith(self._end_head):  # nearly always
+                continue
             for part in (*self._start, *self._end):
                 if other := part.conflict_in(key):
                     raise _mismatch(part, other)
@@ -107,16 +118,20 @@ class BoundTypes:
 
 def bound_types_of(keys: KeyRange) -> BoundTypes | None:
     """None if `flotta.key` built neither bound."""
-    if not keys.start.endswith(_KEY_ENDINGS) and not keys.end.endswith(_KEY_ENDINGS):  # nearly always
-        return None
-    start = _parts_of("start", keys.start)
-    end = _parts_of("end", keys.end)
-    return BoundTypes(keys, start, end) if start or end else None
+    start_head = _head_of(keys.start)
+    end_head = _head_of(keys.end)
+    return BoundTypes(keys, start_head, end_head) if start_head or end_head else None
+
+
+def _head_of(bound: bytes) -> bytes:
+    """The bound without the value of its last part. Empty if `flotta.key` has not built it."""
+    if not bound.endswith(_KEY_ENDINGS) or not _KEY.fullmatch(bound):
+        return b""
+    last_part_at = bound.rfind(b"#", 0, -2) + 1
+    return bound[: bound.index(b":", last_part_at) + 1]
 
 
 def _parts_of(argument: str, bound: bytes) -> list[_Part]:
-    if not _KEY.fullmatch(bound):
-        return []
     return [_Part(argument, bound[: part.start()], part[1]) for part in _PART.finditer(bound)]
 
 

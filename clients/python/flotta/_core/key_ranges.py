@@ -104,7 +104,7 @@ def tag_prefix(key: bytes) -> bytes:
     return b"" if min(prefix) < ord(" ") else prefix
 
 
-def _bound(name: str, given: Data) -> bytes:
+def _bound(name: str, given: object) -> bytes:
     if given is not None and (bound := given if type(given) is bytes else arguments.data(name, given)):
         return bound
     state = "None" if given is None else "empty"
@@ -127,8 +127,9 @@ def _outside_prefix(name: str, bound: bytes, prefix: bytes) -> InvalidArgumentEr
 
 def _check_within_tag(keys: KeyRange) -> None:
     """For a range with one bound. Its open side ends only where the prefix does."""
-    tagged = tag_prefix(keys.start or keys.end)
-    if len(tagged) <= len(keys.prefix):
+    if b"}" in keys.prefix.partition(b"{")[2]:  # the prefix has the whole tag
+        return
+    if not (tagged := tag_prefix(keys.start or keys.end)):
         return
     if keys.start:
         name = "start"
