@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from flotta.transport.status import Code
-from flotta_proto.flotta import kv_pb2, watch_pb2
+from flotta_proto.flotta import kv_pb2, txn_pb2, watch_pb2
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.primatomic import locks_pb2
 
@@ -72,14 +72,16 @@ class PortableGateway(socketserver.ThreadingTCPServer):
                 return kv_pb2.BatchResponse(results=[{"put": self._put(item.put)} for item in items])
             case "Scan":
                 return kv_pb2.ScanResponse(status=OK, entries=rows)
+            case "Open":
+                return txn_pb2.OpenResponse(status=OK, snapshot={"parts": [{"view": 1, "shard_count": 1}]})
             case "Watch":
                 shard = {"shard_count": 1, "revision": 1}
                 position = {"cluster_id": "test", "table_id": "default", "shards": [shard]}
                 return watch_pb2.WatchResponse(changes=[{**shard, "rows": rows}], position=position)
             case "AcquireTransientLock":
                 return locks_pb2.AcquireLockResponse(acquired=True, token=7)
-            case "KeepAlive" | "ReleaseLock":
-                return locks_pb2.KeepAliveResponse()  # both are empty
+            case "KeepAlive" | "ReleaseLock" | "Close":
+                return locks_pb2.KeepAliveResponse()  # all are empty
         raise NotImplementedError(method)
 
     def _put(self, request: pb.PutRequest) -> pb.PutResponse:
