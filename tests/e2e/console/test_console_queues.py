@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import httpx
 import pytest
 from flotta import Client, QueueStats, UnavailableError
-from flotta.command_line.queue_search import find_queues
+from flotta.command_line.commands.jobs.queue_search import find_queues
 from flotta.command_line.support import Exit
 from typer.testing import CliRunner
 

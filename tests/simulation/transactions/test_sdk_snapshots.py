@@ -10,7 +10,7 @@ from flotta_storage.views.view_requests import Views
 from flotta_storage.views.write_pauses import WritePauses
 
 from tests.simulation.calm_cluster import small_cluster
-from tests.simulation.mirrors.test_kept_tables import MONDAY, Pair
+from tests.simulation.mirrors.kept_sites import MONDAY, Pair
 from tests.simulation.security.credential_users import Users
 from tests.simulation.transactions.cross_shard_steps import Node, new_key, puts
 from tests.simulation.worlds.sdk.front import Front, FrontProfile

@@ -23,12 +23,12 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta._async.bound_checks import check_written_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.bulk_puts import SHARDS_AT_ONCE
 from flotta._async.commits.transactions import answer_to
 from flotta._async.indexes.class_checks import check_class
 from flotta._async.primitives import Event, run_all
+from flotta._async.ranges.bound_checks import check_written_bounds
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.transactions.transact import transact
 from flotta._async.transactions.transaction import AsyncTransaction

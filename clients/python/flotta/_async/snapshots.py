@@ -13,14 +13,14 @@ from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
-from flotta._async.bound_checks import checking_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.observed_methods import many_rows, observed, one_row
-from flotta._async.range_counts import count_range
+from flotta._async.ranges.bound_checks import checking_bounds
+from flotta._async.ranges.range_counts import count_range
+from flotta._async.ranges.typed_scans import filtered
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.snapshot_opening import close_all, open_snapshots
-from flotta._async.typed_scans import filtered
 from flotta._core import arguments
 from flotta._core.key_ranges import checked_limit, checked_range
 from flotta._core.messages import scan_request, sizes

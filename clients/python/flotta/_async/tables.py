@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
-from flotta._async.bound_checks import checking_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import name_of_index
 from flotta._async.observed_methods import observed, on_named_index, one_row
-from flotta._async.range_counts import count_range
+from flotta._async.ranges.bound_checks import checking_bounds
+from flotta._async.ranges.range_counts import count_range
+from flotta._async.ranges.typed_scans import filtered
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
-from flotta._async.typed_scans import filtered
 from flotta._core.arguments import callback, data, flag, touched_ttl_ms
 from flotta._core.error_fields import in_steps, raise_failures
 from flotta._core.key_ranges import checked_deletion, checked_limit, checked_prefix, checked_range, checked_rewrite

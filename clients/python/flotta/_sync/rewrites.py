@@ -31,12 +31,12 @@ from flotta._core.messages import PAGE_ROWS, raise_unless_ok
 from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
 from flotta._core.transactions.running_functions import outside_transaction
 from flotta._interruptions import is_interruption
-from flotta._sync.bound_checks import check_written_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.commits.bulk_puts import SHARDS_AT_ONCE
 from flotta._sync.commits.transactions import answer_to
 from flotta._sync.indexes.class_checks import check_class
 from flotta._sync.primitives import Event, run_all
+from flotta._sync.ranges.bound_checks import check_written_bounds
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.transactions.transact import transact
 from flotta._sync.transactions.transaction import Transaction

@@ -24,14 +24,14 @@ from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import FlowKey
 from flotta._observers.running_calls import note_keys
-from flotta._sync.bound_checks import checking_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.observed_methods import many_rows, observed, one_row
-from flotta._sync.range_counts import count_range
+from flotta._sync.ranges.bound_checks import checking_bounds
+from flotta._sync.ranges.range_counts import count_range
+from flotta._sync.ranges.typed_scans import filtered
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.snapshot_opening import close_all, open_snapshots
-from flotta._sync.typed_scans import filtered
 from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 from flotta.transport.methods import service

@@ -16,14 +16,14 @@ from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._observers.running_calls import note_keys, note_rows
-from flotta._sync.bound_checks import checking_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.handles import name_of_index
 from flotta._sync.observed_methods import observed, on_named_index, one_row
-from flotta._sync.range_counts import count_range
+from flotta._sync.ranges.bound_checks import checking_bounds
+from flotta._sync.ranges.range_counts import count_range
+from flotta._sync.ranges.typed_scans import filtered
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
-from flotta._sync.typed_scans import filtered
 from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
 from flotta.rewrite_progress import RewriteProgress

@@ -1,7 +1,7 @@
 """Races in a consumer's bookkeeping, its leases and backoff, and the order of job ids."""
 
 import pytest
-from flotta import Entry, FlottaWarning
+from flotta import Entry
 from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobLedger, extended_lease_ms
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.queues.queue_state import SharedQueueState
@@ -70,8 +70,7 @@ def test_default_retries_outlast_an_hour_with_the_worst_jitter():
 @pytest.mark.parametrize("backoff", [(0, None), (None, 9)])
 def test_handle_with_retry_arguments_keeps_its_attempts(backoff):
     assert attempts_of(QueueSpec("mail", bytes, 7, *backoff)) == 7
-    with pytest.warns(FlottaWarning, match="only 5 attempts"):
-        assert attempts_of(QueueSpec("mail", bytes, None, *backoff)) == 5
+    assert attempts_of(QueueSpec("mail", bytes, None, *backoff)) == 25
 
 
 def test_extended_lease_grows_up_to_a_limit():

@@ -35,7 +35,7 @@ from flotta_cluster.queue_rows import new_job_id, tick_ms_of
 )
 def test_invalid_schedule_is_refused(argument, message):
     arguments = {"name": "digest", "cron": "0 9 * * *", "value": "all"} | argument
-    queue = Queue(SimpleNamespace(table="queues"), QueueSpec("mail", bytes, None, None, None))
+    queue = Queue(SimpleNamespace(table="queues", connections=None), QueueSpec("mail", bytes, None, None, None))
     with pytest.raises((InvalidArgumentError, PayloadTooLargeError), match=message):
         queue.schedule(**arguments)
 
@@ -52,7 +52,7 @@ def test_invalid_schedule_is_refused(argument, message):
     ],
 )
 def test_invalid_set_is_refused(schedules, message):
-    queue = Queue(SimpleNamespace(table="queues"), QueueSpec("mail", bytes, None, None, None))
+    queue = Queue(SimpleNamespace(table="queues", connections=None), QueueSpec("mail", bytes, None, None, None))
     with pytest.raises(InvalidArgumentError, match=message):
         queue.set_schedules(schedules)
 

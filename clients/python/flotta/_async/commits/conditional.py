@@ -7,12 +7,12 @@ from typing import Any, Generic, Literal, Self, overload
 
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._async.bound_checks import check_read_bounds, check_written_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import value_conditions
 from flotta._async.indexes.class_checks import check_class
 from flotta._async.observed_methods import observed
-from flotta._async.range_counts import may_hold_queues
+from flotta._async.ranges.bound_checks import check_read_bounds, check_written_bounds
+from flotta._async.ranges.range_counts import may_hold_queues
 from flotta._async.scans import AsyncPager
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in

@@ -11,10 +11,10 @@ from functools import partial
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta._async.bound_checks import check_written_bounds
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import answer_to
-from flotta._async.range_counts import may_hold_queues
+from flotta._async.ranges.bound_checks import check_written_bounds
+from flotta._async.ranges.range_counts import may_hold_queues
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core.error_fields import in_steps
 from flotta._core.key_ranges import KeyRange

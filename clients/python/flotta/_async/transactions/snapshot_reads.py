@@ -21,10 +21,10 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.ranges.typed_scans import filtered
 from flotta._async.scans import AsyncScan
 from flotta._async.snapshot_opening import close_all, open_tables
 from flotta._async.snapshots import AsyncSnapshotPager
-from flotta._async.typed_scans import filtered
 from flotta._core.paging.queue_filter import QueueFilter
 from flotta._core.requests.attempts import Attempts
 from flotta.errors import FlottaError, InvalidArgumentError, PreconditionFailedError

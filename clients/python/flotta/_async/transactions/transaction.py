@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._async.bound_checks import AsyncBoundCheck
 from flotta._async.calls import AsyncCalls
 from flotta._async.handles import AsyncTableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._async.observed_methods import many_rows, observed, on_cluster, one_row
 from flotta._async.open_calls import tracked, tracked_read
 from flotta._async.primitives import returned_by
+from flotta._async.ranges.bound_checks import AsyncBoundCheck
+from flotta._async.ranges.typed_scans import filtered
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_gets, get_all
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
-from flotta._async.typed_scans import filtered
 from flotta._core import arguments
 from flotta._core.bound_types import bound_types_of
 from flotta._core.entry_drafts import with_value

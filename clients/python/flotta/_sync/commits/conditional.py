@@ -16,12 +16,12 @@ from flotta._core.omitted import OMITTED
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.queue_gaps import QueueGaps
-from flotta._sync.bound_checks import check_read_bounds, check_written_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.commits import value_conditions
 from flotta._sync.indexes.class_checks import check_class
 from flotta._sync.observed_methods import observed
-from flotta._sync.range_counts import may_hold_queues
+from flotta._sync.ranges.bound_checks import check_read_bounds, check_written_bounds
+from flotta._sync.ranges.range_counts import may_hold_queues
 from flotta._sync.scans import Pager
 from flotta.errors import BatchError, DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V

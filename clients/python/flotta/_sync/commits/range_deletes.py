@@ -17,10 +17,10 @@ from flotta._core.key_ranges import KeyRange
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.paging.queue_filter import around_queues, spares_queues
 from flotta._core.requests.attempts import Attempts
-from flotta._sync.bound_checks import check_written_bounds
 from flotta._sync.calls import Calls
 from flotta._sync.commits.transactions import answer_to
-from flotta._sync.range_counts import may_hold_queues
+from flotta._sync.ranges.bound_checks import check_written_bounds
+from flotta._sync.ranges.range_counts import may_hold_queues
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import FlottaError
 from flotta.models import Delete, Duration

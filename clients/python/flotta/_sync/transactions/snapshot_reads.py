@@ -24,10 +24,10 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta._core.paging.queue_filter import QueueFilter
 from flotta._core.requests.attempts import Attempts
 from flotta._sync.calls import Calls
+from flotta._sync.ranges.typed_scans import filtered
 from flotta._sync.scans import Scan
 from flotta._sync.snapshot_opening import close_all, open_tables
 from flotta._sync.snapshots import SnapshotPager
-from flotta._sync.typed_scans import filtered
 from flotta.errors import FlottaError, InvalidArgumentError, PreconditionFailedError
 from flotta.models import Entry
 

@@ -29,17 +29,17 @@ from flotta._core.transactions.txn_accesses import put_step, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
 from flotta._core.transactions.txn_scans import ScannedRange, merge_scan, range_check, rows_needed
 from flotta._observers.running_calls import note_keys
-from flotta._sync.bound_checks import BoundCheck
 from flotta._sync.calls import Calls
 from flotta._sync.handles import TableHandle, TableOrName, calls_of_view, name_of_index
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta._sync.observed_methods import many_rows, observed, on_cluster, one_row
 from flotta._sync.open_calls import tracked, tracked_read
 from flotta._sync.primitives import returned_by
+from flotta._sync.ranges.bound_checks import BoundCheck
+from flotta._sync.ranges.typed_scans import filtered
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_gets, get_all
 from flotta._sync.transactions.function_runs import CommitState, FunctionRun
-from flotta._sync.typed_scans import filtered
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, IndexInfo, TableInfo, V
 

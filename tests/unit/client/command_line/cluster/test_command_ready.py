@@ -63,7 +63,7 @@ def test_closed_port_is_unavailable(flotta_ready, flags):
 def test_other_answers_are_not_taken_for_a_probe(flotta_ready, process, answer, words):
     process.answers["readyz"] = [answer]
     ended = flotta_ready(process.url)
-    assert (ended.exit_code, ended.stdout) == (2)
+    assert (ended.exit_code, ended.stdout) == (2, "")
     assert words in ended.stderr
 
 

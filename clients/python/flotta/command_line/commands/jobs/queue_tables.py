@@ -14,8 +14,8 @@ from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
 from flotta._core.plain_text import printable
 from flotta._sync.client import Client
 from flotta._sync.queues.queues import Queue
+from flotta.command_line.commands.jobs.queue_search import FoundQueues, locate_queue, read_settings
 from flotta.command_line.hidden_tables import note_hidden_tables
-from flotta.command_line.queue_search import FoundQueues, locate_queue, read_settings
 from flotta.command_line.support import Exit, fail
 from flotta.errors import FlottaError, InvalidArgumentError, PermissionDeniedError
 

@@ -13,10 +13,10 @@ from typer import Argument
 
 from flotta._sync.client import Client
 from flotta.command_line import tables
+from flotta.command_line.commands.jobs.queue_search import locate_queues
 from flotta.command_line.commands.jobs.queue_tables import AnyTable, report_omissions
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
-from flotta.command_line.queue_search import locate_queues
 from flotta.command_line.support import explained, find, gateway_hint
 
 

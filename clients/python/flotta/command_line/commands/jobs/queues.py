@@ -19,6 +19,13 @@ from flotta._core.plain_text import printable, single_line
 from flotta._sync.client import Client
 from flotta.command_line import tables
 from flotta.command_line.commands.jobs import queue_moves, queue_schedules, queue_workers
+from flotta.command_line.commands.jobs.queue_search import (
+    TableQueue,
+    find_queue,
+    find_queues,
+    locate_queue,
+    read_settings,
+)
 from flotta.command_line.commands.jobs.queue_tables import (
     AnyTable,
     DefaultTable,
@@ -32,13 +39,6 @@ from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
 from flotta.command_line.commands.tables import is_terminal
 from flotta.command_line.help_pages import GroupWithHelp
-from flotta.command_line.queue_search import (
-    TableQueue,
-    find_queue,
-    find_queues,
-    locate_queue,
-    read_settings,
-)
 from flotta.command_line.support import (
     USAGE_HINT,
     Exit,

@@ -18,7 +18,7 @@ from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.queue_gaps import QueueGaps
 from flotta._sync.calls import Calls
 from flotta._sync.commits.value_conditions import commit
-from flotta._sync.range_counts import may_hold_queues
+from flotta._sync.ranges.range_counts import may_hold_queues
 from flotta._sync.scans import Pager
 from flotta.bulk.fields import BadInput
 from flotta.bulk.text_lines import encoding_of
