@@ -19,7 +19,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VA
 from flotta_runtime.config.texts import expanded, secret_in, trimmed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
 
-from flotta._core.function_inspection import is_body_of
+from flotta._core.function_inspection import defers_use_of, is_body_of
 from flotta._core.token_file import TokenFile
 from flotta.errors import InvalidArgumentError, PayloadTooLargeError
 from flotta.models import AnyRequest, Call, Consistency, Data, Duration, Request
@@ -230,13 +230,19 @@ def callback(name: str, given: object, form: str = "without arguments") -> Calla
 
 
 def finished(result: R, transaction: object) -> R:
-    """The result of a function that `transact` has run. Refuses a coroutine, and the function's own generator: its body
-    has not run then."""
+    """The result of a function that `transact` has run. Refuses one that holds a part of the transaction's work."""
+    if result is None:
+        return result
     if inspect.iscoroutine(result):
         result.close()
         raise InvalidArgumentError("function returned a coroutine that nothing has awaited; nothing was written")
     if is_body_of(result, transaction):
         raise InvalidArgumentError("function has a `yield`, so it did not run; nothing was written")
+    if defers_use_of(result, type(transaction)):
+        raise InvalidArgumentError(
+            "function returned a generator or a map whose calls of the transaction have not run. "
+            "Make them in a `for` loop or a list comprehension; nothing was written"
+        )
     return result
 
 

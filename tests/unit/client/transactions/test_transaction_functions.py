@@ -8,6 +8,7 @@ from flotta import AsyncClient, Client, InvalidArgumentError, UnavailableError
 from tests.harness.gateway.fake_cluster import StallingProxy
 
 AFTERWARDS = "used after its function had returned; "
+LAZY = "function returned a generator or a map whose calls of the transaction have not run"
 
 
 async def plain(t):
@@ -49,6 +50,10 @@ def client():
         (wrapped, "function has a `yield`"),
         (Transfer(), "function has a `yield`"),
         (async_with_yield, "function has a `yield`"),
+        (lambda t: (t.put(name, "1") for name in "ab"), LAZY),
+        (lambda t: map(t.delete, "ab"), LAZY),
+        (lambda t: map(t.table("other").delete, "ab"), LAZY),
+        (lambda t: map(lambda name: t.put(name, "1"), "ab"), LAZY),  # noqa: C417
     ],
 )
 def test_a_function_whose_body_would_not_run_is_refused(client, function, message):
@@ -81,12 +86,13 @@ async def test_missing_await_is_reported():
 
 def test_unrelated_generator_is_an_ordinary_result(client):
     assert list(client.transact(lambda t: (2 * number for number in (1, 2)))) == [2, 4]
+    assert list(client.transact(lambda t: map(str, (1, 2)))) == ["1", "2"]
 
 
 def test_use_after_commit_reports_that_writes_were_committed(client):
-    lazy = client.transact(lambda t: (t.get(name) for name in ("ann", "bob")))
+    kept = client.transact(lambda t: t)
     with pytest.raises(InvalidArgumentError, match=f"{AFTERWARDS}what the function wrote was committed before$"):
-        next(lazy)
+        kept.get("ann")
 
 
 def test_use_after_failure_reports_the_write_outcome(client):
