@@ -56,7 +56,7 @@ from flotta_admin.backups.restoring.restored_tables import RestoreSource, check_
 from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
 from flotta_admin.backups.saving.backup import Backup, find_outdated
 from flotta_admin.backups.saving.nesting import nesting_warning
-from flotta_admin.backups.saving.retention import may_replace
+from flotta_admin.backups.saving.retention import is_same_series
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import ArchivedTables
@@ -173,7 +173,6 @@ class Copier:
             armada=armada,
             keep_ms=keep_ms,
             confirm_keep=confirm_keep,
-            requested=directory,
         )
         reply = await self._begin(pb.BeginCopyRequest(directory=str(path)), copy)
         if warning is not None:
@@ -190,7 +189,7 @@ class Copier:
         old = await find_outdated(
             self._coordinators, path, state.cluster_id, names, self._clock.wall_ms() - keep_ms, has_all=tables is None
         )
-        return PlannedBackup(path, names, [backup.name for backup in old if may_replace(directory, backup.name)])
+        return PlannedBackup(path, names, [backup.name for backup in old if is_same_series(path.name, backup.name)])
 
     def _nesting_warning(self, path: Path) -> str | None:
         return None if self._root is None else nesting_warning(path, self._root.resolve())

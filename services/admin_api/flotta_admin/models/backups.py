@@ -35,8 +35,9 @@ class BackupRequest(Request):
         default=None,
         ge=1,
         le=RETENTION_MS_MAX,
-        description="Once this backup completes, remove backups in the same folder that are older than this, in ms; "
-        "null removes none. For each table in this backup, the newest backup that passed a restore test is kept.",
+        description="Once this backup completes, remove backups in the same folder that are older than this, in ms, "
+        "and whose names differ from its name only in dates and ids; null removes none. For each table in this "
+        "backup, the newest backup that passed a restore test is kept.",
     )
     confirm_keep: StrictBool = Field(
         default=False, description="Confirms a keep_ms of less than 3 hours, which otherwise removes nothing."

@@ -94,7 +94,7 @@ def now(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Backup, "_save_tables", save)
 
 
-async def backed_up(coordinators: Coordinators, root: Path, name: str = "new", keep_ms: int = 7 * DAY_MS) -> pb.Job:
+async def backed_up(coordinators: Coordinators, root: Path, name: str = "sunday", keep_ms: int = 7 * DAY_MS) -> pb.Job:
     await copier_of(coordinators, root).begin_backup(name, keep_ms=keep_ms)
     await until(lambda: not under_way(1))
     return coordinators.begun[1]
@@ -103,20 +103,20 @@ async def backed_up(coordinators: Coordinators, root: Path, name: str = "new", k
 @pytest.mark.usefixtures("now")
 async def test_only_old_backups_are_removed_and_reported(tmp_path: Path) -> None:
     week_ago = NOW_MS - 7 * DAY_MS
-    for name, before_ms in (("monday", 3), ("tuesday", 2), ("tried", 1), ("unfinished", 4)):
+    for name, before_ms in (("monday", 3), ("tuesday", 2), ("friday", 1), ("saturday", 4)):
         made(tmp_path / name, week_ago - before_ms)
-    made(tmp_path / "young", week_ago)
+    made(tmp_path / "march", week_ago)
     remember(tmp_path / "monday", Trial(files.fingerprint(tmp_path / "monday"), 5, NOW_MS, "it was damaged"))
-    remember(tmp_path / "tried", Trial(files.fingerprint(tmp_path / "tried"), 5, NOW_MS))
-    MadeArchive(tmp_path / "archive", [MadeTable("orders", "t10009")]).save(1_000, 2_000)
-    (tmp_path / "notes").mkdir()
-    (tmp_path / "damaged").mkdir()
-    (tmp_path / "damaged" / "manifest.json").write_text("{")
+    remember(tmp_path / "friday", Trial(files.fingerprint(tmp_path / "friday"), 5, NOW_MS))
+    MadeArchive(tmp_path / "july", [MadeTable("orders", "t10009")]).save(1_000, 2_000)
+    (tmp_path / "april").mkdir()
+    (tmp_path / "may").mkdir()
+    (tmp_path / "may" / "manifest.json").write_text("{")
     (tmp_path / "elsewhere").mkdir()
     made(tmp_path / "elsewhere" / "monday", 9)
-    (tmp_path / "link").symlink_to(tmp_path / "elsewhere" / "monday")
-    kept = {*os.listdir(tmp_path), "new"} - {"monday", "monday.tried", "tuesday"}
-    operation = await backed_up(Remembering(files.fingerprint(tmp_path / "unfinished")), tmp_path)
+    (tmp_path / "june").symlink_to(tmp_path / "elsewhere" / "monday")
+    kept = {*os.listdir(tmp_path), "sunday"} - {"monday", "monday.tried", "tuesday"}
+    operation = await backed_up(Remembering(files.fingerprint(tmp_path / "saturday")), tmp_path)
     assert (operation.status, operation.outcome.partition("; ")[2]) == (
         "DONE",
         "removed as too old: monday, tuesday",
@@ -154,7 +154,7 @@ async def test_backup_cancelled_at_the_last_moment_removes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinators, complete = Remembering(), files.complete
-    made(tmp_path / "old", 5)
+    made(tmp_path / "monday", 5)
 
     def cancelled(directory: Path, document: bytes) -> None:
         complete(directory, document)
@@ -162,7 +162,7 @@ async def test_backup_cancelled_at_the_last_moment_removes_nothing(
 
     monkeypatch.setattr(files, "complete", cancelled)
     await backed_up(coordinators, tmp_path)
-    assert os.listdir(tmp_path) == ["old"]
+    assert os.listdir(tmp_path) == ["monday"]
 
 
 @pytest.mark.usefixtures("now")
@@ -170,7 +170,7 @@ async def test_backup_that_replaced_others_is_kept_even_if_cancelled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinators, remove = Remembering(), old_backups.remove
-    made(tmp_path / "old", 5)
+    made(tmp_path / "monday", 5)
 
     def cancelled(directory: Path) -> None:
         remove(directory)
@@ -178,7 +178,7 @@ async def test_backup_that_replaced_others_is_kept_even_if_cancelled(
 
     monkeypatch.setattr(old_backups, "remove", cancelled)
     await backed_up(coordinators, tmp_path)
-    assert os.listdir(tmp_path) == ["new"]
+    assert os.listdir(tmp_path) == ["sunday"]
 
 
 @pytest.mark.usefixtures("now")
@@ -188,10 +188,10 @@ async def test_failed_folder_removal_is_reported_and_the_backup_succeeds(
     def refused(directory: Path) -> None:
         raise PermissionError(13, "Permission denied", str(directory))
 
-    made(tmp_path / "old", 5)
+    made(tmp_path / "monday", 5)
     monkeypatch.setattr(old_backups, "remove", refused)
     operation = await backed_up(Remembering(), tmp_path)
-    expected = f"old backups could not be removed: Permission denied: {tmp_path / 'old'}"
+    expected = f"old backups could not be removed: Permission denied: {tmp_path / 'monday'}"
     assert (operation.status, operation.outcome.partition("; ")[2]) == ("DONE", expected)
 
 
@@ -201,10 +201,10 @@ async def test_nothing_is_removed_while_interrupted_restores_are_unknown(tmp_pat
         async def unfinished(self) -> pb.ListUnfinishedResponse:
             raise Unavailable("an election")
 
-    made(tmp_path / "old", 5)
+    made(tmp_path / "monday", 5)
     operation = await backed_up(Silent(), tmp_path)
     assert "old backups could not be removed: an election" in operation.outcome
-    assert sorted(os.listdir(tmp_path)) == ["new", "old"]
+    assert sorted(os.listdir(tmp_path)) == ["monday", "sunday"]
 
 
 async def test_a_backup_for_armada_replaces_none(tmp_path: Path) -> None:
@@ -243,18 +243,19 @@ def test_backup_that_may_be_the_newest_tested_one_is_kept(tmp_path: Path, passed
 @pytest.mark.usefixtures("now")
 async def test_backup_that_holds_others_is_removed_only_with_all_of_them(tmp_path: Path) -> None:
     old_ms = NOW_MS - 9 * DAY_MS
-    kept = {"recent", "needed", "tested", "corrupt", "archived"}
-    for name in (*kept, "expired"):
-        made(tmp_path / name, old_ms)
-        made(tmp_path / name / "orders", old_ms)
-    made(tmp_path / "recent/2027/today", NOW_MS)
-    needed = made(tmp_path / "needed/inner", old_ms + 1)
-    tested = made(tmp_path / "tested/inner", old_ms + 2)
-    remember(tested, Trial(files.fingerprint(tested), 5, NOW_MS))
-    (tmp_path / "corrupt/orders/manifest.json").write_text("{")
-    MadeArchive(tmp_path / "archived/inner", [MadeTable("orders", "t10009")]).save(1_000, 2_000)
-    await backed_up(Remembering(files.fingerprint(needed)), tmp_path)
-    assert set(os.listdir(tmp_path)) == {*kept, "new"}
+    recent, needed, tested, corrupt, archived, expired = (tmp_path / f"day-{number}" for number in range(6))
+    kept = {recent, needed, tested, corrupt, archived}
+    for outer in (*kept, expired):
+        made(outer, old_ms)
+        made(outer / "orders", old_ms)
+    made(recent / "2027/today", NOW_MS)
+    made(needed / "inner", old_ms + 1)
+    made(tested / "inner", old_ms + 2)
+    remember(tested / "inner", Trial(files.fingerprint(tested / "inner"), 5, NOW_MS))
+    (corrupt / "orders/manifest.json").write_text("{")
+    MadeArchive(archived / "inner", [MadeTable("orders", "t10009")]).save(1_000, 2_000)
+    await backed_up(Remembering(files.fingerprint(needed / "inner")), tmp_path, "day-9")
+    assert {tmp_path / name for name in os.listdir(tmp_path)} == {*kept, tmp_path / "day-9"}
 
 
 @pytest.mark.usefixtures("now")
@@ -273,6 +274,9 @@ async def test_backup_inside_another_succeeds_with_a_warning(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("directory", "removed"),
     [
+        ("nightly", set()),
+        ("tuesday", {"monday"}),
+        ("2027-01-02", {"2026-12-24"}),
         ("daily/", set()),
         ("daily/.", set()),
         ("2027-1-2/", {"2026-12-24"}),
@@ -284,11 +288,11 @@ async def test_backup_inside_another_succeeds_with_a_warning(tmp_path: Path) -> 
         ("release_0c4e9d1/", {"release_fa31b77"}),
     ],
 )
-async def test_trailing_slash_removes_only_its_own_series(tmp_path: Path, directory: str, removed: set[str]) -> None:
+async def test_backup_removes_only_its_own_series(tmp_path: Path, directory: str, removed: set[str]) -> None:
     names = {"before-upgrade", "monday", "20261224", "2026-12-24", "Thu-24-Dec", "release_fa31b77"}
     for name in names:
         made(tmp_path / name, NOW_MS - 9 * DAY_MS)
     operation = await backed_up(Remembering(), tmp_path, directory)
     assert names - set(os.listdir(tmp_path)) == removed
     assert operation.status == "DONE"
-    assert "warning: kept " in operation.outcome
+    assert "; kept " in operation.outcome

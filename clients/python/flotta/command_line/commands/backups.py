@@ -36,7 +36,7 @@ def backup(
     ] = "flotta",
     keep: Annotated[
         str | None,
-        Option("--keep", metavar="TIME", help="Then delete sibling backups older than this, e.g. 7d."),
+        Option("--keep", metavar="TIME", help="Then delete its series' backups older than this, e.g. 7d."),
     ] = None,
     confirm_keep: Annotated[
         bool, Option("--confirm-keep", help="Confirm a --keep of less than 3h, which otherwise deletes nothing.")

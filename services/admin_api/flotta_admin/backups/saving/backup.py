@@ -31,7 +31,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.resource_scope import ResourceScope
 
 from flotta_admin.backups.saving import old_backups
-from flotta_admin.backups.saving.retention import OldBackup, may_replace, outdated
+from flotta_admin.backups.saving.retention import OldBackup, is_same_series, outdated
 from flotta_admin.backups.saving.whole_transactions import WholeTransactions
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -45,8 +45,7 @@ DUMPS_MAX: Final = 4  # of a shard whose changes are lost
 class Backup:
     """A backup, which `copier.py` carries out. `armada`: in Armada's format. `names`: the tables to save; None: all
     that are not partly restored, but with `armada` neither `default` nor namespaces, which Armada's clients cannot
-    see. `keep_ms`: how old other backups may get; None: they stay. `confirm_keep`: a short one is meant.
-    `requested`: the directory as it was typed."""
+    see. `keep_ms`: how old other backups may get; None: they stay. `confirm_keep`: a short one is meant."""
 
     def __init__(
         self,
@@ -58,7 +57,6 @@ class Backup:
         armada: bool = False,
         keep_ms: int | None = None,
         confirm_keep: bool = False,
-        requested: str = "",
     ) -> None:
         self._coordinators = coordinators
         self._clock = clock
@@ -70,7 +68,6 @@ class Backup:
         self._completed = False
         self.keep_ms = keep_ms
         self._confirm_keep = confirm_keep
-        self._requested = requested
         self._made: Manifest | None = None
         self._has_replaced = False  # others were removed, so this one stays
 
@@ -186,12 +183,9 @@ class Backup:
                 self._made.ended_ms - self.keep_ms,
                 has_all=self._names is None,
             )
-            kept = [backup.name for backup in old if not may_replace(self._requested, backup.name)]
+            kept = [backup.name for backup in old if not is_same_series(self._directory.name, backup.name)]
             if kept:
-                warnings = (
-                    f"; warning: kept {name_some(kept)}, because a directory that ends in a slash replaces only "
-                    "backups with similar names"
-                )
+                warnings = f"; kept {name_some(kept)}, because a backup replaces only those with similar names"
             for expired in (backup for backup in old if backup.name not in kept):
                 self._has_replaced = True
                 await run_to_completion(asyncio.to_thread(old_backups.remove, self._directory.with_name(expired.name)))

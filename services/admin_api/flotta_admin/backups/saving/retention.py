@@ -4,9 +4,8 @@ Backups of other clusters are kept, because several clusters may use one folder,
 For each table in the new backup, the newest backup whose last trial succeeded is also kept, and so is the newest one
 that may be that backup. A backup that holds others is kept as long as any of those is.
 
-A name that ends in a slash may come from an empty variable, so the backup may be one level too high. It then replaces
-only backups of its *series*: names that differ only in case, digits, hexadecimal ids, and the English names of days and
-months. Numbers must have the same length, except that one and two digits count alike.
+A backup replaces only those of its *series*: names that differ only in case, digits, hexadecimal ids, and the English
+names of days and months. Numbers must have the same length, except that one and two digits count alike.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from dataclasses import dataclass
-from pathlib import PurePosixPath
 from typing import Final
 
 _CALENDAR_WORDS: Final = (
@@ -77,16 +75,8 @@ def _age_order(backup: OldBackup) -> tuple[int, str]:
     return backup.ended_ms, backup.name
 
 
-def may_replace(requested: str, name: str) -> bool:
-    """Whether a backup to the directory `requested`, as it was typed, may replace its sibling `name`.
-
-    A trailing slash is ambiguous. `daily/` is probably `daily/$DATE` without a date, whose siblings are unrelated
-    backups. But `daily/2026-12-24/` is meant, and its disk would fill without retention. So such a backup replaces only
-    those of its own series.
-    """
-    if not requested.endswith(("/", "/.")):
-        return True
-    return _series(PurePosixPath(requested).name) == _series(name)
+def is_same_series(name: str, other: str) -> bool:
+    return _series(name) == _series(other)
 
 
 def _series(name: str) -> str:

@@ -113,7 +113,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                 f"Once it is complete, {count(len(planned.replaced), 'older backup')} will be deleted: {old}."
             )
         elif keep_ms is not None:
-            effects.append("No backup in the same folder is old enough to be deleted.")
+            effects.append("No backup with a similar name is old enough to be deleted.")
         return visit.confirm(
             title=f"Back up to {name}",
             effects=effects,
