@@ -6,12 +6,14 @@ from dataclasses import replace
 
 import pytest
 from flotta_backup.format.saved_permissions import options_of
+from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_cluster.shard_map import ShardMap
 from flotta_cluster.tables.table_names import table_name_fault
 from flotta_cluster.tables.table_records import chosen_tables
 from flotta_coordinator import wire
 from flotta_coordinator.core.commands.access_commands import CreateCredential, SetGrant
+from flotta_coordinator.core.commands.coordinator_commands import FinishUpgrade
 from flotta_coordinator.core.commands.mirror_commands import (
     CopyMirror,
     DropKept,
@@ -226,3 +228,37 @@ def test_replaced_table_is_whole_only_if_one_kept_table_got_all_its_rows(flaw):
         world.do(keep)
     world.do(NoteSource(table_id, copy, 0, rolled_back=False, replaced=True, saved=flaw != "unsaved shard"))
     assert kept_for_copy(world.state, table_id, copy, replaced=True).kept.whole == (flaw is None)
+
+
+@pytest.mark.parametrize("on_all", [Right.READ, Right.WRITE])
+def test_revoking_all_tables_closes_a_kept_table_that_was_never_granted(on_all):
+    world = world_of()
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    orders = shown(world, replace(ORDERS, anonymous=0))
+    for name in ("app", "reports"):
+        world.do(CreateCredential(name, "", "ann"))
+        grant(world, name, ALL_TABLES, on_all)
+    grant(world, "reports", orders.table_id, Right.READ)
+    kept = keep_rows(world)
+    for name in ("app", "reports"):
+        grant(world, name, orders.table_id, Right.READ)
+        assert permission(world, name, kept) == Right.READ
+        grant(world, name, ALL_TABLES, Right.NONE)
+        assert permission(world, name, orders) == Right.READ
+    assert [permission(world, name, kept) for name in ("app", "reports")] == [Right.NONE, Right.READ]
+
+
+def test_limit_of_a_source_grants_nothing_to_anonymous():
+    world = world_of()
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    orders = shown(world, replace(ORDERS, anonymous=int(Right.READ)))
+    tables = (orders, keep_rows(world))
+
+    def granted():
+        return [world.state.credentials[ANONYMOUS].granted_on(table.table_id) for table in tables]
+
+    assert permission(world, ANONYMOUS, orders) == Right.READ and granted() == [Right.NONE] * 2
+    grant(world, ANONYMOUS, ALL_TABLES, Right.ADMIN)
+    assert granted() == [Right.READ] * 2
+    grant(world, ANONYMOUS, ALL_TABLES, Right.NONE)
+    assert [permission(world, ANONYMOUS, table) for table in tables] == [Right.NONE] * 2

@@ -6,9 +6,11 @@ from collections.abc import Mapping
 
 import pytest
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
+from flotta_cluster.features import Feature
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator import wire
 from flotta_coordinator.core.commands.access_commands import CreateCredential, SetGrant
+from flotta_coordinator.core.commands.coordinator_commands import FinishUpgrade
 from flotta_coordinator.core.commands.copy_commands import (
     AbandonRestore,
     BeginCopy,
@@ -263,3 +265,21 @@ def test_unknown_permissions_close_the_table_if_credentials_exist(world: World) 
     credential(world, "app", ALL_TABLES, Right.WRITE)
     restore(world, RestoredTable("people", 1, 3, "people", "", None))
     assert may(world, "people") == {ANONYMOUS: 0, "app": 2}
+
+
+def test_restore_grants_nothing_to_anonymous(world: World) -> None:
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    restore(world, table("orders", anonymous=Right.READ))
+    anonymous = world.state.credentials[ANONYMOUS]
+    assert may(world, "orders") == {ANONYMOUS: Right.READ}
+    assert not any(anonymous.granted_on(scope) for scope in (found(world, "orders").table_id, "default", CLUSTER))
+
+
+def test_saved_revocation_applies_to_a_credential_that_is_created_later(world: World) -> None:
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    restore(world, table("salaries", intern=Right.NONE, billing=Right.WRITE))
+    for name in ("intern", "billing"):
+        credential(world, name, ALL_TABLES, Right.READ)
+    permissions = may(world, "salaries")
+    assert (permissions["intern"], permissions["billing"]) == (Right.NONE, Right.READ)
+    assert not found(world, "salaries").revoked_from
