@@ -14,6 +14,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from flotta_runtime import path_checks
+
 from flotta_backup.format.files import fingerprint
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 
@@ -45,7 +47,7 @@ def path_of(directory: Path) -> Path:
 
 def identity(directory: Path) -> str:
     """The fingerprint of a backup; empty for an archive, which changes all the time."""
-    return fingerprint(directory) if (directory / MANIFEST_FILE).exists() else ""
+    return fingerprint(directory) if path_checks.exists(directory / MANIFEST_FILE) else ""
 
 
 def remember(directory: Path, trial: Trial) -> bool:
@@ -79,9 +81,10 @@ def last_trial(directory: Path) -> Trial | None:
     Raises UnreadableTrial."""
     trial = read(directory)
     try:
-        return trial if trial is not None and trial.backup == identity(directory) and directory.is_dir() else None
+        is_current = trial is not None and trial.backup == identity(directory) and path_checks.is_dir(directory)
     except OSError:
         return None
+    return trial if is_current else None
 
 
 def read(directory: Path) -> Trial | None:

@@ -8,6 +8,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from flotta_runtime import path_checks
+
 from flotta_backup.format import armada, files
 from flotta_backup.format.manifest import MANIFEST_FILE, Manifest
 
@@ -35,7 +37,7 @@ class StoredBackup:
         """Check one file after the other. After a corrupt one, the others are checked as well."""
         for saved in self._armada or ():
             path = self._directory / saved.file_name
-            size = path.stat().st_size if path.is_file() else 0
+            size = path.stat().st_size if path_checks.is_file(path) else 0
             yield _read(armada.read_rows(self._directory, saved), saved.file_name, None, size)
         if self._armada is None:
             for shard in self._manifest.shards:

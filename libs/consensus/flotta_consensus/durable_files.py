@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Final, Protocol
 
+from flotta_runtime import path_checks
 from flotta_runtime.system import sync_directory, sync_file
 
 
@@ -21,7 +22,7 @@ class SmallFiles(Protocol):
 
 def make_directory(path: Path) -> None:
     """Create a directory and its missing parents, and make their names durable."""
-    missing = [folder for folder in (path, *path.parents) if not folder.is_dir()]
+    missing = [folder for folder in (path, *path.parents) if not path_checks.is_dir(folder)]
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     for created in missing:
         sync_directory(created.parent)
@@ -43,7 +44,7 @@ class DiskFiles:
     """Small files on the real disk."""
 
     def exists(self, path: Path) -> bool:
-        return path.exists()
+        return path_checks.exists(path)
 
     def read(self, path: Path) -> bytes:
         return path.read_bytes()

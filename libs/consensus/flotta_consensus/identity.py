@@ -21,6 +21,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from flotta_runtime import path_checks
 from flotta_runtime.errors import OperatorError
 
 from flotta_consensus.api import Failpoints, NoFailpoints
@@ -102,7 +103,7 @@ class DataDirectory:
             raise IdentityError(f"node id '{node_id}' must be 1 to 128 letters, digits, '.', '_' or '-'")
         points = failpoints or NoFailpoints()
         try:
-            if path.is_file():
+            if path_checks.is_file(path):
                 raise IdentityError(f"data directory {path} is a file; name a directory")
             make_directory(path)
             return cls._open(path, node_id, new_store_id, points)
@@ -178,7 +179,7 @@ class DataDirectory:
 
     def find_lost_file(self) -> str | None:
         """The identity file if it is gone, or the directory if another one has taken its place. Blocks."""
-        if not (self.path / IDENTITY_FILE).exists():
+        if not path_checks.exists(self.path / IDENTITY_FILE):
             return str(self.path / IDENTITY_FILE)
         try:
             is_same = os.path.samestat(os.fstat(self._lock), (self.path / LOCK_FILE).stat())
@@ -346,7 +347,7 @@ def _refuse_foreign_files(path: Path) -> None:
 def read_stored(path: Path) -> Stored | None:
     """The identity file of a directory, which may be in use. None if it has none."""
     file = path / IDENTITY_FILE
-    if not file.exists():
+    if not path_checks.exists(file):
         return None
     row = _read_json(file, formats=(_FORMAT, _FORMAT_WITH_LEVEL))
     try:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
 import flotta_native
+from flotta_runtime import path_checks
 from flotta_runtime.library_errors import NO_SPACE_ERRNOS
 from flotta_runtime.threads import ThreadPool, to_thread
 
@@ -101,10 +102,10 @@ class SlowWork:
 
     async def _send(self, offer: SendSnapshot) -> None:
         path = self._files.path_of(SnapshotManifest.decode(offer.manifest))
-        ok = await to_thread(path.exists) and await self._transport.send_snapshot(
+        ok = await to_thread(path_checks.exists, path) and await self._transport.send_snapshot(
             offer, path, lambda: self._driver.snapshot_progress(offer)
         )
-        is_lost = not ok and not await to_thread(path.exists)
+        is_lost = not ok and not await to_thread(path_checks.exists, path)
         self._driver.snapshot_sent(offer, ok, file_lost=is_lost)
 
     async def _install(self, install: InstallSnapshot) -> None:

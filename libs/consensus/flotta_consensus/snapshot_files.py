@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from flotta_runtime import path_checks
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.system import sync_directory, sync_file
 
@@ -50,7 +51,7 @@ class SnapshotFiles:
         make_directory(self.incoming_dir)
         keep = {incoming_name(item.group, item.index, item.sha256): item for item in pending}
         for name, manifest in keep.items():
-            if not (self.incoming_dir / name).is_file():
+            if not path_checks.is_file(self.incoming_dir / name):
                 raise SnapshotCorrupt(
                     f"group {manifest.group}: the log needs the snapshot at index {manifest.index}, but its file "
                     f"{self.incoming_dir / name} is missing: replace this node's replica from another node"

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from flotta_cluster.older_peers import NO_SPACE_FOR_SNAPSHOT
 from flotta_proto.flotta import raft_pb2
+from flotta_runtime import path_checks
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.resource_scope import ResourceScope
 from flotta_runtime.system import sync_directory, sync_file
@@ -113,7 +114,7 @@ class SnapshotReceiver:
             group = header.group_id
             self._groups[group] = f"receiving a snapshot of {self._account.name_of(group)}"
             path = directory / incoming_name(group, header.index, header.sha256)
-            if not await to_thread(path.exists):
+            if not await to_thread(path_checks.exists, path):
                 await self._claim(header, directory, 0)
                 self._account.publish()
                 part = _PartFile(path)

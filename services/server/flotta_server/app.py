@@ -11,6 +11,7 @@ from typing import Final
 
 from flotta.command_line.support import print_warning
 from flotta_consensus.durable_files import make_directory
+from flotta_runtime import path_checks
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import buffer_stderr, configure
 from flotta_runtime.threads import to_thread
@@ -61,7 +62,7 @@ async def run_machine(options: Options, environ: Mapping[str, str], cleanup: Asy
     make_directory(directory.root)
     directory.require_owner()
     cleanup.enter_context(directory.locked())
-    is_ordinary_start = directory.machine.exists() and not (options.setup_only or options.moved)
+    is_ordinary_start = path_checks.exists(directory.machine) and not (options.setup_only or options.moved)
     services = await cleanup.enter_async_context(AsyncExitStack())
     supervisor: Supervisor | None = None
     try:
@@ -113,7 +114,7 @@ async def _prepare(directory: DataDirectory, options: Options, environ: Mapping[
 
 async def _machine_of(directory: DataDirectory, options: Options, environ: Mapping[str, str]) -> Machine:
     """The machine with the changes that the flags ask for. Its file does not have them yet."""
-    if not directory.machine.exists():
+    if not path_checks.exists(directory.machine):
         await claim_directory(directory, options, environ)
         return Machine.read(directory.machine)
     directory.refuse_older_copy()

@@ -12,6 +12,7 @@ from flotta.command_line.support import print_warning
 from flotta_backup.format.files import make_directory
 from flotta_backup.format.folder_modes import openness_warning
 from flotta_backup.stores.places import in_s3
+from flotta_runtime import path_checks
 
 from flotta_server.data_directory import DataDirectory
 from flotta_server.records import Archive, Machine
@@ -20,7 +21,7 @@ from flotta_server.service_settings import ARCHIVE_FOLDER
 
 def archive_in_use(directory: DataDirectory) -> Archive | None:
     """The archive of earlier starts. Call it before the machine file is changed."""
-    if not directory.machine.exists():
+    if not path_checks.exists(directory.machine):
         return None
     machine = Machine.read(directory.machine)
     return None if machine.cluster_id is None else machine.archive

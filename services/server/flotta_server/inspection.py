@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from flotta.local_cluster import LocalClusterError, look
+from flotta_runtime import path_checks
 from flotta_runtime.config.settings import Settings, TokenSettings
 from flotta_runtime.config.settings_load import Sources, plain, render_config
 from flotta_runtime.errors import StartupError
@@ -26,9 +27,9 @@ async def check(data: Path, environ: Mapping[str, str], host: str | None = None,
     machine."""
     directory = DataDirectory(data)
     options = Options(data, host=host, port=port)
-    if directory.root.exists():
+    if path_checks.exists(directory.root):
         directory.require_owner()  # root could read what the server cannot
-    if not directory.machine.exists():
+    if not path_checks.exists(directory.machine):
         if host is None:
             raise StartupError(
                 f"{data} has no Flotta server. If it had one, check that its disk is mounted. To check a new machine, "

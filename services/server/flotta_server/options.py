@@ -11,6 +11,7 @@ from typing import Final
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_cluster.server_names import name_for_host
 from flotta_coordinator.core.checks import ZONE_CHARS_MAX
+from flotta_runtime import path_checks
 from flotta_runtime.config.addresses import join_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import LogFormat, LogLevel
@@ -79,7 +80,7 @@ def updated_machine(machine: Machine, options: Options, environ: Mapping[str, st
     if options.port is not None and Ports.starting_at(options.port) != machine.ports:
         raise StartupError(f"--port: {options.data} was set up with other ports, which only --moved can change")
     changes: dict[str, object] = {}
-    if options.join is not None and options.join.exists():
+    if options.join is not None and path_checks.exists(options.join):
         join_file = JoinFile.read(options.join)
         if join_file.cluster_id != machine.cluster_id:
             raise StartupError(f"{options.join} is from another cluster than the data in {options.data}")
@@ -135,8 +136,8 @@ def check_archive(archive: Archive | None) -> None:
     """Requires a writable directory for the archive. It is not created, because that would hide a missing mount."""
     if archive is None or in_s3(archive.location):
         return
-    if not (Path(archive.location).is_dir() and os.access(archive.location, os.W_OK | os.X_OK)):
-        advice = "let this user write to it" if Path(archive.location).is_dir() else "mount it"
+    if not (path_checks.is_dir(Path(archive.location)) and os.access(archive.location, os.W_OK | os.X_OK)):
+        advice = "let this user write to it" if path_checks.is_dir(Path(archive.location)) else "mount it"
         raise StartupError(
             f"the archive's directory {archive.location} is missing or not writable: {advice}, or change --archive"
         )

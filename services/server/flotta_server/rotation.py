@@ -22,6 +22,7 @@ from flotta.errors import FlottaError, NotAllowedError
 from flotta.local_cluster import SERVER_KEYRING, look
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.server_names import coordinator_id_of, node_id_of
+from flotta_runtime import path_checks
 from flotta_runtime.errors import StartupError
 from flotta_runtime.security.loopback import host_of
 
@@ -60,7 +61,7 @@ class Rotation:
     def create(self, path: Path) -> str:
         """Writes a file with new secrets. During a rotation, it gets that rotation's secrets again, in case their file
         was lost."""
-        if path.exists():
+        if path_checks.exists(path):
             raise StartupError(f"--secrets {path} already exists: delete it, or choose another name")
         current = self._keyring.current
         if self._keyring.previous is not None:

@@ -1,8 +1,9 @@
 """Detects that the data directory given to `--moved` may lack writes that its cluster has acknowledged.
 
 A server that stops records the time in its endpoints file, which every start of any release replaces. So a copy
-without that time was made while the server ran, and an archive that goes beyond it was written by another copy. It also
-records a digest of its files' names and sizes, which an incomplete copy does not match, nor one mixed with older files.
+without that time may have been made while the server ran, and an archive that goes beyond it was written by another
+copy. An unchanged address proves nothing, because a name can move to another machine. The server also records a digest
+of its files' names and sizes, which an incomplete copy does not match, nor one mixed with older files.
 An older copy of a stopped server cannot be detected without an archive.
 """
 
@@ -25,6 +26,7 @@ from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.store import FolderStore, Store, reason
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.times import format_time
+from flotta_runtime import path_checks
 from flotta_runtime.errors import StartupError
 
 from flotta_server.data_directory import DataDirectory
@@ -45,12 +47,11 @@ def why_stale(directory: DataDirectory, before: Machine, moved: Machine, admin: 
     endpoints = _endpoints(directory)
     if FILES_DIGEST in endpoints and endpoints[FILES_DIGEST] != _files_digest(directory):
         return "its files are not those that the server had at its stop: the copy is incomplete, or mixed with another"
-    stopped_ms = _stopped_ms(endpoints)
-    # At the same address, this is a restart after a crash, which needs no flag either.
-    if stopped_ms is None and moved.coordinators != before.coordinators:
+    recorded_ms = endpoints.get(STOPPED_MS, "")
+    if not recorded_ms.isdecimal():
         return (
-            f"it was copied while the server ran on {before.host}, or that server did not stop cleanly, or it ran an "
-            "older release, which must be upgraded there first"
+            f"it has no record of a clean stop: it was copied while the server ran on {before.host}, or that server "
+            "crashed or never ran, or it ran an older release, which must be upgraded there first"
         )
     store = _open_archive(admin, must_exist=moved.archive == before.archive)
     if store is None:
@@ -60,17 +61,17 @@ def why_stale(directory: DataDirectory, before: Machine, moved: Machine, admin: 
     except (OSError, ServiceError) as error:
         print_warning(f"--moved cannot check that this copy is as new as the archive in {store.place}: {reason(error)}")
         return ""
-    return _why_archive_is_ahead(histories, directory.moved_ms(), stopped_ms)
+    return _why_archive_is_ahead(histories, directory.moved_ms(), int(recorded_ms))
 
 
-def _why_archive_is_ahead(histories: Histories, moved_ms: int, stopped_ms: int | None) -> str:
+def _why_archive_is_ahead(histories: Histories, moved_ms: int, stopped_ms: int) -> str:
     """The sign that another copy has run later; empty if there is none. The archive lags by seconds, so such a run
     counts even if none of its writes are there."""
     last_move_ms = max((mark.time_ms for mark in marks_in(histories.sizes) if mark.kind is Mark.MOVED), default=0)
     if last_move_ms > moved_ms:
         return f"the archive shows that another copy has run since a move at {format_time(last_move_ms)}"
     last_round_ms = max(coverage.round_ms for coverage in histories.coverages)
-    if stopped_ms is not None and last_round_ms > stopped_ms:
+    if last_round_ms > stopped_ms:
         return f"the archive shows that the cluster ran until {format_time(last_round_ms)}, after this copy was made"
     return ""
 
@@ -81,7 +82,7 @@ def _files_digest(directory: DataDirectory) -> str:
     for service in (directory.coordinator, directory.storage):
         for path in sorted(service.glob("*/**/*")):
             name = path.relative_to(directory.root)
-            if "lost+found" not in name.parts and path.is_file():
+            if "lost+found" not in name.parts and path_checks.is_file(path):
                 digest.update(os.fsencode(f"{name}\0{path.stat().st_size}\0"))
     return digest.hexdigest()
 
@@ -91,14 +92,6 @@ def _endpoints(directory: DataDirectory) -> Mapping[str, str]:
         return look(directory.root).addresses
     except LocalClusterError as error:
         raise StartupError(str(error)) from error
-
-
-def _stopped_ms(endpoints: Mapping[str, str]) -> int | None:
-    """The time after which this directory has served no client; None if its last run has recorded no end."""
-    if not endpoints:  # it was only set up
-        return 0
-    recorded = endpoints.get(STOPPED_MS, "")
-    return int(recorded) if recorded.isdecimal() else None
 
 
 def _open_archive(admin: AdminSettings, *, must_exist: bool) -> Store | None:

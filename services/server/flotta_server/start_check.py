@@ -16,6 +16,7 @@ from typing import Literal, NamedTuple
 
 from flotta.local_cluster import ENDPOINT_FILE
 from flotta_consensus.identity import IDENTITY_FILE
+from flotta_runtime import path_checks
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.config.settings import TokenSettings
 from flotta_runtime.errors import DataLost, StartupError
@@ -68,7 +69,7 @@ async def check_first_start(directory: DataDirectory, machine: Machine, environ:
     """The checks that `--init` and `--join` have in common, for a directory without a machine."""
     check = StartCheck()
     with _noting(check.problems, "files"):
-        _require_access(next(path for path in (directory.root, *directory.root.parents) if path.exists()))
+        _require_access(next(path for path in (directory.root, *directory.root.parents) if path_checks.exists(path)))
     with _noting(check.warnings, "files"):  # the start also allows the files that its flags name
         directory.require_unused(set())
     keyring = Keyring(current=generate_secrets(with_ca=True))
@@ -144,8 +145,8 @@ def _check_files(directory: DataDirectory, machine: Machine) -> None:
     directory.refuse_older_copy()
     held_upgrade.refuse_newer_release(directory)
     directory.require_sole_coordinator(machine)
-    has_run = (directory.root / ENDPOINT_FILE).exists()
-    if has_run and not (directory.storage / IDENTITY_FILE).exists():
+    has_run = path_checks.exists(directory.root / ENDPOINT_FILE)
+    if has_run and not path_checks.exists(directory.storage / IDENTITY_FILE):
         raise StartupError(f"{directory.storage} lacks the data of the storage node: mount it, or put it back")
     _require_access(directory.root)
     for folder in (directory.run, directory.coordinator, directory.storage):
@@ -165,8 +166,8 @@ def lost_logs(directory: DataDirectory) -> list[Path]:
 
 def _require_access(path: Path) -> None:
     """Requires that this user can use the path, if it still exists: a running service deletes files at any time."""
-    needed = os.R_OK | os.W_OK if path.is_dir() else os.R_OK
-    if not os.access(path, needed) and path.exists():
+    needed = os.R_OK | os.W_OK if path_checks.is_dir(path) else os.R_OK
+    if not os.access(path, needed) and path_checks.exists(path):
         raise StartupError(f"this user cannot use {path}: check its owner, and that its file system is not read-only")
 
 

@@ -376,9 +376,9 @@ def stop_with_files(directory):
     publish(directory.root, stale_copies.stop_record(directory, 1_000)).close()
 
 
-async def staleness_of(directory):
+async def staleness_of(directory, host="127.0.0.2"):
     before = Machine.read(directory.machine)
-    moved = at_new_address(before, Options(directory.root, host="127.0.0.2"))
+    moved = at_new_address(before, Options(directory.root, host=host))
     admin, _ = (await inspection.effective_settings(directory.root, {}))["admin"]
     return stale_copies.why_stale(directory, before, moved, admin)
 
@@ -399,6 +399,15 @@ async def test_move_detects_an_incomplete_or_mixed_copy(directory, name, content
     else:
         write(directory.root / name, content)
     assert "incomplete, or mixed" in await staleness_of(directory)
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.2"], ids=["same address", "new address"])
+async def test_move_needs_the_record_of_a_clean_stop(directory, host):
+    assert "no record of a clean stop" in await staleness_of(directory, host)
+    publish(directory.root, {"pid": "1"}).close()
+    assert "no record of a clean stop" in await staleness_of(directory, host)
+    stop_with_files(directory)
+    assert await staleness_of(directory, host) == ""
 
 
 async def test_move_accepts_a_complete_copy_on_another_disk_and_with_a_hold(directory, tmp_path):

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from flotta_cluster.errors import PreconditionFailed
+from flotta_runtime import path_checks
 from flotta_runtime.armada_rows import Packer, UnfitKey, Unpacker
 from flotta_runtime.saved_rows import SavedRow, encode_row
 from flotta_runtime.system import sync_file
@@ -42,7 +43,7 @@ class Packing:
         """PreconditionFailed for a row that Armada could not read."""
         for number, table in enumerate(self._saved.tables, start=1):
             name = armada_manifest.file_of(table.name, number)
-            is_taken = (self._growing / name).exists()  # macOS ignores case and Unicode normalisation
+            is_taken = path_checks.exists(self._growing / name)  # macOS ignores case and Unicode normalisation
             yield from self._table(table, f"table-{number}.rows" if is_taken else name)
             files.remove_rows(self._growing, [shard.shard_id for shard in table.shards])
 

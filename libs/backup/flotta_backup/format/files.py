@@ -22,6 +22,7 @@ from flotta_cluster.error_info import NO_INFO, ErrorInfo, ErrorReason
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import hashed_parts, table_of
 from flotta_native import key_hashes
+from flotta_runtime import path_checks
 from flotta_runtime.saved_rows import RowReader, SavedRow
 from flotta_runtime.system import sync_directory, sync_file
 
@@ -231,7 +232,7 @@ def _check(shard: ShardFile, rows: list[SavedRow]) -> None:
 def make_directory(path: Path) -> None:
     """Make a directory, and its parents if they are missing. It gets its parent's mode without the right to write for
     everybody, which /tmp has."""
-    if not path.parent.is_dir():
+    if not path_checks.is_dir(path.parent):
         make_directory(path.parent)
     path.mkdir(mode=0o700)
     path.chmod(path.parent.stat().st_mode & 0o2775)

@@ -18,6 +18,7 @@ from flotta_cluster.hashing import shard_name
 from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import name_some
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
+from flotta_runtime import path_checks
 
 from flotta_backup.format import files
 from flotta_backup.format.catalog import ListedTable
@@ -96,12 +97,16 @@ def choose_backup(
 
 
 def is_archive(path: Path) -> bool:
-    return path.is_dir() and not (path / MANIFEST_FILE).exists() and reading.is_archive(FolderStore(path))
+    return (
+        path_checks.is_dir(path)
+        and not path_checks.exists(path / MANIFEST_FILE)
+        and reading.is_archive(FolderStore(path))
+    )
 
 
 def archive_of(path: Path) -> Path | None:
     """The archive beside this folder, or its stand-in, if a restore has made the folder from it."""
-    name = archive_name(path.name.removesuffix(PARTIAL)) if (path / files.MADE_FILE).exists() else None
+    name = archive_name(path.name.removesuffix(PARTIAL)) if path_checks.exists(path / files.MADE_FILE) else None
     if name is None:
         return None
     archive = path.with_name(name)
@@ -123,7 +128,7 @@ def _begun(path: Path, spec: RestoreSpec, unfinished: Mapping[str, Collection[st
     for folder, names in unfinished.items():
         is_same = wanted <= set(names) if wanted else not spec.names
         begun = path.with_name(folder)
-        if is_same and (begun / MANIFEST_FILE).exists() and archive_of(begun) == path:
+        if is_same and path_checks.exists(begun / MANIFEST_FILE) and archive_of(begun) == path:
             return begun
     return None
 
@@ -143,7 +148,7 @@ def _from_archive(
     tables = [table for table in tables if spec.tables is None or table.name in spec.tables]
     ids = None if spec.tables is None else [table.table_id for table in tables]
     made = path.with_name(folder_name(path.name, wanted.named, ids))
-    if (made / MANIFEST_FILE).exists():
+    if path_checks.exists(made / MANIFEST_FILE):
         if archive_of(made) is None:
             raise AlreadyExists(
                 f"directory: {made} is in the way: the restore makes a backup of that name; rename it",

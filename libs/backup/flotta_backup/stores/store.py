@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Protocol, Self
 
 from flotta_cluster.errors import ServiceError
+from flotta_runtime import path_checks
 from flotta_runtime.system import sync_directory, sync_file
 
 from flotta_backup.format.files import READ_BYTES, make_directory, make_file
@@ -141,7 +142,7 @@ class FolderStore:
     def _listed(self, gone: set[str]) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the name and status of each file. `gone` gets the names of complete files that disappear meanwhile."""
         for path in _inside(self._folder):
-            files = _inside(path) if path.is_dir() else (path,)
+            files = _inside(path) if path_checks.is_dir(path) else (path,)
             for file in files:
                 name = str(file.relative_to(self._folder))
                 try:
@@ -166,9 +167,9 @@ class _FolderFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._growing = path.with_name(path.name + PARTIAL)
-        if path.exists():
+        if path_checks.exists(path):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
-        missing = [parent for parent in (path.parent, *path.parent.parents) if not parent.is_dir()]
+        missing = [parent for parent in (path.parent, *path.parent.parents) if not path_checks.is_dir(parent)]
         if missing:
             with suppress(FileExistsError):  # another process has made it
                 make_directory(path.parent)

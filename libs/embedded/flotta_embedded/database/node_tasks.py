@@ -20,6 +20,7 @@ from flotta_replica.node.group import Founders
 from flotta_replica.node.group_node import GroupNode
 from flotta_replica.node.member_changes import MemberChanges, MemberTargets
 from flotta_replica.registry import TIME_COMMAND
+from flotta_runtime import path_checks
 from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.server import Channel
 from flotta_runtime.threads import to_thread
@@ -52,7 +53,7 @@ class NodeTasks:
 
     def check_directory(self) -> None:
         """StartupError if this node's state was found to be wrong earlier."""
-        if (marker := self._node.directory.path / DIFFERS_FILE).exists():
+        if path_checks.exists(marker := self._node.directory.path / DIFFERS_FILE):
             raise StartupError(f"{marker.read_text()}; remove this node, and add it again with an empty directory")
 
     def begin(self, core: DatabaseCore, group: int, *, alone: bool) -> None:

@@ -3,11 +3,12 @@ latter belong to `small_spaces.py`, which keeps many spaces in a few families.""
 
 from __future__ import annotations
 
-import os
 import weakref
 from collections.abc import Callable
 from itertools import count
+from pathlib import Path
 
+from flotta_runtime import path_checks
 from rocksdict import Options, Rdict, WriteBatch, WriteOptions
 
 from flotta_replica.engine.rocks_views import Family
@@ -76,6 +77,6 @@ class ColumnFamilies:
 def names_in(path: str) -> list[str]:
     """The column families of a directory, always with `default`. Without the file CURRENT, which is created last, the
     directory holds no database yet, and `default` is the only one."""
-    if not os.path.exists(os.path.join(path, "CURRENT")):
+    if not path_checks.exists(Path(path, "CURRENT")):
         return [DEFAULT_FAMILY]
     return Rdict.list_cf(path)

@@ -44,6 +44,7 @@ from flotta_cluster.tables.table_records import chosen_tables
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
+from flotta_runtime import path_checks
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
@@ -184,7 +185,7 @@ class Copier:
         path = await self._new_path(directory)
         state = await self._coordinators.state(all_tables=True)
         names = [table.name for table in chosen_tables(state, tables)]
-        if keep_ms is None or not await asyncio.to_thread(path.parent.is_dir):
+        if keep_ms is None or not await asyncio.to_thread(path_checks.is_dir, path.parent):
             return PlannedBackup(path, names, [])
         old = await find_outdated(
             self._coordinators, path, state.cluster_id, names, self._clock.wall_ms() - keep_ms, has_all=tables is None

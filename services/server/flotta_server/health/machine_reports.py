@@ -19,6 +19,7 @@ from uuid import uuid4
 from flotta_cluster.health.kinds import SERVER_DOWN, is_problem
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_runtime import path_checks
 from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_limits import fit_notices
@@ -90,7 +91,7 @@ def save_failure(file: Path, reason: str) -> None:
 def _save(file: Path, notices: Sequence[NodeNotice]) -> bool:
     """Writes the file, and blocks. False if the file cannot be written; it is then removed if possible,
     because it is outdated. The folder is never created, which would fill the mount point of a lost volume."""
-    if not os.path.isdir(file.parent):  # `Path.is_dir` raises on a failing disk
+    if not os.path.isdir(file.parent):  # `path_checks.is_dir` raises on a failing disk
         return False
     state = {"notices": [{"kind": notice.kind, "text": notice.text} for notice in notices]}
     try:
@@ -104,7 +105,7 @@ def _save(file: Path, notices: Sequence[NodeNotice]) -> bool:
 
 def discard(file: Path) -> None:
     try:
-        if file.exists():  # on a frozen file system, even the removal of a missing file blocks
+        if path_checks.exists(file):  # on a frozen file system, even the removal of a missing file blocks
             file.unlink(missing_ok=True)
     except OSError as error:
         get_logger("server").debug("cannot remove a file", path=str(file), reason=str(error))

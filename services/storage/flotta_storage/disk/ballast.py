@@ -12,7 +12,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from flotta_runtime import system
+from flotta_runtime import path_checks, system
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.disk_account import DiskAccount
@@ -59,7 +59,7 @@ def _is_low(space: DiskSpace) -> bool:
 
 async def _create(path: Path, size_bytes: int, account: DiskAccount) -> None:
     """Nodes that share a disk see it get low at the same moment, and their files together may not fit."""
-    existed = await to_thread(path.exists)
+    existed = await to_thread(path_checks.exists, path)
     try:
         await to_thread(_allocate, path, size_bytes)
         if not existed and await account.measure() < 0:

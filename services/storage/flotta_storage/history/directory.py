@@ -14,6 +14,7 @@ from typing import BinaryIO, Final, Protocol
 
 from flotta_consensus.durable_files import make_directory
 from flotta_native import FileAppender
+from flotta_runtime import path_checks
 from flotta_runtime.system import sync_directory, sync_file
 
 DESCRIPTORS_MAX: Final = 256  # a node may have thousands of replicas, and exits if RocksDB cannot open a file
@@ -46,7 +47,7 @@ class HistoryDirectory:
     def sizes(self) -> dict[str, int]:
         """The size of each history file of any release, by name. Other files are not Flotta's to delete."""
         self.flush()
-        if not self.path.is_dir():
+        if not path_checks.is_dir(self.path):
             return {}
         with os.scandir(self.path) as entries:
             return {entry.name: entry.stat().st_size for entry in entries if _ANY_FORMAT.fullmatch(entry.name)}

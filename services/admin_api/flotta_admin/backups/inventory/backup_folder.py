@@ -22,6 +22,7 @@ from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.text_format import duration
+from flotta_runtime import path_checks
 from flotta_runtime.clock import Clock
 
 from flotta_admin.backups.inventory.saved_backups import LastRestoreTest, SavedBackup, newest_first
@@ -164,7 +165,7 @@ class BackupFolder:
                 facts = _facts(document, self._clock.wall_ms())
                 if facts.corruption:  # the file's own time is the best guess
                     facts = replace(facts, ended_ms=stat.st_mtime_ns // 1_000_000)
-                facts = replace(facts, is_made=(path / files.MADE_FILE).exists())
+                facts = replace(facts, is_made=path_checks.exists(path / files.MADE_FILE))
                 read = _ReadManifest(version, hashlib.sha256(document).hexdigest(), facts)
         except (FileNotFoundError, NotADirectoryError):
             return None

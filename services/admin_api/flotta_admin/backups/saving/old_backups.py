@@ -18,6 +18,7 @@ from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 from flotta_backup.format.names import parse
 from flotta_backup.pitr.choice import archive_of
 from flotta_cluster.errors import ServiceError
+from flotta_runtime import path_checks
 
 from flotta_admin.backups.saving.retention import OldBackup
 
@@ -36,7 +37,7 @@ def beside(directory: Path) -> list[OldBackup]:
 
 def _read_removable(path: Path) -> OldBackup | None:
     """None if the folder must be kept at any age."""
-    if path.name.endswith(PARTIAL) or path.is_symlink() or not path.is_dir():
+    if path.name.endswith(PARTIAL) or path.is_symlink() or not path_checks.is_dir(path):
         return None
     if parse(path.name) is not None:  # a full backup of an archive
         return None
