@@ -20,6 +20,7 @@ from flotta.command_line.endpoints import ADMIN_KEY_FILE, OPERATOR_TOKEN_FILE
 from flotta.local_cluster import KEYRING_FILE, SERVER_FILE, SERVER_STATE_FILE
 from flotta_consensus.durable_files import make_directory, replace_file
 from flotta_consensus.identity import OLDER_COPY_FILE
+from flotta_runtime import path_checks
 from flotta_runtime.errors import StartupError
 from flotta_runtime.tls.tls_files import TlsFiles
 
@@ -66,7 +67,7 @@ class DataDirectory:
             os.close(descriptor)
 
     def require_machine(self) -> None:
-        if not self.machine.exists():
+        if not path_checks.exists(self.machine):
             raise StartupError(
                 f"{self.root} has no Flotta server. If it had one, check that its disk is mounted. Otherwise use "
                 "--join FILE to add this machine to a cluster, or --init to create a new cluster"
@@ -86,7 +87,7 @@ class DataDirectory:
         """Refuses a directory that its coordinator has marked as an older copy. The storage node cannot tell, and would
         keep accepting writes as the sole replica."""
         mark = self.coordinator / OLDER_COPY_FILE
-        if mark.exists():
+        if path_checks.exists(mark):
             raise StartupError(
                 f"{self.root} is an older copy, from before the cluster grew: start the newest one, or retire this "
                 f"machine and join it with an empty directory. Only if all others are permanently lost, delete {mark}"
@@ -94,7 +95,7 @@ class DataDirectory:
 
     def require_sole_coordinator(self, machine: Machine) -> None:
         """Requires the data of a cluster's only coordinator, which could get its log from no other."""
-        if machine.cluster_id is not None and machine.has_sole_coordinator and not any(self.coordinator.glob("*")):
+        if machine.cluster_id is not None and machine.has_sole_coordinator and not _entries(self.coordinator):
             raise StartupError(
                 f"{self.coordinator} lacks the data of the cluster's only coordinator: put it back, or restore a "
                 "backup into a new cluster. If the cluster has grown, use --join with another machine's join file"
@@ -104,9 +105,10 @@ class DataDirectory:
         """Requires an empty directory, except for the `given` files, the hidden files of a home directory, and what an
         interrupted setup has left."""
         allowed = {self.settings, self.staging, self.root / "lost+found", *given}
-        if self.staging.exists():
+        if path_checks.exists(self.staging):
             allowed.add(self.keyring)
-        others = sorted(path.name for path in self.root.glob("[!.]*") if path not in allowed)
+        visible = (path for path in _entries(self.root) if not path.name.startswith("."))
+        others = sorted(path.name for path in visible if path not in allowed)
         if others:
             raise StartupError(
                 f"{self.root} has other data ({', '.join(others[:3])}): choose an empty directory with --data. "
@@ -114,8 +116,8 @@ class DataDirectory:
             )
 
     def discard_staging(self) -> None:
-        if self.staging.exists():
-            if not self.machine.exists():
+        if path_checks.exists(self.staging):
+            if not path_checks.exists(self.machine):
                 self.keyring.unlink(missing_ok=True)
             shutil.rmtree(self.staging)
 
@@ -155,7 +157,7 @@ class DataDirectory:
         if (ca := keyring.current.ca) is None:
             return
         write(self.ca, "".join(secrets.ca.certificate for secrets in keyring.accepted if secrets.ca).encode())
-        pem = self.certificate.read_bytes() if self.certificate.exists() else b""
+        pem = self.certificate.read_bytes() if path_checks.exists(self.certificate) else b""
         if certificates.needs_renewal(pem, ca, machine.names, now):
             write(self.certificate, certificates.issue(ca, machine.names, now))
 
@@ -179,18 +181,23 @@ class DataDirectory:
     def set_coordinator_aside(self) -> None:
         """Renames a coordinator directory that the cluster has given up. All are kept: if the others continued from
         older disks, an earlier one may have the only record of tables and credentials."""
-        if not self.coordinator.exists():
+        if not path_checks.exists(self.coordinator):
             return
         kept = self.root / "coordinator.old"
-        if kept.exists():
+        if path_checks.exists(kept):
             numbered = (kept.with_name(f"{kept.name}.{number}") for number in count(1))
-            kept.rename(next(path for path in numbered if not path.exists()))
+            kept.rename(next(path for path in numbered if not path_checks.exists(path)))
         self.coordinator.rename(kept)
+
+
+def _entries(folder: Path) -> list[Path]:
+    """Unlike `Path.glob`, this raises if the folder cannot be read."""
+    return list(folder.iterdir()) if path_checks.is_dir(folder) else []
 
 
 def write(path: Path, content: bytes) -> None:
     """Replaces a file unless it is unchanged, so that a machine with a full disk can restart."""
-    if not path.exists() or path.stat().st_mode & 0o077 or path.read_bytes() != content:
+    if not path_checks.exists(path) or path.stat().st_mode & 0o077 or path.read_bytes() != content:
         make_directory(path.parent)
         replace_file(path, content)
 

@@ -24,6 +24,7 @@ from flotta_cluster.errors import ServiceError
 from flotta_cluster.health.kinds import FILES_NOT_UPDATED
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
+from flotta_runtime import path_checks
 from flotta_runtime.beats import next_beat
 from flotta_runtime.config.settings import TokenSettings
 from flotta_runtime.errors import EXIT_GIVEN_UP, StartupError
@@ -332,7 +333,7 @@ class Supervisor:
 
     def _write_files(self) -> None:
         directory = self._directory
-        if not directory.machine.exists():  # do not fill the mount point of a lost volume
+        if not path_checks.exists(directory.machine):  # do not fill the mount point of a lost volume
             raise StartupError(f"{directory.machine} has disappeared")
         self._record_level()
         write(directory.machine, self._machine.encode())
@@ -348,7 +349,7 @@ class Supervisor:
             self._machine = machine
 
     def _record_stop(self) -> None:
-        if self._directory.machine.exists():  # do not fill the mount point of a lost volume
+        if path_checks.exists(self._directory.machine):  # do not fill the mount point of a lost volume
             record = stop_record(self._directory, time.time_ns() // 1_000_000)
             publish(self._directory.root, {**self._endpoints, **record}).close()
 
