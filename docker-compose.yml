@@ -35,6 +35,9 @@ x-environment: &environment
   FLOTTA_INTERNAL_TOKEN_FILE: /run/flotta/internal-grpc-token
   FLOTTA_INTERNAL_TOKEN_ALSO: ${FLOTTA_INTERNAL_TOKEN_ALSO:-}
   FLOTTA_TRANSPORT: ${FLOTTA_TRANSPORT:-native}
+  # No TLS and no tokens, so ports are published on loopback only.
+  FLOTTA_ALLOW_PLAINTEXT: "true"
+  FLOTTA_ALLOW_ANONYMOUS: "true"
 
 x-node-environment: &node-environment
   <<: *environment
@@ -200,6 +203,7 @@ services:
     environment:
       KVDB_ADMIN_SECURITY_API_KEY: ${KVDB_ADMIN_SECURITY_API_KEY:-}
       FLOTTA_ADMIN_API_KEY_FILE: /run/flotta/admin-api-key
+      FLOTTA_ALLOW_PLAINTEXT: "true"
     volumes:
       - secrets:/run/flotta:ro
 

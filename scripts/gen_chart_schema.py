@@ -25,6 +25,8 @@ SCHEMA: Final = Path(__file__).resolve().parent.parent / "deploy" / "helm" / "fl
 SERVICES: Final[tuple[type[Settings], ...]] = (CoordinatorSettings, StorageSettings, GatewaySettings, AdminSettings)
 OF_THE_CHART: Final = (
     "advertise",
+    "allow_anonymous",
+    "allow_plaintext",
     "api_key_also_file",
     "api_key_file",
     "archive",

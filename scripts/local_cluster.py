@@ -244,12 +244,17 @@ def secret(layout: Layout, variable: str, *file_names: str) -> str:
     return value
 
 
+OPEN = {"FLOTTA_ALLOW_PLAINTEXT": "true", "FLOTTA_ALLOW_ANONYMOUS": "true"}
+"""The cluster is on loopback, unless CLUSTER_HOST asks to open it to the network."""
+
+
 def environment(layout: Layout) -> dict[str, str]:
     token = "KVDB_INTERNAL_GRPC_TOKEN"
     # The nodes share this machine with other programs. The variable would override a config file.
     memory = {} if os.environ.get("FLOTTA_STORAGE_CONFIG") else {"FLOTTA_STORAGE_MEMORY_BYTES": NODE_MEMORY}
     return {
         **memory,
+        **OPEN,
         **os.environ,
         # KvDB's own scripts look for the second file.
         token: secret(layout, token, "internal-grpc-token", ".internal-grpc-token"),
@@ -481,7 +486,7 @@ def console(layout: Layout) -> None:
 def flotta(*arguments: str, **variables: str) -> str:
     done = subprocess.run(
         [sys.executable, "-m", "flotta", *arguments],
-        env={**os.environ, **variables},
+        env={**OPEN, **os.environ, **variables},
         capture_output=True, text=True, timeout=30, check=False,
     )  # fmt: skip
     if done.returncode != 0:

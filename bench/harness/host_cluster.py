@@ -50,6 +50,7 @@ async def flotta_on_hosts(
             ("gateway", f"gateway-{host}", f"{member}:{GATEWAY_PORT}"),
         ):
             variables = [f"FLOTTA_INTERNAL_TOKEN_FILE={data / 'token'}", f"FLOTTA_{service.upper()}_ZONE=zone-{host}"]
+            variables += ["FLOTTA_ALLOW_PLAINTEXT=true", "FLOTTA_ALLOW_ANONYMOUS=true"]
             identity = [] if service == "gateway" else ["--node-id", name, "--data-dir", str(data / name)]
             commands[name] = ["env", *variables, *program(host, service), *flags.split(), *identity]
     with processes(logs, commands):

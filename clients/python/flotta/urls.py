@@ -17,7 +17,7 @@ from flotta.errors import InvalidArgumentError
 
 URL_VARIABLE = "FLOTTA_URL"
 _TLS_OPTIONS = {"ca": "ca_file", "cert": "cert_file", "key": "key_file", "server_name": "server_name"}
-_OPTIONS = (*_TLS_OPTIONS, "timeout_ms")
+_OPTIONS = (*_TLS_OPTIONS, "timeout_ms", "allow_plaintext")
 # The token reaches to the last `@` before the options, so that one with a `/` is not taken for a host and a path.
 # It may stand as a password, `:TOKEN@`, which tools such as Celery mask in their reports.
 _URL = re.compile(
@@ -33,6 +33,7 @@ class Url(NamedTuple):
     table: str = ""
     tls: TlsFiles | None = None
     timeout_ms: int | None = None
+    allow_plaintext: bool = False
 
 
 def is_url(address: object) -> bool:
@@ -72,6 +73,9 @@ def parse_url(url: str) -> Url:
     timeout = options.pop("timeout_ms", None)
     if timeout is not None and not (re.fullmatch(r"[0-9]{1,12}", timeout) and int(timeout)):
         raise InvalidArgumentError("the URL's option timeout_ms must be a whole number above 0")
+    plaintext = options.pop("allow_plaintext", None)
+    if plaintext not in (None, "true"):
+        raise InvalidArgumentError("the URL's option allow_plaintext must be true, or omitted")
     if re.search("[,@]|://", parts["token"] or "") or "%40" in parts["hosts"]:
         raise InvalidArgumentError(
             "the URL's token must appear once, on its own, followed by one `@` and then the hosts"
@@ -85,7 +89,8 @@ def parse_url(url: str) -> Url:
     elif options:
         raise InvalidArgumentError(f"the URL's option {next(iter(options))} needs TLS: begin it with flottas://")
     token = None if parts["token"] is None else unquote(parts["token"])
-    return Url(parts["hosts"], token, unquote(parts["path"].rstrip("/")), tls, int(timeout) if timeout else None)
+    table = unquote(parts["path"].rstrip("/"))
+    return Url(parts["hosts"], token, table, tls, int(timeout) if timeout else None, plaintext is not None)
 
 
 def _parts(url: object) -> re.Match[str]:

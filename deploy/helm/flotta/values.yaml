@@ -9,8 +9,8 @@ image:
   # Names of Secrets with registry credentials.
   pullSecrets: []
 
-# A Secret with the keys internal-grpc-token and admin-api-key. Empty: the chart creates one on install, and keeps
-# it. The optional keys internal-grpc-token-also and admin-api-key-also are accepted too, for rotating a secret.
+# A Secret with the keys internal-grpc-token, admin-api-key, operator-token and app-token. Empty: the chart creates one
+# on install, and keeps it. The optional keys internal-grpc-token-also and admin-api-key-also are for rotating a secret.
 existingSecret: ""
 
 # Names of additional Secrets for all services.
@@ -19,8 +19,14 @@ secretVariables: ""
 # Each key is a file in /run/flotta-files, for settings such as mirror_token_file.
 secretFiles: ""
 
+# true: no TLS, unless tls.existingSecret is set. Secrets and data then cross the network unencrypted.
+allowPlaintext: false
+# true: every client that reaches a gateway can use all tables, until you change the permissions of `anonymous`.
+allowAnonymous: false
+
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt, as created by cert-manager. Empty: no TLS.
+  # A Secret with tls.crt, tls.key and ca.crt, as created by cert-manager. Empty: the chart creates a CA and a
+  # certificate, and keeps them.
   existingSecret: ""
   # allow, prefer or require. A running cluster turns TLS on in three upgrades, one for each mode.
   mode: require

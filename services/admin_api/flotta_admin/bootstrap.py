@@ -23,9 +23,10 @@ from pathlib import Path
 from typing import Any
 
 from flotta.command_line.admin_api import AdminApi
-from flotta.command_line.new_cluster import check_nodes, led_shards, repeat
+from flotta.command_line.new_cluster import ADMIN_SCOPES, check_nodes, grant_first, led_shards, repeat, revoke_anonymous
 from flotta.errors import FlottaError, InvalidArgumentError, NotFoundError
-from flotta_runtime.config.texts import read_text, trimmed
+from flotta_runtime.config.texts import read_text, secret_in, trimmed
+from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.tls.tls_files import TlsFiles
 
 CALL_TIMEOUT_MS = 10_000
@@ -41,11 +42,16 @@ def bootstrap(
     replication_factor: int,
     timeout_s: float,
     say: Callable[[str], None],
+    tokens: Mapping[str, str] | None = None,
+    is_closed: bool = False,
 ) -> None:
     """Register or await the nodes, create the shards, and wait for their leaders.
 
     `nodes`: addresses by name, or how many must be ALIVE. `timeout_s` is the limit for each step. Raises the last
     error of a step that takes longer, and at once one that a retry cannot fix.
+
+    A new cluster gets the first credentials that have one of the `tokens`. With `is_closed`, `anonymous` loses its
+    permissions.
     """
     retry = partial(repeat, timeout_s=timeout_s, pause_s=PAUSE_S, is_transient=may_succeed_later)
     list_of = partial(api.get, "admin")
@@ -61,6 +67,12 @@ def bootstrap(
         retry(partial(api.post, "admin", "nodes", body={"node_id": node_id, "address": address, "zone": zone}))
         say(f"{node_id} registered at {address}")
     retry(partial(check_nodes, list_of, nodes))
+    post = partial(api.post, "admin")
+    for name, token in (tokens or {}).items():
+        retry(partial(post, "credentials", body={"name": name, "token_sha256": digest_of(token)}))
+        retry(partial(grant_first, post, name))
+    if is_closed:
+        retry(partial(revoke_anonymous, post))
     sizes = {"num_shards": shards, "replication_factor": replication_factor}
     retry(partial(api.post, "admin", "config", "shard-init", body=sizes))
     retry(partial(led_shards, list_of))
@@ -99,6 +111,15 @@ def api_key() -> str:
     raise InvalidArgumentError(
         "set KVDB_ADMIN_SECURITY_API_KEY, or FLOTTA_ADMIN_API_KEY_FILE to a file that holds the key"
     )
+
+
+def tokens_in(folder: Path) -> dict[str, str]:
+    """By credential, the tokens for which the folder has a file."""
+    files = {name: folder / f"{name}-token" for name in ADMIN_SCOPES}
+    try:
+        return {name: secret_in(file) for name, file in files.items() if file.exists()}
+    except ValueError as error:
+        raise InvalidArgumentError(f"--tokens: {error}") from error
 
 
 def tls_files() -> TlsFiles:
@@ -144,6 +165,13 @@ def main() -> int:
         help="timeout for each step (node registration, heartbeats, shard creation, leader election); "
         "default: %(default)s",
     )
+    parser.add_argument(
+        "--tokens",
+        type=Path,
+        metavar="DIR",
+        help="give a new cluster the credentials operator and app, if this folder has operator-token and app-token",
+    )
+    parser.add_argument("--close", action="store_true", help="give clients without a token no access to a new cluster")
     given = parser.parse_args()
     try:
         bootstrap(
@@ -154,6 +182,8 @@ def main() -> int:
             replication_factor=given.rf,
             timeout_s=given.timeout_s,
             say=lambda line: print(f"  {line}", flush=True),  # noqa: T201
+            tokens=tokens_in(given.tokens) if given.tokens else None,
+            is_closed=given.close,
         )
     except FlottaError as error:
         print(f"error: bootstrap failed: {error}", file=sys.stderr)  # noqa: T201

@@ -171,7 +171,7 @@ class AdminService:
             await self._list.close()
             raise
         self.port = await self._http.start()
-        exposure.log_exposure("admin", self._http.listen, self._tls)
+        exposure.log_exposure("admin", self._tls)
         await self._supervisor.start()
         if self._tls is not None:
             self._supervisor.spawn("tls files", follow_files(self._tls, coordinators=self._coordinators.addresses))

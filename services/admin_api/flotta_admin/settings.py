@@ -259,6 +259,9 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
             raise ValueError(f"api_key_also_file {self.api_key_also_file} cannot be read: {reason}") from error
         return _for_header(key, "the key in api_key_also_file")
 
+    def api_addresses(self) -> tuple[str | None, ...]:
+        return (self.listen,)
+
     def networks(self) -> tuple[Network, ...]:
         return tuple(ipaddress.ip_network(value) for value in self.allowed_ips if value != OWN_MACHINE)
 

@@ -200,7 +200,7 @@ class CoordinatorApp:
             self._http = http
             await http.start()
             plain_http = "" if self.settings.has_chosen_http_tls else http.listen
-            exposure.log_exposure("coordinator", server.listen, self._tls, http=plain_http)
+            exposure.log_exposure("coordinator", self._tls, http=plain_http)
             self._add_metrics()
             await self.node.start_tasks()
             self.node.tasks.spawn("figures", self._recorder.run(), critical=False)

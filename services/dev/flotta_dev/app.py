@@ -111,6 +111,7 @@ class DevCluster:
         """Leaves out the port for Armada's clients if another program uses it."""
         settings = self._settings
         given = {"listen": self._listen_address(settings.gateway_port), "http_listen": ANY_PORT, **shared}
+        given["allow_anonymous"] = True  # `--host` says so
         given["cross_shard_transactions"] = settings.cross_shard_transactions
         if not ports.is_taken(str(settings.host), settings.regatta_port):
             try:

@@ -12,7 +12,7 @@ from typing import Any
 from uuid import uuid4
 
 from flotta_cluster.cluster_ids import cluster_metadata
-from flotta_cluster.health.health_call import ADDRESS, COORDINATORS, CREDENTIALS, PROBLEM, REMARK
+from flotta_cluster.health.health_call import ADDRESS, COORDINATORS, PROBLEM, REMARK
 from flotta_cluster.health.kinds import CERTIFICATE_ENDS, MIRROR_OPEN, MIRROR_STOPPED
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
@@ -43,6 +43,7 @@ from flotta_runtime.rpc.server import (
 )
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import exposure
+from flotta_runtime.security.closed_credentials import UNDECIDED, ClosedCredentials
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, Access, token_metadata
 from flotta_runtime.security.signed_token_loader import load_signed_tokens
@@ -85,7 +86,8 @@ class Gateway:
         self._certificate_refusal = ""
         self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(self._tls, self.metrics)
-        self._credentials = Credentials(SYSTEM_CLOCK, own=holders(settings))
+        kind = Credentials if settings.is_open_by_default else ClosedCredentials
+        self._credentials = kind(SYSTEM_CLOCK, own=holders(settings))
         self._signed = load_signed_tokens(settings, self._credentials)
         self._turns = Turns()
         log = get_logger("gateway.links")
@@ -197,16 +199,10 @@ class Gateway:
             http = status_server(self.metrics, self._readiness, self._settings.http_address(self.port), http_tls)
             self.http_port = await http.start()
             self._http = http
-            listen = self._server.listen
             plain_http = "" if self._settings.has_chosen_http_tls else http.listen
-            writes = "all keys, unless credentials forbid it"  # they are not known yet
-            if self._tls is not None and self._tls.serves:  # then they alone decide whether to warn
-                writes = ""
-                self._supervisor.spawn("exposure", self._log_anonymous_writes(listen))
-            self._server.report(
-                REMARK, exposure.log_exposure("gateway", listen, self._tls, writes=writes, http=plain_http)
-            )
-            self._supervisor.spawn("remarks", self._remark(listen))
+            exposure.log_exposure("gateway", self._tls, http=plain_http)
+            self._server.report(REMARK, "")
+            self._supervisor.spawn("remarks", self._remark())
         except BaseException:
             for server in (self._server, *self._face_servers):
                 await server.stop(0)
@@ -296,7 +292,12 @@ class Gateway:
 
     def _readiness(self) -> tuple[bool, str]:
         ready, reason = self.core.readiness()
+        if ready and self._is_undecided():
+            return False, UNDECIDED
         return ready, f"{reason}: {self._certificate_refusal}" if self._certificate_refusal else reason
+
+    def _is_undecided(self) -> bool:
+        return isinstance(self._credentials, ClosedCredentials) and self._credentials.is_undecided
 
     async def _check_client_usage(self) -> None:
         """Until a coordinator answers, find out whether this gateway's certificate is the reason that none does."""
@@ -315,27 +316,23 @@ class Gateway:
         """Join the shared port once this gateway has a shard map. Until then it would only fail the connections that it
         takes from the others, for example while the coordinators are down. Raises StartupError."""
         await self._credentials.known()
-        while not self.core.maps.answered:  # noqa: ASYNC110 - polled like the readiness
+        while not self.core.maps.answered or self._is_undecided():  # noqa: ASYNC110 - polled like the readiness
             await asyncio.sleep(CHECK_MS / 1000)
         if not self._stopped:
             await self._server.share(port)
             get_logger("gateway").info("joined the shared port", port=port)
 
-    async def _log_anonymous_writes(self, listen: str) -> None:
-        await self._credentials.known()
-        exposure.log_open_port("gateway", listen, self._tls, writes=self._credentials.anonymous.writes())
-
-    async def _remark(self, listen: str) -> None:
+    async def _remark(self) -> None:
         """Keep up to date what health checks say about this gateway. `flotta status` reads them."""
+        was_undecided = False
         while True:
             problems = (notice.text for notice in self._notices() if notice.kind == CERTIFICATE_ENDS)
             self._server.report(PROBLEM, "; ".join(problems))
+            if self._is_undecided() and not was_undecided:
+                get_logger("gateway").warning("not ready", reason=UNDECIDED)
+            was_undecided = self._is_undecided()
             await next_beat(REMARK_S)
-            if not self._credentials.are_known:  # it serves no client yet
-                continue
-            self._server.report(CREDENTIALS, "" if self._credentials.is_enforced else "none")
-            exposed = exposure.exposure_of(listen, self._tls, writes=self._credentials.anonymous.writes())
-            self._server.report(REMARK, "; ".join(filter(None, (self._credentials.remark(), exposed))))
+            self._server.report(REMARK, self._credentials.remark())
 
     async def wait(self) -> None:
         """Return after a stop. Raises if a part that requests depend on has failed."""

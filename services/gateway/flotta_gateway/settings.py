@@ -20,10 +20,12 @@ from flotta_runtime.config.setting_types import (
     Retention,
     SizeBytes,
     StringList,
+    env,
 )
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.texts import secret_in, trimmed
 from flotta_runtime.errors import StartupError
+from flotta_runtime.security.loopback import is_exposed
 from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from flotta_runtime.tls.process_tls import Tls, TlsError, client_tls
 from flotta_runtime.tls.tls_files import TlsFiles
@@ -63,6 +65,12 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         description="Second port of the client API, on the host of `listen`, that the gateways of one machine "
         "share (SO_REUSEPORT). Linux gives each new connection to one of them. They must run as the same user, and "
         "each needs its own `listen` and `advertise`.",
+    )
+    allow_anonymous: bool = Field(
+        default=False,
+        description="Let clients without a token use all tables, as on loopback, although other hosts can reach this "
+        "gateway. Permissions that the cluster has stored for `anonymous` take precedence.",
+        json_schema_extra=env("FLOTTA_ALLOW_ANONYMOUS"),
     )
     coordinators: AddressList = COORDINATORS
     zone: str = Field(
@@ -332,6 +340,23 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         has another name, and copies tables that others copy already."""
         prefix = "" if self.mirror_source_kind == FLOTTA else f"{self.mirror_source_kind}://"
         return prefix + ",".join(sorted(self.mirror_source))
+
+    def api_addresses(self) -> tuple[str | None, ...]:
+        return self.listen, self.regatta_listen
+
+    def check_exposure(self) -> None:
+        super().check_exposure()
+        is_plaintext = self.mirror_tls_ca_file is None and any(map(is_exposed, self.mirror_source))
+        if is_plaintext and not self.allow_plaintext and self.source_token():
+            raise ValueError(
+                "mirror_token would be sent to another host without TLS: set mirror_tls_ca_file, or on a trusted "
+                "network set allow_plaintext (FLOTTA_ALLOW_PLAINTEXT=true)"
+            )
+
+    @property
+    def is_open_by_default(self) -> bool:
+        """Whether `anonymous` has its implicit permissions at this gateway."""
+        return self.allow_anonymous or not any(map(is_exposed, self.api_addresses()))
 
     def mirrors_table(self, name: str) -> bool:
         """Whether a table of the other cluster is to be mirrored. Armada has no namespaces."""

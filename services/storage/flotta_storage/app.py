@@ -192,7 +192,7 @@ class StorageNode:
         self.http_port = await http.start()
         self._http = http
         plain_http = "" if self._settings.has_chosen_http_tls else http.listen
-        exposure.log_exposure("storage", self._server.listen, self._network.tls, http=plain_http)
+        exposure.log_exposure("storage", self._network.tls, http=plain_http)
         self._supervisor.spawn("grpc health", follow_readiness(self._server, DATA_SERVICES, self._readiness))
 
     async def _join_and_serve(self) -> None:

@@ -55,7 +55,7 @@ def enter_folder() -> None:
     os.chdir(FOLDER)
     if not VALUES.exists():
         Path("deploy").symlink_to(ROOT / "deploy")
-        VALUES.write_text(blocks("Installing", "yaml")[0])
+        VALUES.write_text(blocks("Installing", "yaml")[0] + "allowPlaintext: true\n")  # later steps turn TLS on
         set_values(**SMALL)
 
 

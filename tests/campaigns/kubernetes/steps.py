@@ -204,7 +204,7 @@ def console(_: Writer) -> None:
         try:
             assert forwarding.stdout is not None
             expect("Forwarding" in forwarding.stdout.readline(), "`kubectl port-forward` failed")
-            address = run(*(sign_in.replace("http:", "https:") if is_secure else sign_in).split()).strip()
+            address = run(*(sign_in if is_secure else sign_in.replace("https:", "http:")).split()).strip()
             context = ssl.create_default_context(cafile=CA_FILE if is_secure else None)
             answer = httpx.get(address, verify=context)
             expect(answer.cookies, f"{address} answers {answer.status_code}, and starts no session")

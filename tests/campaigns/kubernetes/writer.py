@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import base64
 import secrets
 import threading
 import time
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from flotta import Client
 from flotta.errors import FlottaError
 from flotta_runtime.tls.tls_files import NO_TLS, TlsFiles
 
-from tests.campaigns.kubernetes.kubectl import Failed, wait_until
+from tests.campaigns.kubernetes.kubectl import Failed, get, wait_until
 
-ADDRESS = "flotta-gateway.flotta.svc:7000"
 PAUSE_S = 0.02
+
+
+@cache
+def application_url() -> str:
+    """The chart's. A writer's `tls` overrides what it says about TLS."""
+    return base64.b64decode(get("secret", "flotta-app")["data"]["FLOTTA_URL"]).decode()
 
 
 @dataclass(frozen=True)
@@ -67,14 +74,14 @@ class Writer:
     def lost(self) -> set[str]:
         """The acknowledged keys that the cluster lacks, or has with another value."""
         keys = {write.key for write in self.writes[:]}
-        with Client(ADDRESS, tls=self.tls) as client:
+        with Client(application_url(), tls=self.tls) as client:
             return keys - {entry.key.decode() for entry in client.scan(self._prefix) if entry.value == entry.key[::-1]}
 
     def _is_running(self) -> bool:
         return self._thread is not None and self._thread.is_alive()
 
     def _write(self) -> None:
-        with Client(ADDRESS, tls=self.tls) as client:
+        with Client(application_url(), tls=self.tls) as client:
             began, errors = time.time(), list[str]()
             while not self._stopping.wait(PAUSE_S):
                 key = f"{self._prefix}/{len(self.writes)}"

@@ -226,7 +226,7 @@ def test_two_processes_on_one_port(site: Site) -> None:
         for service, arguments, address in (
             ("gateway", ("--listen", gateway), gateway),
             ("gateway", ("--listen", ANY_PORT, "--http-listen", twin), twin),
-            ("gateway", ("--listen", "0.0.0.0" + gateway[9:]), "0.0.0.0"),
+            ("gateway", ("--allow-plaintext", "--listen", "0.0.0.0" + gateway[9:]), "0.0.0.0"),
             ("admin", ("--listen", admin), admin),
         ):
             words = ("cannot listen on", address, "in use")
@@ -238,7 +238,7 @@ def test_two_processes_on_one_port(site: Site) -> None:
 
 def test_a_host_that_does_not_exist(site: Site) -> None:
     words = ("host.invalid:1", "cannot")
-    refuses("gateway", "--listen", "host.invalid:1", code=CANNOT_START, words=words, env=site.env)
+    refuses("gateway", "--allow-plaintext", "--listen", "host.invalid:1", code=CANNOT_START, words=words, env=site.env)
 
 
 def test_a_directory_that_is_in_use(site: Site) -> None:

@@ -35,7 +35,7 @@ GUIDE = "back-up/set-up-mirror"
 DEPLOY = "deploy/separate-services"
 ALLOW_PARIS, _, _, _, ADD_SOURCE, FOLLOWING, PREPARE_APP = steps(f"{GUIDE}#set-up-the-mirror")
 ALLOW_ROME, PREVIEW_REJOIN, REJOIN, PROMOTE_ALL, REJOINED = steps(f"{GUIDE}#fail-back-to-the-first-site")
-CREATE_OPERATOR, CLOSE_CLUSTER = steps(f"{DEPLOY}#require-tokens")
+CREATE_OPERATOR, CLOSE_CLUSTER = steps(f"{DEPLOY}#close-an-open-cluster")
 TABLES = ("default", "ns/flotta-locks", "orders")
 
 

@@ -219,9 +219,18 @@ class ProcessCluster:
         key = (self.folder / "data" / "admin-api-key").read_text().strip()
         api = AdminApi(f"http://127.0.0.1:{self.admin_port}", key, 10_000, TlsFiles())
         nodes = {f"node-{n + 1}": f"127.0.0.1:{self.node_port + n}" for n in range(self.nodes)}
-        sizes = {"shards": self.shard_count, "replication_factor": int(self.environment["RF"])}
+        factor = int(self.environment["RF"])
         timeout_s = max(60, self.shard_count)  # hundreds of column families take minutes to create
-        await asyncio.to_thread(bootstrap, api, nodes, zone="", timeout_s=timeout_s, say=print, **sizes)
+        await asyncio.to_thread(
+            bootstrap,
+            api,
+            nodes,
+            zone="",
+            timeout_s=timeout_s,
+            say=print,
+            shards=self.shard_count,
+            replication_factor=factor,
+        )
 
     async def add_node(self) -> str:
         """Start one more storage node. It registers itself."""

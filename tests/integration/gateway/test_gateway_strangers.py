@@ -1,66 +1,71 @@
-"""A gateway that is open to the whole network reports that in its log and in `flotta status`, wherever that runs."""
+"""A gateway that other hosts can reach gives clients without a token only what an operator has decided."""
 
 from __future__ import annotations
 
-import asyncio
+from contextlib import asynccontextmanager
 
+import flotta
 import pytest
-from flotta.command_line.overview import gather
-from flotta_cluster.health.health_call import PROBLEM, REMARK
 from flotta_gateway.app import start
 from flotta_gateway.settings import GatewaySettings
-from flotta_proto.flotta.access_pb2 import AccessState, Credential
-from flotta_runtime.rpc.server import GrpcServer
+from flotta_proto.flotta import access_pb2 as pb
 
-from tests.harness.gateway.fake_cluster import FakeCluster
 from tests.harness.gateway.fake_node import TOKEN
-from tests.harness.network.certificates import Authority
 from tests.harness.waiting import until
 
 
-async def test_open_gateway_reports_its_exposure(cluster: FakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    settings = GatewaySettings(
-        listen="0.0.0.0:0",
-        http_listen="127.0.0.1:0",
-        coordinators=(cluster.coordinator.address,),
-        internal_token=TOKEN,
-        stop_timeout_ms=500,
+@asynccontextmanager
+async def exposed_gateway(cluster, **settings):
+    gateway = await start(
+        GatewaySettings(
+            listen="0.0.0.0:0",
+            http_listen="127.0.0.1:0",
+            coordinators=(cluster.coordinator.address,),
+            internal_token=TOKEN,
+            stop_timeout_ms=500,
+            **settings,
+        )
     )
-    gateway = await start(settings)
     try:
-        overview = await gather([f"127.0.0.1:{gateway.port}"], [cluster.coordinator.address], 10_000)
+        await until(lambda: gateway.core.readiness()[0], "a shard map")
+        yield gateway
     finally:
         await gateway.stop()
-    warning = f"anyone who reaches 0.0.0.0:{gateway.port} can read and write all keys, unless credentials forbid it"
-    assert [warning in remark for remark in overview.remarks] == [True]
-    log = capsys.readouterr().err
-    assert "open to unauthenticated clients" in log and warning in log
 
 
-@pytest.mark.parametrize("is_open", [True, False])
-async def test_tls_gateway_warns_only_if_anonymous_may_write(cluster, capsys, tmp_path, monkeypatch, is_open):
-    reports = []
-    monkeypatch.setattr("flotta_gateway.app.REMARK_S", 0.01)
-    monkeypatch.setattr(GrpcServer, "report", lambda _, trailer, text: reports.append((trailer, text)))
-    authority = Authority(tmp_path)
-    pair = authority.sign("server")
-    settings = GatewaySettings(
-        listen="0.0.0.0:0",
-        http_listen="127.0.0.1:0",
-        coordinators=(cluster.coordinator.address,),  # it has no TLS, so only the test supplies credentials
-        internal_token=TOKEN,
-        stop_timeout_ms=500,
-        tls_cert_file=pair.cert,
-        tls_key_file=pair.key,
-        tls_ca_file=authority.cert,
+def anonymous_with(**grant):
+    return pb.AccessState(
+        credentials=[pb.Credential(name="anonymous", grants=[pb.Grant(scope=pb.ALL_TABLES, **grant)])]
     )
-    gateway = await start(settings)
-    try:
-        await until(lambda: reports.count((PROBLEM, "")) > 1, "a round of remarks without credentials")
-        assert not any(text for trailer, text in reports if trailer == REMARK)
-        state = AccessState(credentials=[] if is_open else [Credential(name="anonymous")])
-        gateway.core.dispatcher.permissions.credentials.take(state)
-        await until(lambda: not any(task.get_name().endswith(".exposure") for task in asyncio.all_tasks()), "the check")
-    finally:
-        await gateway.stop()
-    assert ("set tls_client_ca_file" in capsys.readouterr().err) == is_open
+
+
+@pytest.mark.parametrize("transport", ["native", "grpcio"])
+async def test_gateway_serves_nobody_until_the_operator_has_decided(cluster, transport):
+    async with exposed_gateway(cluster, transport=transport) as gateway:
+        address = f"127.0.0.1:{gateway.port}"
+        async with flotta.AsyncClient(address) as client, flotta.AsyncClient(address, token="made-up") as stranger:
+            for state in (pb.AccessState(), anonymous_with(right=pb.ADMIN, implicit=True)):
+                gateway.core.credentials.take(state)
+                is_ready, reason = gateway._readiness()
+                assert not is_ready and "allow_anonymous" in reason and "revoke anonymous" in reason
+                with pytest.raises(flotta.UnavailableError, match="allow_anonymous"):
+                    await client.get("a", timeout_ms=1_000)
+
+            gateway.core.credentials.take(anonymous_with(right=pb.NONE))
+            assert gateway._readiness()[0]
+            with pytest.raises(flotta.PermissionDeniedError, match="token"):
+                await client.put("a", "b")
+
+            gateway.core.credentials.take(anonymous_with(right=pb.ADMIN))
+            await client.put("a", "b")
+            with pytest.raises(flotta.PermissionDeniedError, match="token"):
+                await stranger.get("a")
+
+
+async def test_allow_anonymous_opens_a_cluster_without_credentials(cluster):
+    async with (
+        exposed_gateway(cluster, allow_anonymous=True) as gateway,
+        flotta.AsyncClient(f"127.0.0.1:{gateway.port}") as client,
+    ):
+        assert gateway._readiness()[0]
+        await client.put("a", "b")

@@ -114,7 +114,7 @@ def test_services_accept_their_settings(
             f"FLOTTA_{name.upper()}_{field.upper()}" for field in settings.model_fields
         }
         assert ignored == set()
-        assert (loaded.tls_cert_file is None) == (not values)
+        assert loaded.tls_cert_file is not None and not loaded.allow_plaintext
         assert (loaded.tls_client_ca_file is None) == (not values or name == "admin")
         if isinstance(loaded, StorageSettings):
             memory = found[kind, f"flotta-{name}"]["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]
@@ -280,6 +280,21 @@ def test_clients_of_the_admin_service_follow_the_tls_mode(
     assert f"--admin={url}" in pod_of(job)["spec"]["containers"][0]["command"]
     assert pod_of(admin)["spec"]["containers"][0]["readinessProbe"]["httpGet"]["scheme"] == scheme.upper()
     assert found["ServiceMonitor", "flotta"]["spec"]["endpoints"][1].get("scheme", "http") == scheme
+
+
+def test_chart_is_open_only_where_its_values_say_so(tmp_path: Path) -> None:
+    def job_of(found: dict[tuple[str, str], Any]) -> list[str]:
+        (job,) = [one for (kind, _), one in found.items() if kind == "Job"]
+        return list(pod_of(job)["spec"]["containers"][0]["command"])
+
+    closed, opened = rendered(tmp_path), rendered(tmp_path, {"allowPlaintext": True, "allowAnonymous": True})
+    assert "--close" in job_of(closed) and "--close" not in job_of(opened)
+    assert ("Secret", "flotta-certificate") in closed.keys() - opened.keys()
+    assert "FLOTTA_GATEWAY_ALLOW_ANONYMOUS" not in variables_of(closed["Deployment", "flotta-gateway"])
+    assert variables_of(opened["Deployment", "flotta-gateway"])["FLOTTA_GATEWAY_ALLOW_ANONYMOUS"] == "true"
+    for name, (kind, _) in WORKLOADS.items():
+        variables = variables_of(opened[kind, f"flotta-{name}"])
+        assert variables["FLOTTA_ALLOW_PLAINTEXT"] == "true" and "FLOTTA_TLS_CERT_FILE" not in variables
 
 
 def guides() -> str:

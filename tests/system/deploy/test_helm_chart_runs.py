@@ -44,7 +44,7 @@ class Pods:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         secrets = folder / "secrets"
         secrets.mkdir()
-        for name in ("internal-grpc-token", "admin-api-key"):
+        for name in ("internal-grpc-token", "admin-api-key", "app-token"):
             (secrets / name).write_text("of-this-test")
         authority = Authority(folder / "authority")
         pair = authority.sign("server", "IP:127.0.0.1,DNS:flotta-admin.data.svc")
@@ -116,7 +116,9 @@ def test_chart_cluster_replaces_a_node_that_lost_its_volume(pods: Pods) -> None:
         pods.start("flotta-storage", number)
     (job,) = [name for name in pods.objects if name.startswith("flotta-shards-")]
     assert pods.start(job).wait(100) == 0, (pods.folder / f"{job}-0.log").read_text()
-    with Client(f"127.0.0.1:{pods.ports['flotta-gateway-0']}", timeout_ms=30_000, tls=pods.tls) as client:
+    with Client(
+        f"127.0.0.1:{pods.ports['flotta-gateway-0']}", timeout_ms=30_000, tls=pods.tls, token="of-this-test"
+    ) as client:
         client.put("a", "b")
         lost = pods.name_of(2)
         assert re.fullmatch(r"flotta-storage-2-[0-9a-f]{6}", lost)

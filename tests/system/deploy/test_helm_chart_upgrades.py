@@ -25,6 +25,8 @@ from scripts.go_tools import go_tool
 from tests.harness.deploy.helm_chart import CHART, Refused, helm
 
 PODS, SECRET = "/api/v1/namespaces/flotta/pods", "/api/v1/namespaces/flotta/secrets/flotta-secrets"
+CERTIFICATE = "/api/v1/namespaces/flotta/secrets/flotta-certificate"
+APPLICATION = "/api/v1/namespaces/flotta/secrets/flotta-app"
 CONFIG = """apiVersion: v1
 kind: Config
 clusters: [{{name: here, cluster: {{server: "https://127.0.0.1:{port}", insecure-skip-tls-verify: true}}}}]
@@ -93,8 +95,11 @@ def test_upgrades_keep_secrets_and_refuse_breaking_changes(tmp_path: Path, api_s
 
     api = partial(call, api_server)
     run("install", "--create-namespace")
-    assert api("GET", SECRET)["data"].keys() == {"internal-grpc-token", "admin-api-key"}
+    assert api("GET", SECRET)["data"].keys() == {"internal-grpc-token", "admin-api-key", "operator-token", "app-token"}
+    generated = {path: api("GET", path)["data"] for path in (SECRET, CERTIFICATE, APPLICATION)}
+    assert generated[APPLICATION]["ca.crt"] == generated[CERTIFICATE]["ca.crt"]
     run("upgrade", storage={"replicas": 4, "memoryMiB": 2048}, shards={"count": 16})
+    assert {path: api("GET", path)["data"] for path in generated} == generated
     replaced = api("PATCH", SECRET, {"stringData": {"admin-api-key": "replaced"}})["data"]
     run_without_chart("rollback", "1")
     run_without_chart("rollback", "2")
@@ -102,6 +107,14 @@ def test_upgrades_keep_secrets_and_refuse_breaking_changes(tmp_path: Path, api_s
     with pytest.raises(Refused, match=r"coordinators\.replicas is 5, but this cluster was created with 3"):
         run("upgrade", coordinators={"replicas": 5})
 
+    api("DELETE", CERTIFICATE)
+    with pytest.raises(Refused, match="flotta-certificate is missing, and running processes would not trust a new CA"):
+        run("upgrade")
+
+    run_without_chart("uninstall")
+    run("install", allowPlaintext=True)
+    with pytest.raises(Refused, match="To stay without TLS, set allowPlaintext to true"):
+        run("upgrade")
     tls = {"existingSecret": "certificate"}
     api("DELETE", "/apis/apps/v1/namespaces/flotta/statefulsets/flotta-storage")  # as for larger volumes
     with pytest.raises(Refused, match=r'cannot go from "off" to "require".* tls\.mode allow, prefer and require'):
@@ -109,13 +122,14 @@ def test_upgrades_keep_secrets_and_refuse_breaking_changes(tmp_path: Path, api_s
     pod = api("GET", "/apis/apps/v1/namespaces/flotta/deployments/flotta-gateway")["spec"]["template"]
     pod["metadata"]["name"] = "old"
     api("POST", PODS, pod)
-    run("upgrade", tls=tls | {"mode": "allow"})
+    run("upgrade", tls={"mode": "allow"})  # the chart creates the certificate
+    assert api("GET", CERTIFICATE)["data"].keys() == {"ca.crt", "tls.crt", "tls.key"}
     with pytest.raises(Refused, match='the pod old still runs with "off"'):
         run("upgrade", tls=tls | {"mode": "prefer"})
     api("DELETE", f"{PODS}/old")
     run("upgrade", tls=tls | {"mode": "prefer"})
     with pytest.raises(Refused, match='cannot go from "prefer" to "off"'):
-        run("upgrade")
+        run("upgrade", allowPlaintext=True)
 
     run_without_chart("uninstall")
     run("install")

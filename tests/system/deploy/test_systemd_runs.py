@@ -68,6 +68,9 @@ ExecStopPost=sh -c "journalctl --unit 'flotta-*' >/result/journal"
 def on_this_machine(settings: str) -> str:
     """For a cluster of one machine."""
     settings = re.sub(r'"db[23]:\d+"(, )?|^peers\.coordinator-[23] = .*$', "", settings, flags=re.MULTILINE)
+    settings = "allow_plaintext = true\n" + settings  # the container has no network
+    if "shared_port" in settings or ":7000" in settings:
+        settings = "allow_anonymous = true\n" + settings
     return settings.replace("db1:", "127.0.0.1:").replace("4GiB", "256MiB")
 
 

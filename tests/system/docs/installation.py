@@ -14,7 +14,7 @@ INSTALL, GENERATE_SECRETS, SHARE_SECRETS = steps(f"{DEPLOY}#install")
 CREATE_CA, ISSUE, INSTALL_TLS, CONFIGURE_TLS, COMMAND_LINE_TLS = steps(f"{DEPLOY}#enable-tls")
 START, START_ADMIN = steps(f"{DEPLOY}#start")
 CREATE_SHARDS = steps(f"{DEPLOY}#create-the-shards")
-CREATE_OPERATOR, CLOSE_CLUSTER = steps(f"{DEPLOY}#require-tokens")
+CREATE_OPERATOR, CLOSE_CLUSTER = steps(f"{DEPLOY}#close-an-open-cluster")
 GENERATE_BY_HAND, EXPORT_TLS, START_BY_HAND = steps(f"{DEPLOY}#start-without-systemd")
 
 
@@ -93,11 +93,11 @@ def require_tokens(machine: Machine, *others: Machine) -> None:
     """Also creates the table `orders`, which the guides take as their example."""
     machine.run("flotta table create orders; flotta put web:1 paid --table orders")
     grant, *_ = steps("secure/require-tokens#grant-access-to-a-table")
-    machine.do(CREATE_OPERATOR, grant, CLOSE_CLUSTER)
-    machine.do(CREATE_OPERATOR)  # a repeated step keeps the token and the configuration
+    machine.do(grant)
     for other in others:
         other.wait_for(f"({ORDER} || true) 2>&1 | grep 'needs a token'")
         share_operator_token(machine, other)
+    machine.do(CREATE_OPERATOR, CLOSE_CLUSTER)  # in a closed cluster, they keep the token and the configuration
 
 
 def share_operator_token(source: Machine, target: Machine) -> None:

@@ -161,7 +161,7 @@ def test_services_outlive_the_only_coordinator_in_their_settings(tmp_path):
         for machine in (db2, db3):
             machine.edit("/etc/flotta/coordinator.toml", *settings(f"{OPERATE}#add-coordinators"))
             machine.do(START_COORDINATOR)
-        db1.wait_for("flotta init --shards 1 --replicas 1")
+        db1.wait_for("flotta init --shards 1 --replicas 1 --allow-anonymous")
         db1.wait_for(ADD_COORDINATORS)
         assert db1.run("flotta coordinator list | grep -c 'MEMBER  *yes'") == "3\n"
         db1.wait_for("flotta status --coordinators db1:9001 --gateway db1:7000")

@@ -21,7 +21,7 @@ from tests.harness.processes import forks
 
 ROOT = Path(__file__).resolve().parents[3]
 UNITS = ROOT / "deploy" / "systemd"
-SECTIONS = ("install", "start", "working-with-the-units")
+SECTIONS = ("install", "configure-the-command-line", "enable-tls", "start", "working-with-the-units")
 SERVICES = ("coordinator", "storage", "gateway", "admin")
 TEMPLATES = ("storage@", "gateway@")
 EXPOSURE_MAX = 16
@@ -31,7 +31,8 @@ EXPOSURE_MAX = 16
 def commands() -> str:
     """Those of the page, without the ones that talk to a running systemd."""
     blocks = [step.script for section in SECTIONS for step in steps(f"deploy/separate-services#{section}")]
-    return "".join(line for line in "".join(blocks).splitlines(keepends=True) if not line.startswith("systemctl "))
+    lines = "".join(blocks).replace("flotta-tls/", "flotta-ca/db1/").replace("rm -r flotta-tls\n", "").splitlines(True)
+    return "".join(line for line in lines if not line.startswith("systemctl "))
 
 
 @pytest.mark.system
@@ -45,7 +46,10 @@ def test_documented_install_gives_valid_units_and_settings(tmp_path: Path) -> No
         done
         mount -t tmpfs none /opt
         ln -s {shlex.quote(sys.prefix)} /opt/flotta
-        {{ {commands()} }} >/dev/null
+        export HOME={tmp_path}
+        cd
+        ln -s {ROOT}/deploy deploy
+        {{ {commands()} }} >/dev/null 2>errors || {{ cat errors >&2; exit 1; }}
         cd /etc/systemd/system
         find . -path './flotta-*/*' >&2  # a drop-in would also change an operator's own flotta-backup.service
         systemd-analyze verify ./flotta-*.service

@@ -238,7 +238,7 @@ def test_help_and_effective_config_show_every_field_and_no_secret(
     assert "Go fast (50%)" in text
     assert "How much. [default: 3MiB;" in " ".join(text.split())
     with pytest.raises(SystemExit) as caught:
-        parse_args(Demo, ["--print-config", "--fast", "--tick-ms", "5"])
+        parse_args(Demo, ["--print-config", "--allow-plaintext", "--fast", "--tick-ms", "5"])
     assert caught.value.code == 0
     printed = capsys.readouterr().out
     assert "tick_ms = 5  # flag --tick-ms" in printed
@@ -252,7 +252,7 @@ def test_printed_config_is_utf8_in_any_locale(monkeypatch: pytest.MonkeyPatch, e
     written = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written, encoding, write_through=True))
     with pytest.raises(SystemExit) as caught:
-        parse_args(Demo, ["--internal-token-file", "m\u00e1laga", "--print-config"])
+        parse_args(Demo, ["--internal-token-file", "m\u00e1laga", "--allow-plaintext", "--print-config"])
     assert caught.value.code == 0
     assert tomllib.loads(written.getvalue().decode("utf-8"))["internal_token_file"] == "m\u00e1laga"
 

@@ -23,7 +23,7 @@ from flotta._async.handles import TableOrName, name_of_table
 from flotta._async.observed_methods import many_rows, observed, on_cluster, on_named_table
 from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, checked_gets, get_all
 from flotta._async.tables import AsyncTable
-from flotta._core import arguments
+from flotta._core import arguments, plaintext
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, secret, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
@@ -85,7 +85,8 @@ class AsyncClient(AsyncTable[bytes]):
 
     `token` is a credential's token or, for tokens that expire, a function that returns one. It defaults to
     FLOTTA_TOKEN, or to the contents of the file named by FLOTTA_TOKEN_FILE. Calls that the credential does not permit
-    raise PermissionDeniedError.
+    raise PermissionDeniedError. A token for another host needs TLS, unless the URL has `allow_plaintext=true` or
+    FLOTTA_ALLOW_PLAINTEXT is true.
     """
 
     _locks: AsyncClientLocks | None = None  # until the first `lock`
@@ -105,6 +106,9 @@ class AsyncClient(AsyncTable[bytes]):
         timeout_ms = url.timeout_ms or timeout_ms if isinstance(timeout_ms, _Unset) else timeout_ms
         files = tls_of(default_tls if tls is None else tls)
         shown = token_of("" if isinstance(address, _NoGateway) else token)
+        is_trusted = url.allow_plaintext or isinstance(address, plaintext.TrustedAddress)
+        if shown and files is None and not is_trusted:
+            plaintext.require_loopback("the token", plaintext.hosts_of(gateways), plaintext.URL_REMEDIES)
         ids = WriteIds() if idempotent_writes else None
         connections = AsyncConnections.to_gateways(GatewayAccess(gateways, files, shown), address is _GATEWAY)
         super().__init__(AsyncCalls(connections, timeout_ms, ids))
@@ -137,6 +141,8 @@ class AsyncClient(AsyncTable[bytes]):
         coordinators, default_tls = _addresses(coordinator, more, "coordinators", COORDINATOR_PORT)
         token = secret("internal_token", internal_token)
         files = tls_of(default_tls if tls is None else tls)
+        if token and files is None:
+            plaintext.require_loopback("internal_token", plaintext.hosts_of(coordinators), plaintext.ARGUMENT_REMEDIES)
         connections = AsyncConnections(
             partial(AsyncLeaders, coordinators, token, files), coordinators, coordinator is _COORDINATOR
         )

@@ -23,7 +23,7 @@ from google.protobuf.message import Message
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.locks import FIRST_WAIT_MS, AsyncLocks
-from flotta._core import arguments
+from flotta._core import arguments, plaintext
 from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
@@ -70,6 +70,8 @@ class AsyncClient(AsyncLocks):
             files = tls_of(named.tls if tls is None else tls)
             token = trimmed(os.environ.get("PRIMATOMIC_TOKEN", "")) or None if jwt_token is None else jwt_token
             shown = token_of(token)
+            if shown and files is None:
+                plaintext.require_loopback("the token", plaintext.hosts_of(gateways), plaintext.ARGUMENT_REMEDIES)
             self._timeout_ms = arguments.timeout_ms(timeout_ms)
         except AddressError as error:
             raise InvalidArgument(str(error)) from error

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from flotta_runtime.tls.process_tls import TlsFiles
 
-from flotta._core import arguments
+from flotta._core import arguments, plaintext
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, secret, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
@@ -86,7 +86,8 @@ class Client(Table[bytes]):
 
     `token` is a credential's token or, for tokens that expire, a function that returns one. It defaults to
     FLOTTA_TOKEN, or to the contents of the file named by FLOTTA_TOKEN_FILE. Calls that the credential does not permit
-    raise PermissionDeniedError.
+    raise PermissionDeniedError. A token for another host needs TLS, unless the URL has `allow_plaintext=true` or
+    FLOTTA_ALLOW_PLAINTEXT is true.
     """
 
     _locks: ClientLocks | None = None  # until the first `lock`
@@ -106,6 +107,9 @@ class Client(Table[bytes]):
         timeout_ms = url.timeout_ms or timeout_ms if isinstance(timeout_ms, _Unset) else timeout_ms
         files = tls_of(default_tls if tls is None else tls)
         shown = token_of("" if isinstance(address, _NoGateway) else token)
+        is_trusted = url.allow_plaintext or isinstance(address, plaintext.TrustedAddress)
+        if shown and files is None and not is_trusted:
+            plaintext.require_loopback("the token", plaintext.hosts_of(gateways), plaintext.URL_REMEDIES)
         ids = WriteIds() if idempotent_writes else None
         connections = Connections.to_gateways(GatewayAccess(gateways, files, shown), address is _GATEWAY)
         super().__init__(Calls(connections, timeout_ms, ids))
@@ -138,6 +142,8 @@ class Client(Table[bytes]):
         coordinators, default_tls = _addresses(coordinator, more, "coordinators", COORDINATOR_PORT)
         token = secret("internal_token", internal_token)
         files = tls_of(default_tls if tls is None else tls)
+        if token and files is None:
+            plaintext.require_loopback("internal_token", plaintext.hosts_of(coordinators), plaintext.ARGUMENT_REMEDIES)
         connections = Connections(
             partial(Leaders, coordinators, token, files), coordinators, coordinator is _COORDINATOR
         )

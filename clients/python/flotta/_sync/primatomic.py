@@ -21,7 +21,7 @@ from flotta_runtime.config.texts import trimmed
 from flotta_runtime.tls.process_tls import TlsFiles
 from google.protobuf.message import Message
 
-from flotta._core import arguments
+from flotta._core import arguments, plaintext
 from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
@@ -71,6 +71,8 @@ class Client(Locks):
             files = tls_of(named.tls if tls is None else tls)
             token = trimmed(os.environ.get("PRIMATOMIC_TOKEN", "")) or None if jwt_token is None else jwt_token
             shown = token_of(token)
+            if shown and files is None:
+                plaintext.require_loopback("the token", plaintext.hosts_of(gateways), plaintext.ARGUMENT_REMEDIES)
             self._timeout_ms = arguments.timeout_ms(timeout_ms)
         except AddressError as error:
             raise InvalidArgument(str(error)) from error

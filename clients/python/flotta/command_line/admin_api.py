@@ -18,6 +18,7 @@ from flotta_runtime.config.texts import header_value
 from flotta_runtime.tls.process_tls import TlsFiles
 
 from flotta import errors
+from flotta._core import plaintext
 from flotta._sync.primitives import run_all
 from flotta.command_line.http_target import HttpTarget, failure_reason
 
@@ -33,12 +34,18 @@ _ERRORS: dict[int, type[errors.FlottaError]] = {
     503: errors.UnavailableError,
     504: errors.OutcomeUnknownError,
 }
+_PLAINTEXT_REMEDIES = (
+    "begin the admin service's URL with https://, or on a trusted network set allow_plaintext = true in the config "
+    f"file, or {plaintext.PLAINTEXT_VARIABLE}=true"
+)
 
 
 class AdminApi:
     """The command line's HTTP client for the admin service."""
 
-    def __init__(self, url: str, key: str, timeout_ms: int, tls: TlsFiles, token: str = "") -> None:
+    def __init__(
+        self, url: str, key: str, timeout_ms: int, tls: TlsFiles, token: str = "", *, allow_plaintext: bool = False
+    ) -> None:
         """Create the client. The `token` of a credential is used if there is no key."""
         try:
             self._key = header_value(key)
@@ -46,6 +53,9 @@ class AdminApi:
             raise errors.InvalidArgumentError(f"the admin key cannot be sent: {error}") from error
         self._token = token
         self._target = HttpTarget(url, timeout_ms, tls)
+        if (self._key or token) and self._target.url.scheme == "http" and not allow_plaintext:
+            secret = "the admin key" if self._key else "the token"
+            plaintext.require_loopback(secret, [self._target.url.hostname or ""], _PLAINTEXT_REMEDIES)
         self.begun: int | None = None
         """The id of the operation that the last request began, if the answer had it only in a header."""
         self.answered = False

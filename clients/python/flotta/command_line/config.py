@@ -26,6 +26,7 @@ KEYS = frozenset(
         "gateway",
         "coordinators",
         "admin",
+        "allow_plaintext",
         "admin_key",
         "admin_key_file",
         "token",
@@ -96,6 +97,10 @@ def _text(path: Path, key: str, value: object) -> str:
         near = difflib.get_close_matches(key, KEYS, 1)
         meant = f"did you mean {near[0]}?" if near else f"valid keys are {', '.join(sorted(KEYS))}"
         raise EndpointError(f"{path}: unknown key {key}; {meant}")
+    if key == "allow_plaintext":
+        if not isinstance(value, bool):
+            raise EndpointError(f"{path}: {key} must be true or false, without quotes")
+        return "true" if value else ""
     if isinstance(value, str):
         return value
     if isinstance(value, list) and key in LISTS and all(isinstance(item, str) for item in value):

@@ -25,6 +25,7 @@ from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.tls.tls_files import NO_TLS, TlsFiles
 
 from flotta import urls
+from flotta._core import plaintext
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, GRPC_TARGETS, AddressError, parse
 from flotta._core.arguments import secret
 from flotta.command_line import config as files
@@ -51,6 +52,10 @@ GATEWAY_DEFAULT = ("localhost:7000",)
 COORDINATORS_DEFAULT = ("localhost:9001", "localhost:9002", "localhost:9003")
 ADMIN_DEFAULT = "http://localhost:8089"
 FROM_DEFAULT = "the default"
+PLAINTEXT_REMEDIES = (
+    "pass --tls-ca, or on a trusted network set allow_plaintext = true in the config file, or "
+    f"{plaintext.PLAINTEXT_VARIABLE}=true"
+)
 KEY_VARIABLES = ("FLOTTA_ADMIN_API_KEY", "KVDB_ADMIN_SECURITY_API_KEY")
 
 
@@ -93,6 +98,7 @@ class Endpoints:
     find_token: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
     find_key: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
     is_on_machine: bool = False  # the addresses are those of this machine's `flotta server`
+    allow_plaintext: bool = False  # secrets may be sent to other hosts without TLS
 
     @property
     def guesses(self) -> Guesses:
@@ -106,20 +112,20 @@ class Endpoints:
 
     @property
     def token(self) -> str:
-        """The token of a credential, or an empty text. As with the key, only this raises if its file is unusable."""
-        return self.find_token()
+        """The token for the gateways, or an empty text. As with the key, only this raises if its file is unusable, or
+        if it would be sent to another host without TLS."""
+        token = self.find_token()
+        if token and not self.tls and not self.allow_plaintext:
+            try:
+                plaintext.require_loopback("the token", plaintext.hosts_of(self.gateway), PLAINTEXT_REMEDIES)
+            except InvalidArgumentError as error:
+                raise EndpointError(str(error)) from None
+        return token
 
     @property
     def admin_token(self) -> str:
         """The admin service gets the token only if there is no key."""
-        return "" if self.admin_key else self.token
-
-    @property
-    def has_token(self) -> bool:
-        try:
-            return bool(self.token)
-        except EndpointError:
-            return False
+        return "" if self.admin_key else self.find_token()
 
 
 def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[str] = ()) -> Endpoints:
@@ -188,6 +194,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         cache(find_token),
         cache(lambda: _admin_key(flags, environ, config, local_dir)),
         is_on_machine=is_server and gateway_from == coordinators_from == str(path),
+        allow_plaintext=url.allow_plaintext or bool(config.get("allow_plaintext")),
     )
 
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
+from flotta_cluster.permissions import ANONYMOUS
 from flotta_cluster.tables.first_shards import awaited_leaders, awaited_nodes, leaders_of, live_nodes
 
 from flotta.errors import FlottaError, UnavailableError
@@ -17,6 +18,14 @@ T = TypeVar("T")
 
 ListOf = Callable[[str], list[Any]]
 """Returns the admin API's list of `nodes` or of `shards`."""
+
+OPERATOR: Final = "operator"
+APPLICATION: Final = "app"
+ADMIN_SCOPES: Final = {OPERATOR: ("tables", "cluster"), APPLICATION: ("tables",)}
+"""By credential, the scopes on which it gets `admin`. An application creates its own tables, indexes and queues."""
+
+Post = Callable[..., Any]
+"""Sends a `body` to the admin API, at the parts of a path below `/admin`."""
 
 
 class NotReadyError(UnavailableError):
@@ -35,6 +44,17 @@ def led_shards(list_of: ListOf) -> list[Any]:
     if awaited := awaited_leaders(leaders_of(shards), live_nodes(list_of("nodes"))):
         raise NotReadyError(awaited)
     return shards
+
+
+def grant_first(post: Post, name: str) -> None:
+    for scope in ADMIN_SCOPES[name]:
+        post("credentials", name, "grants", body={"scope": scope, "right": "admin"})
+
+
+def revoke_anonymous(post: Post) -> None:
+    """The tables come first, so that an interruption leaves no data open."""
+    for scope in ("tables", "cluster"):
+        post("credentials", ANONYMOUS, "grants", body={"scope": scope, "right": "none"})
 
 
 def repeat(

@@ -11,9 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from flotta_cluster.health.cluster_finding import finding_of
 from flotta_cluster.health.cluster_tolerance import cluster_tolerance
-from flotta_cluster.health.kinds import OPEN_TO_ALL, TOKEN_UNCHECKED
 from flotta_cluster.health.map_survey import in_order, quorum_of, survey
 from flotta_cluster.health.members import MEMBERS_MAX, ask_members
 from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
@@ -28,11 +26,10 @@ from flotta_cluster.health.process_findings import (
     newest_map,
 )
 from flotta_cluster.health.processes import CoordinatorAnswer, GatewayAnswer, Peer
-from flotta_runtime.security.loopback import host_of, is_among, is_loopback
+from flotta_runtime.security.loopback import is_among
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 
-from flotta._core.addresses import GRPC_TARGETS
 from flotta._core.arguments import tls_of
 from flotta._core.fixtures import cluster_guard
 from flotta.command_line.admin_api import AdminApi
@@ -45,7 +42,6 @@ from flotta.errors import FlottaError
 OTHERS_MAX = 32
 """The most gateways that are asked although the command does not name them."""
 ADVICE = AddressAdvice("correct --coordinators, or its source", "name them with --coordinators")
-UNCHECKED = finding_of(TOKEN_UNCHECKED, "", "no credential exists yet, so your token has not been verified")
 
 
 async def gather(
@@ -54,13 +50,12 @@ async def gather(
     timeout_ms: int,
     tls: TlsFiles | None = None,
     *,
-    has_token: bool = False,
     guesses: Guesses = NO_GUESSES,
     is_on_machine: bool = False,
 ) -> Overview:
     """Ask all named processes at once, then the others that the cluster knows; without `gateways`, only the
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
-    process may get several, one after the other. `has_token`: commands here send a credential's token.
+    process may get several, one after the other.
     `is_on_machine`: this is a machine of the cluster, so it must reach all gateways, as it must the named ones."""
     cluster_guard.check([*gateways, *coordinators])
     loaded = tls_of(tls)
@@ -74,12 +69,9 @@ async def gather(
     shards = None if state is None else survey(state)
     check_health = partial(ask_gateway, timeout_s=timeout_ms / 1000, tls=loaded)
     probed = (*await of_silent_processes(state, silent, loaded, check_health), *own_certificate_findings(loaded))
-    old = [answer.peer for answer in named if answer.health.remark is None]  # gateways of earlier releases
     is_served = any(peer.up for peer in peers)
-    findings = (
-        *findings_of(replies, state, named, others, ADVICE, is_served=is_served, probed=probed, shards=shards),
-        *(finding_of(OPEN_TO_ALL, "", text) for text in open_to_all(old, tls)),
-        *([UNCHECKED] if has_token and not all(answer.health.checks_tokens for answer in named) else ()),
+    findings = tuple(
+        findings_of(replies, state, named, others, ADVICE, is_served=is_served, probed=probed, shards=shards)
     )
     if state is None or shards is None or not state.map_version:
         return Overview(peers, replies.peers, findings=findings, admins=replies.admins)
@@ -148,20 +140,6 @@ def _is_expected(gateway: Peer, replies: CoordinatorAnswers) -> bool:
     return is_among(gateway.address, [*replies.gateways, *replies.silent])
 
 
-def open_to_all(gateways: Sequence[Peer], tls: TlsFiles | None) -> list[str]:
-    """Warnings about gateways of earlier releases that answered from another machine without a client certificate, and
-    so answer everybody."""
-    if tls is not None and tls.cert_file is not None:
-        return []
-    up = [peer.address for peer in gateways if peer.up]
-    exposed = [address for address in up if not address.startswith(GRPC_TARGETS) and not is_loopback(host_of(address))]
-    return [
-        f"any client that can reach {address} can read and write all keys; set tls_client_ca_file on the gateway to "
-        "require client certificates"
-        for address in exposed
-    ]
-
-
 def _with_own_address(answer: GatewayAnswer, registered: Sequence[str]) -> GatewayAnswer:
     """A shared port, a proxy or a DNS alias is no further gateway: the answer belongs to the one behind it."""
     if answer.health.address not in registered or is_among(answer.peer.address, registered):
@@ -175,7 +153,14 @@ def with_mirror_reports(overview: Overview, where: Endpoints, timeout_ms: int) -
     if not overview.mirrors or not where.admin:
         return overview
     with contextlib.suppress(EndpointError, FlottaError):
-        admin = AdminApi(where.admin, where.admin_key, timeout_ms, where.tls, where.admin_token)
+        admin = AdminApi(
+            where.admin,
+            where.admin_key,
+            timeout_ms,
+            where.tls,
+            where.admin_token,
+            allow_plaintext=where.allow_plaintext,
+        )
         reports = tuple(map(report_of_json, admin.get("admin", "mirrors")))
         if {report.table_id for report in overview.mirrors} & {
             report.table_id for report in reports

@@ -155,11 +155,11 @@ def start_hint(source: str, what: str) -> str:
 
 def find(*, sends_token: bool = True, **flags: Any) -> endpoints.Endpoints:
     """The addresses for a command. `flags` are the options that the command has, None if they were not given. Ends the
-    command if an address for one of them is missing, or if it `sends_token` to a gateway and that cannot be read."""
+    command if an address for one of them is missing, or if it `sends_token` to a gateway and that is not possible."""
     try:
         where = endpoints.find(replace(ROOT_FLAGS.get(), **flags), needs=tuple(flags))
         if sends_token and "gateway" in flags:
-            where.find_token()
+            _ = where.token
     except EndpointError as error:
         fail(str(error), Exit.USAGE, CONFIG_HINT)
     return where

@@ -43,9 +43,16 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end -}}
 {{- end }}
 
+{{/* The Secret with the certificate; empty without TLS. */}}
+{{- define "flotta.tlsSecret" -}}
+{{- if or .Values.tls.existingSecret (not .Values.allowPlaintext) -}}
+{{- .Values.tls.existingSecret | default (printf "%s-certificate" (include "flotta.name" .)) -}}
+{{- end -}}
+{{- end }}
+
 {{/* "off", or the services' tls_mode. `helm upgrade --reuse-values` from an earlier chart has no tls.mode. */}}
 {{- define "flotta.tlsMode" -}}
-{{ ternary (.Values.tls.mode | default "require") "off" (ne .Values.tls.existingSecret "") }}
+{{ ternary (.Values.tls.mode | default "require") "off" (ne (include "flotta.tlsSecret" .) "") }}
 {{- end }}
 
 {{/* How clients reach the admin service. While "allow" rolls out, its pod may still be one without TLS. */}}
@@ -86,7 +93,11 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
       name: {{ include "flotta.secret" . }}
       key: internal-grpc-token-also
       optional: true
-{{- if .Values.tls.existingSecret }}
+{{- if eq (include "flotta.scheme" .) "http" }}
+- name: FLOTTA_ALLOW_PLAINTEXT
+  value: "true"
+{{- end }}
+{{- if include "flotta.tlsSecret" . }}
 - name: FLOTTA_TLS_CERT_FILE
   value: /run/flotta-tls/tls.crt
 - name: FLOTTA_TLS_KEY_FILE
@@ -145,7 +156,7 @@ securityContext:
 - name: secrets
   mountPath: /run/flotta
   readOnly: true
-{{- if .Values.tls.existingSecret }}
+{{- if include "flotta.tlsSecret" . }}
 - name: tls
   mountPath: /run/flotta-tls
   readOnly: true
@@ -167,7 +178,7 @@ securityContext:
   secret:
     secretName: {{ include "flotta.secret" . }}
     defaultMode: 0440
-{{- with .Values.tls.existingSecret }}
+{{- with include "flotta.tlsSecret" . }}
 - name: tls
   secret:
     secretName: {{ . }}

@@ -71,7 +71,13 @@ spec:
               value: {{ include "flotta.coordinators" . }}
             - name: FLOTTA_GATEWAY
               value: {{ include "flotta.name" . }}-gateway.{{ .Release.Namespace }}.svc:7000
-            {{- if .Values.tls.existingSecret }}
+            - name: FLOTTA_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "flotta.secret" . }}
+                  key: operator-token
+                  optional: true
+            {{- if include "flotta.tlsSecret" . }}
             # Gateways are queried by pod IP, which no certificate can list. All pods share one certificate.
             - name: FLOTTA_TLS_SERVER_NAME
               value: {{ $name }}.{{ .Release.Namespace }}.svc

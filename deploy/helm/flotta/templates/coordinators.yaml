@@ -11,7 +11,7 @@
       "listen" (printf "%s:9001" (include "flotta.any" .))
       "data_dir" "/var/lib/flotta/coordinator"
       "log_format" "json" }}
-{{- if and .Values.tls.existingSecret .Values.tls.clientCertificates }}
+{{- if and (include "flotta.tlsSecret" .) .Values.tls.clientCertificates }}
 {{- $_ := set $chosen "tls_client_ca_file" "/run/flotta-tls/ca.crt" }}
 {{- end }}
 # Coordinators find each other before they are ready.

@@ -14,8 +14,11 @@
 {{- if $regatta }}
 {{- $_ := set $chosen "regatta_advertise" (printf "%s://%s.%s.svc:%s" (include "flotta.scheme" .) $name .Release.Namespace $regatta) }}
 {{- end }}
-{{- if and .Values.tls.existingSecret .Values.tls.clientCertificates }}
+{{- if and (include "flotta.tlsSecret" .) .Values.tls.clientCertificates }}
 {{- $_ := set $chosen "tls_client_ca_file" "/run/flotta-tls/ca.crt" }}
+{{- end }}
+{{- if .Values.allowAnonymous }}
+{{- $_ := set $chosen "allow_anonymous" true }}
 {{- end }}
 apiVersion: v1
 kind: Service

@@ -28,7 +28,7 @@ spec:
       tlsConfig:
         ca:
           secret:
-            name: {{ .Values.tls.existingSecret }}
+            name: {{ include "flotta.tlsSecret" . }}
             key: ca.crt
         serverName: {{ include "flotta.name" $ }}-admin.{{ $.Release.Namespace }}.svc
       {{- end }}

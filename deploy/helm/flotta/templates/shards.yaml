@@ -19,6 +19,10 @@ spec:
         - --shards={{ .Values.shards.count }}
         - --rf={{ .Values.shards.replicas }}
         - --timeout-s=600
+        - --tokens=/run/flotta
+        {{- if not .Values.allowAnonymous }}
+        - --close
+        {{- end }}
       env:
         {{- include "flotta.variables" . | nindent 8 }}
         - name: FLOTTA_ADMIN_API_KEY_FILE
@@ -30,7 +34,7 @@ spec:
     {{- include "flotta.volumes" (dict "root" .) | nindent 4 }}
 {{- end }}
 {{- $pod := include "flotta.shards" . }}
-# Creates the first shards. A cluster that has shards is not changed. The name has a digest, because Jobs are immutable.
+# Creates the first credentials and shards. A cluster that has shards is not changed. The name has a digest, because Jobs are immutable.
 # It cannot be a hook: `helm install --wait` waits for gateways, which are ready once there are shards, before it runs one.
 apiVersion: batch/v1
 kind: Job

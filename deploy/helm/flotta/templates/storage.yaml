@@ -9,7 +9,7 @@
       "memory_bytes" (printf "%dMiB" (div $memory 2))
       "operation_bytes_max" (printf "%dMiB" (min 256 (div $memory 8)))
       "log_format" "json" }}
-{{- if and .Values.tls.existingSecret .Values.tls.clientCertificates }}
+{{- if and (include "flotta.tlsSecret" .) .Values.tls.clientCertificates }}
 {{- $_ := set $chosen "tls_client_ca_file" "/run/flotta-tls/ca.crt" }}
 {{- end }}
 # Storage nodes find each other before they are ready.

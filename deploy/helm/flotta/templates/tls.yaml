@@ -14,6 +14,9 @@ modes can. Pods count as well as their templates, because the previous step may 
 {{- $wanted := include "flotta.tlsMode" . }}
 {{- $current := include "flotta.tlsModeOf" $running.spec.template.spec }}
 {{- $procedure := "TLS is turned on in three upgrades, with tls.mode allow, prefer and require, and off in reverse order. See docs/how-to/deploy/kubernetes-tls.md#turning-tls-on" }}
+{{- if eq $current "off" }}
+{{- $procedure = printf "To stay without TLS, set allowPlaintext to true. %s" $procedure }}
+{{- end }}
 {{- if not (has (sub (get $step $wanted) (get $step $current) | int) (list -1 0 1)) }}
 {{- fail (printf "tls.mode: the cluster cannot go from %q to %q in one upgrade, because old and new pods could not connect. %s" $current $wanted $procedure) }}
 {{- end }}

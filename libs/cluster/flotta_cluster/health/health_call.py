@@ -18,7 +18,6 @@ CUT_OFF = "x-flotta-cut-off"  # why slow calls at this gateway should move to an
 CUT_OFF_CODE = "x-flotta-cut-off-code"  # the same for programs
 ADDRESS = "x-flotta-address"  # the address that a gateway reports to the coordinators
 COORDINATORS = "x-flotta-coordinators"  # the addresses in a gateway's settings, with commas
-CREDENTIALS = "x-flotta-credentials"  # "none": no credential exists yet, so tokens are not checked
 BLOCKED = "x-flotta-blocked"  # with UNAVAILABLE: why the event loop is blocked; DISK_CODE, or another word
 DISK_CODE = "disk"
 # Values of CUT_OFF_CODE:

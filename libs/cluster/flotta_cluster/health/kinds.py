@@ -661,12 +661,6 @@ PLAINTEXT_ACCEPTED: Final = _security.note(
     "A process with TLS also accepts connections without it, as its `tls_mode` says.",
     is_known=True,
 )
-OPEN_TO_ALL: Final = _security.note(
-    "open-to-all", Subject.CLUSTER, "A gateway of an earlier release serves every client that reaches it."
-)
-TOKEN_UNCHECKED: Final = _security.note(
-    "token-unchecked", Subject.CLUSTER, "No credential exists yet, so the caller's token has not been verified."
-)
 
 DOWN_KINDS: Final = frozenset({NODE_AWAY, COORDINATOR_DOWN, GATEWAY_DOWN})
 PATH_KINDS: Final = frozenset({PACKETS_LOST, NETWORK_SLOW, ADDRESS_TAKEN})

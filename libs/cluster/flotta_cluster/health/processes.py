@@ -87,7 +87,6 @@ class Health(NamedTuple):
     problem: str = ""  # what is wrong with the process though it serves: its certificate or heartbeats
     release: str = ""
     details: str = ""  # grpc's error; empty if the process reported its health
-    checks_tokens: bool = True  # False: no credential exists yet; True also if the process does not report it
     address: str = ""  # a gateway's own, whichever address it was asked at; empty if it does not report it
     coordinators: Sequence[str] = ()  # the addresses in a gateway's settings; empty if it does not report them
     blocked_by: str = ""  # with BLOCKED_LOOP: the cause

@@ -26,6 +26,7 @@ from flotta_runtime.config.setting_types import (
 from flotta_runtime.config.texts import expanded, trimmed
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import LogFormat, LogLevel
+from flotta_runtime.security.loopback import is_exposed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, TlsMode
 
 HTTP_PORT_OFFSET = 10_000
@@ -67,6 +68,9 @@ class Settings(BaseModel):
     def host_defaults(cls) -> dict[str, Any]:
         """Defaults that depend on the machine. For a service's own process, they replace those of the fields."""
         return {}
+
+    def check_exposure(self) -> None:
+        """Raises ValueError if a service's own process must not start, because it would expose secrets."""
 
     @field_validator("*")
     @classmethod
@@ -157,6 +161,12 @@ class TokenSettings(TlsSettings):
         description="File with the internal token; read if `internal_token` is unset or blank.",
         json_schema_extra=env("FLOTTA_INTERNAL_TOKEN_FILE"),
     )
+    allow_plaintext: bool = Field(
+        default=False,
+        description="Start without a certificate although other hosts can reach the service, as in a service mesh. "
+        "Secrets and data then cross the network unencrypted.",
+        json_schema_extra=env("FLOTTA_ALLOW_PLAINTEXT"),
+    )
 
     @model_validator(mode="after")
     def _token_is_there(self) -> Self:
@@ -170,6 +180,18 @@ class TokenSettings(TlsSettings):
             "the secret that all services of the cluster share",
         )  # fmt: skip
         return for_metadata(token, "internal_token")
+
+    def api_addresses(self) -> tuple[str | None, ...]:
+        """The addresses on which the service receives secrets or data. None stands for a port that is turned off."""
+        return ()
+
+    def check_exposure(self) -> None:
+        exposed = [address for address in self.api_addresses() if is_exposed(address)]
+        if exposed and self.tls_cert_file is None and not self.allow_plaintext:
+            raise ValueError(
+                f"other hosts can reach {exposed[0]}, and it has no TLS: set tls_cert_file, tls_key_file and "
+                "tls_ca_file, or on a trusted network set allow_plaintext (FLOTTA_ALLOW_PLAINTEXT=true)"
+            )
 
     def process_identity(self) -> ProcessIdentity | None:
         """None: the process does not report, because it has no lasting name, or its coordinators are only defaults."""
@@ -222,6 +244,9 @@ class GrpcSettings(TokenSettings):
     def _second_token_is_usable(self) -> Self:
         self.tokens()
         return self
+
+    def api_addresses(self) -> tuple[str | None, ...]:
+        return (self.listen,)
 
     def tokens(self) -> tuple[str, ...]:
         """The valid internal tokens. The first is also the one that is sent."""

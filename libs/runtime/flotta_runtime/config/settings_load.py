@@ -255,6 +255,12 @@ def parse_args(
         raise SystemExit(2) from error
     if sources.print_config:
         _write_utf8(render_config(settings, sources))
+    try:
+        settings.check_exposure()
+    except ValueError as error:
+        sys.stderr.write(f"flotta-{cls.service}: {error}\n")
+        raise SystemExit(2) from error
+    if sources.print_config:
         raise SystemExit(0)
     return settings
 

@@ -14,6 +14,12 @@ def is_loopback(host: str) -> bool:
         return host.lower() == "localhost"
 
 
+def is_exposed(listen: str | None) -> bool:
+    """Whether other hosts can reach a port at this host:port. The peer's address would not tell: behind a local proxy,
+    every peer is on loopback."""
+    return listen is not None and not is_loopback(host_of(listen))
+
+
 def is_among(address: str, others: Sequence[str]) -> bool:
     """Whether `others` has the address, perhaps under another name of this machine."""
     here = is_loopback(host_of(address))

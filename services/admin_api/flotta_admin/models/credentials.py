@@ -47,6 +47,17 @@ class CreateCredentialRequest(Request):
     signed: StrictBool = Field(
         default=False, description="Create no token: signed tokens (JWT) name this credential as `sub`."
     )
+    token_sha256: StrictStr = Field(
+        default="",
+        pattern="^([0-9a-f]{64})?$",
+        description="Create no token, but accept the random one that has this SHA-256, in hexadecimal.",
+    )
+
+    @model_validator(mode="after")
+    def _has_one_kind_of_token(self) -> Self:
+        if self.signed and self.token_sha256:
+            raise ValueError("token_sha256: not allowed with signed; omit one of them")
+        return self
 
 
 class GrantRequest(Request):
@@ -81,7 +92,7 @@ class NewToken(Answer):
     """A new token. It is returned only in this response."""
 
     name: str = Field(description="The credential's name.")
-    token: str = Field(description="The token that clients send; empty if the request set `signed`.")
+    token: str = Field(description="The token that clients send; empty if the request set `signed` or `token_sha256`.")
     message: str = Field(description="The outcome.")
 
 

@@ -107,8 +107,8 @@ class CredentialCommands:
         return Decisions.model_validate(await self._coordinators.credential_log())
 
     async def create(self, order: models.CreateCredentialRequest, by: str) -> models.NewToken:
-        token = "" if order.signed else new_token()
-        asked = pb.CreateRequest(name=order.name, digest=digest_of(token) if token else "", by=by)
+        token = "" if order.signed or order.token_sha256 else new_token()
+        asked = pb.CreateRequest(name=order.name, digest=digest_of(token) if token else order.token_sha256, by=by)
         return models.NewToken(name=order.name, token=token, message=await self._change("Create", asked))
 
     async def grant(self, name: str, order: models.GrantRequest, by: str) -> models.CredentialChanged:

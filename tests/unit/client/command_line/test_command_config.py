@@ -174,6 +174,5 @@ def test_unusable_token_is_an_error_for_the_admin_service_only_without_a_key(
     environ["FLOTTA_TOKEN_FILE"] = str(write(tmp_path / "token", ""))
     assert endpoints.find(NO_FLAGS, environ | {"FLOTTA_ADMIN_API_KEY": "key"}).admin_token == ""
     endpoint = endpoints.find(NO_FLAGS, environ)
-    assert not endpoint.has_token
     with pytest.raises(EndpointError, match="token is empty"):
         _ = endpoint.admin_token

@@ -7,7 +7,6 @@ import json
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +16,9 @@ from flotta.command_line import app as cli_app
 from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import Flags
-from flotta.command_line.overview import open_to_all
 from flotta_cluster.health.connection_failures import ConnectionFailure, Stage
-from flotta_cluster.health.health_call import CREDENTIALS, NOT_READY, REMARK
+from flotta_cluster.health.health_call import NOT_READY, REMARK
 from flotta_cluster.health.process_queries import COORDINATOR_SERVICE, GATEWAY_SERVICE
-from flotta_cluster.health.processes import Peer
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import coordinator_pb2_grpc as cp_grpc
@@ -30,7 +27,6 @@ from flotta_proto.kvdb import gateway_pb2_grpc as gw_grpc
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.server import GrpcServer, build_server
 from flotta_runtime.security.method_access import RULES, Access
-from flotta_runtime.tls.tls_files import TlsFiles
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
@@ -434,44 +430,16 @@ async def test_status_shows_coordinator_notes(flotta_cli: Run, ready_gateway: Gr
         await cluster.stop()
 
 
-def test_status_shows_what_unauthenticated_clients_can_do(tmp_path: Path) -> None:
-    here, elsewhere = Peer("127.0.0.1:7000", "serving"), Peer("[2001:db8::7]:7000", "serving")
-    assert open_to_all([here, replace(elsewhere, state="unreachable")], None) == []
-    (said,) = open_to_all([here, elsewhere], TlsFiles(ca_file=tmp_path / "ca"))
-    assert said.startswith("any client that can reach [2001:db8::7]:7000 can read and write all keys")
-    assert open_to_all([elsewhere], TlsFiles(cert_file=tmp_path / "cert", key_file=tmp_path / "key")) == []
-    for target in ("dns:///localhost:7000", "ipv4:127.0.0.1:7000"):
-        assert open_to_all([Peer(target, "serving")], None) == []
-
-
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
 async def test_status_shows_gateway_notes(flotta_cli: Run, transport: Transport) -> None:
-    """Asked over loopback, it may still listen to everybody."""
     cluster = await FakeCluster().start(nodes=2, shards=2)
     gateway = build_server([], listen="127.0.0.1:0", token="t", transport=transport)
-    gateway.report(REMARK, "whoever reaches 0.0.0.0:7000 can read and write all keys")
+    gateway.report(REMARK, "it may have missed revocations")
     address = f"127.0.0.1:{await gateway.start()}"
     try:
         ended = await flotta_cli("status", FLOTTA_COORDINATORS=cluster.coordinator.address, FLOTTA_GATEWAY=address)
-        note = f"note: gateway {address}: whoever reaches 0.0.0.0:7000 can read and write all keys"
+        note = f"note: gateway {address}: it may have missed revocations"
         assert (ended.exit_code, ended.stdout.splitlines()[-1]) == (0, note)
-    finally:
-        await cluster.stop()
-        await gateway.stop(0)
-
-
-async def test_status_reports_an_unchecked_token(flotta_cli: Run) -> None:
-    cluster = await FakeCluster().start(nodes=1, shards=1)
-    gateway = build_server([], listen="127.0.0.1:0", token="t")
-    address = f"127.0.0.1:{await gateway.start()}"
-    where = {"FLOTTA_COORDINATORS": cluster.coordinator.address, "FLOTTA_GATEWAY": address}
-    note = "note: no credential exists yet, so your token has not been verified"
-    try:
-        gateway.report(CREDENTIALS, "none")
-        assert (await flotta_cli("status", FLOTTA_TOKEN="wrong", **where)).stdout.splitlines()[-1] == note
-        assert note not in (await flotta_cli("status", FLOTTA_TOKEN="", **where)).stdout
-        gateway.report(CREDENTIALS, "")
-        assert note not in (await flotta_cli("status", FLOTTA_TOKEN="wrong", **where)).stdout
     finally:
         await cluster.stop()
         await gateway.stop(0)

@@ -83,6 +83,7 @@ def test_a_url_is_refused_where_only_addresses_belong(monkeypatch):
 
 
 def test_arguments_override_url_and_url_overrides_other_variables(monkeypatch):
+    monkeypatch.setenv("FLOTTA_ALLOW_PLAINTEXT", "true")
     monkeypatch.setenv("FLOTTA_GATEWAY", "gateway")
     monkeypatch.setenv("FLOTTA_TOKEN", "variable")
     monkeypatch.setenv("FLOTTA_URL", "flotta://url@a,b:1?timeout_ms=500")

@@ -200,14 +200,6 @@ def test_table_names_may_contain_wildcards() -> None:
     assert settings(mirror_source="a:1").mirrors_all and not settings().mirrors_all
 
 
-@pytest.mark.parametrize(("address", "is_warned"), [("127.0.0.1:1", False), ("localhost:1", False), ("rome:1", True)])
-def test_token_without_encryption_causes_a_warning(
-    address: str, is_warned: bool, capsys: pytest.CaptureFixture[str]
-) -> None:
-    SourceToken(settings(mirror_source=address, mirror_token="secret"))
-    assert ("mirror_token is sent unencrypted" in capsys.readouterr().err) == is_warned
-
-
 @pytest.mark.parametrize(
     ("flags", "sentence"),
     [

@@ -9,7 +9,7 @@ import httpx
 import pytest
 import uvloop
 from flotta_gateway.settings import GatewaySettings
-from flotta_runtime.security.exposure import exposure_of, plaintext_notices
+from flotta_runtime.security.exposure import plaintext_notices
 from flotta_runtime.tls.plaintext_clients import HOSTS_MAX, PlaintextClients
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from flotta_runtime.tls.ssl_contexts import client_ssl_context
@@ -95,9 +95,7 @@ def test_the_summary_names_current_hosts_or_else_the_last_one():
     assert clients.summary().endswith(f" and {HOSTS_MAX - 5} more")
 
 
-def test_client_certificates_protect_a_gateway_only_once_tls_is_required(files):
-    assert "without a certificate until" in exposure_of("0.0.0.0:7000", Tls(files, "prefer"), writes="all keys")
-    assert exposure_of("0.0.0.0:7000", Tls(files), writes="all keys") == ""
+def test_only_a_port_with_optional_tls_has_a_notice(files):
     assert plaintext_notices(Tls(files)) == plaintext_notices(Tls(TlsFiles(ca_file=files.ca_file), "allow")) == {}
 
 

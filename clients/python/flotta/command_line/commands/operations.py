@@ -70,6 +70,7 @@ class Service:
     ) -> None:
         self.prints_json = prints_json
         where = find(admin=admin, admin_key_file=key_file)
+        self.where = where
         self.url = where.admin
         named = f"an admin service with --admin (this address is from {where.admin_from})"
         self.unreachable = start_hint(where.admin_from, named)
@@ -79,7 +80,14 @@ class Service:
         self.not_now = about or "nothing was done; `flotta why SHARD|NODE` and `flotta ops` show what is blocking it"
         with explained(self.unreachable):
             timeout_ms = duration_ms(timeout, "--timeout")
-            self.api = AdminApi(where.admin, where.admin_key, timeout_ms, where.tls, where.admin_token)
+            self.api = AdminApi(
+                where.admin,
+                where.admin_key,
+                timeout_ms,
+                where.tls,
+                where.admin_token,
+                allow_plaintext=where.allow_plaintext,
+            )
 
     def ask(self, method: str, *path: str, **how: Any) -> Any:
         """The answer. An error ends the command."""

@@ -97,7 +97,6 @@ def status(
         where.coordinators,
         timeout_ms,
         where.tls,
-        has_token=where.has_token,
         guesses=where.guesses,
         is_on_machine=where.is_on_machine,
     )

@@ -11,10 +11,8 @@ from flotta_proto.flotta.mirror_pb2 import DescribeResponse
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
-from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rejection_notices import rejection_notices
-from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.threads import to_thread
 
 from flotta_gateway.core.scans import Residue
@@ -47,10 +45,6 @@ class SourceToken:
         self._settings = settings
         self._token = settings.source_token()
         self._trouble = ""
-        hosts = [split_address(address)[0] for address in settings.mirror_source]
-        if self._token and settings.mirror_tls_ca_file is None and not all(map(is_loopback, hosts)):
-            text = "mirror_token is sent unencrypted: anybody on the network path can read it; set mirror_tls_ca_file"
-            get_logger("gateway.mirrors").warning(text)
 
     def __call__(self) -> str:
         return self._token

@@ -403,8 +403,8 @@ def test_dry_run_of_dropping_a_lost_table_confirms_nothing(flotta_cli: Run, admi
 
 
 NODE_2_IS_DEAD = [
-    {"node_id": "node-1", "status": "ALIVE", "last_heartbeat_ms": 5},
-    {"node_id": "node-2", "status": "DEAD", "last_heartbeat_ms": 5},
+    {"node_id": "node-1", "address": "127.0.0.1:8001", "status": "ALIVE", "last_heartbeat_ms": 5},
+    {"node_id": "node-2", "address": "127.0.0.1:8002", "status": "DEAD", "last_heartbeat_ms": 5},
 ]
 
 
@@ -424,9 +424,28 @@ def test_init_waits_for_leaders_and_warns_of_missing_replicas(
     ended = flotta_cli("init", "--shards", "1")
     assert (ended.exit_code, ended.stdout) == (0, "default has 1 shard with replication factor 3\n")
     assert "only 2 of 3 replicas" in ended.stderr
-    assert json.loads(admin.asked[0][2]) == {"num_shards": 1, "replication_factor": 3}
+    assert json.loads(admin.asked[1][2]) == {"num_shards": 1, "replication_factor": 3}
     assert sum(path.endswith("/shards") for _, path, _ in admin.asked) == 4
     assert flotta_cli("init", "--replicas", "2").stderr == ""
+
+
+def test_init_changes_no_permissions_of_a_cluster_that_has_shards(flotta_cli: Run, admin: FakeAdmin) -> None:
+    admin.answers = {
+        "POST /admin/config/shard-init": {"success": True},
+        "GET /admin/shards": (200, shards_led_by("node-1")),
+        "GET /admin/nodes": (200, [node | {"address": "db1:8001"} for node in NODE_2_IS_DEAD]),
+    }
+    assert flotta_cli("init").exit_code == 0
+    assert not any("credentials" in path for _, path, _ in admin.asked)
+
+
+def test_init_keeps_a_token_file_that_exists(flotta_cli: Run, admin: FakeAdmin, tmp_path) -> None:
+    admin.answers = {"GET /admin/shards": (200, []), "GET /admin/credentials": (200, [])}
+    file = tmp_path / "token"
+    file.write_text("of another cluster")
+    assert flotta_cli("init", "--token-file", str(file)).exit_code == 2
+    assert file.read_text() == "of another cluster"
+    assert {method for method, _, _ in admin.asked} == {"GET"}
 
 
 def test_init_gives_up_on_shards_without_a_leader(flotta_cli: Run, admin: FakeAdmin) -> None:

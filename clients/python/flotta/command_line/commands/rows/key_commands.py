@@ -19,6 +19,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 
 from flotta._async.client import AsyncClient
 from flotta._core.plain_text import shown
+from flotta._core.plaintext import TrustedAddress
 from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.output import write_value
 from flotta.command_line.support import Exit, as_json, duration_ms, fail, find, run, value_bytes
@@ -147,7 +148,10 @@ def client_of(where: Endpoints, timeout: str) -> Client:
 
 
 def _connected(kind: type[C], where: Endpoints, timeout: str) -> C:
-    return kind(*where.gateway, timeout_ms=duration_ms(timeout, "--timeout"), tls=where.tls, token=where.token)
+    first, *more = where.gateway  # `where.token` has checked them
+    return kind(
+        TrustedAddress(first), *more, timeout_ms=duration_ms(timeout, "--timeout"), tls=where.tls, token=where.token
+    )
 
 
 def _print_entry(entry: Entry, json_: bool, head: bool) -> None:
