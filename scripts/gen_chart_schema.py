@@ -39,6 +39,7 @@ OF_THE_CHART: Final = (
     "internal_token_file",
     "listen",
     "machine",
+    "metrics_token_file",
     "mirror_spool_bytes_max",
     "node_id",
     "peers",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from flotta_runtime.clock import Clock
 from flotta_runtime.monitoring.metrics import Metrics
@@ -40,6 +40,7 @@ class Context:
     figures: StatsRecorder  # of this service
     archiver: Archiver | None = None  # None: this service archives nothing
     backups: BackupFolder | None = None  # None: this service has no `backup_dir`
+    metrics_token: str | None = field(default=None, repr=False)  # None: anybody may read /metrics
 
 
 async def check_disk(context: Context) -> None:

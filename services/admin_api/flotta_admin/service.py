@@ -130,6 +130,7 @@ class AdminService:
             figures=StatsRecorder(),
             archiver=self._archiver,
             backups=backups,
+            metrics_token=settings.token_for_metrics(),
         )
         per_minute = settings.rate_limit_per_minute
         rates = RequestRates(per_minute / 60, per_minute) if settings.rate_limit_enabled else None

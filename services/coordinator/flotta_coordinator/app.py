@@ -196,7 +196,13 @@ class CoordinatorApp:
             )
             server = await self.node.listen(services, self.settings.listen, waiting=waiting, metrics=self.metrics)
             http_tls = self._tls if self.settings.http_tls else None
-            http = status_server(self.metrics, self.readiness, self.settings.http_address(server.port), http_tls)
+            http = status_server(
+                self.metrics,
+                self.readiness,
+                self.settings.http_address(server.port),
+                http_tls,
+                self.settings.token_for_metrics(),
+            )
             self._http = http
             await http.start()
             plain_http = "" if self.settings.has_chosen_http_tls else http.listen

@@ -41,6 +41,7 @@ class DataDirectory:
         self.ca = root / "ca.pem"
         self.admin_key = root / ADMIN_KEY_FILE
         self.operator_token = root / OPERATOR_TOKEN_FILE
+        self.metrics_token = root / "metrics-token"
         self.coordinator = root / "coordinator"
         self.storage = root / "storage"
         self.backups = root / "backups"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import hmac
 from operator import not_
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, Self
@@ -87,6 +88,11 @@ class Secrets(Model):
     internal_token: str = Field(repr=False)
     admin_key: str = Field(repr=False)
     operator_token: str = Field(repr=False)
+
+    @property
+    def metrics_token(self) -> str:
+        """Derived, so that all machines agree on it without storing it. It reveals nothing of the internal token."""
+        return hmac.new(self.internal_token.encode(), b"metrics", hashlib.sha256).hexdigest()
 
 
 class Keyring(Record):

@@ -151,6 +151,8 @@ class ServiceSettings:
             "internal_token_file": None,
             "internal_token_also": other.internal_token if other and service != "admin" else None,
             "internal_token_also_file": None,
+            "metrics_token": keyring.current.metrics_token,
+            "metrics_token_file": None,
         }
         if service == "coordinator":
             node_id = coordinator_id_of(machine.name)

@@ -340,6 +340,7 @@ class Supervisor:
         self._write_service_files(self._keyring)
         directory.write_admin_keys(self._keyring)
         write_secret(directory.operator_token, self._operator_token)
+        write_secret(directory.metrics_token, self._keyring.current.metrics_token)
         directory.write_join_file(self._machine, self._keyring)
 
     def _record_level(self) -> None:

@@ -29,7 +29,8 @@ async def test_every_process_is_scraped(tmp_path: Path, http_tls: bool, tls_jobs
     shutil.copy(ROOT / "deploy/prometheus/flotta.yml", tmp_path)
     cluster = WholeCluster(tmp_path, None)
     cluster.shared |= settings(authority.files(authority.sign("server"), mutual=True))
-    cluster.shared["http_tls"] = http_tls
+    (tmp_path / "metrics-token").write_text("for-prometheus\n")
+    cluster.shared |= {"http_tls": http_tls, "metrics_token_file": tmp_path / "metrics-token"}
     try:
         await cluster.start(nodes=1)
         text = re.sub(r", db[23]:\d+", "", GUIDE.read_text("utf-8")).replace("/etc/prometheus/flotta", str(tmp_path))

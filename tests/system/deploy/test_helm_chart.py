@@ -213,6 +213,16 @@ def test_targets_are_named_after_their_pods(tmp_path: Path) -> None:
     assert not any("job=" in rule for rule in rules)
 
 
+def test_metrics_need_the_token_that_the_monitor_sends(tmp_path: Path) -> None:
+    found = rendered(tmp_path, {"monitoring": {"enabled": True}})
+    assert "metrics-token" in found["Secret", "flotta-secrets"]["data"]
+    for endpoint in found["ServiceMonitor", "flotta"]["spec"]["endpoints"]:
+        assert endpoint["authorization"] == {"credentials": {"name": "flotta-secrets", "key": "metrics-token"}}
+    for component, (kind, _) in WORKLOADS.items():
+        variables = variables_of(found[kind, f"flotta-{component}"])
+        assert variables["FLOTTA_METRICS_TOKEN_FILE"] == "/run/flotta/metrics-token"
+
+
 def test_only_clients_are_kept_from_pods_that_are_not_ready(tmp_path: Path) -> None:
     """The admin pod is unready without a coordinator leader, which is when a recovery needs it."""
     services = {name: one["spec"] for (kind, name), one in rendered(tmp_path).items() if kind == "Service"}

@@ -95,7 +95,13 @@ def test_upgrades_keep_secrets_and_refuse_breaking_changes(tmp_path: Path, api_s
 
     api = partial(call, api_server)
     run("install", "--create-namespace")
-    assert api("GET", SECRET)["data"].keys() == {"internal-grpc-token", "admin-api-key", "operator-token", "app-token"}
+    assert api("GET", SECRET)["data"].keys() == {
+        "internal-grpc-token",
+        "admin-api-key",
+        "operator-token",
+        "app-token",
+        "metrics-token",
+    }
     generated = {path: api("GET", path)["data"] for path in (SECRET, CERTIFICATE, APPLICATION)}
     assert generated[APPLICATION]["ca.crt"] == generated[CERTIFICATE]["ca.crt"]
     run("upgrade", storage={"replicas": 4, "memoryMiB": 2048}, shards={"count": 16})

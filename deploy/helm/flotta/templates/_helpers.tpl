@@ -43,6 +43,14 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end -}}
 {{- end }}
 
+{{/* Empty unless the Secret has a token for /metrics, or is about to be generated with one. */}}
+{{- define "flotta.hasMetricsToken" -}}
+{{- $there := lookup "v1" "Secret" .Release.Namespace (include "flotta.secret" .) -}}
+{{- if or (dig "data" "metrics-token" "" $there) (not (or $there .Values.existingSecret)) -}}
+true
+{{- end -}}
+{{- end }}
+
 {{/* The Secret with the certificate; empty without TLS. */}}
 {{- define "flotta.tlsSecret" -}}
 {{- if or .Values.tls.existingSecret (not .Values.allowPlaintext) -}}
@@ -87,6 +95,10 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
       fieldPath: status.podIP
 - name: FLOTTA_INTERNAL_TOKEN_FILE
   value: /run/flotta/internal-grpc-token
+{{- if include "flotta.hasMetricsToken" . }}
+- name: FLOTTA_METRICS_TOKEN_FILE
+  value: /run/flotta/metrics-token
+{{- end }}
 - name: FLOTTA_INTERNAL_TOKEN_ALSO
   valueFrom:
     secretKeyRef:

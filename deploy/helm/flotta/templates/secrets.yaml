@@ -30,6 +30,7 @@ data:
   {{- else }}
   internal-grpc-token: {{ randAlphaNum 48 | b64enc }}
   admin-api-key: {{ randAlphaNum 48 | b64enc }}
+  metrics-token: {{ randAlphaNum 48 | b64enc }}
   operator-token: {{ randAlphaNum 48 | b64enc }}
   {{- $appToken = randAlphaNum 48 }}
   app-token: {{ $appToken | b64enc }}

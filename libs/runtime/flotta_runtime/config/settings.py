@@ -161,6 +161,16 @@ class TokenSettings(TlsSettings):
         description="File with the internal token; read if `internal_token` is unset or blank.",
         json_schema_extra=env("FLOTTA_INTERNAL_TOKEN_FILE"),
     )
+    metrics_token: SecretStr | None = Field(
+        default=None,
+        description="Bearer token that /metrics requires. Without it or its file, anybody can read the metrics.",
+        json_schema_extra=env("FLOTTA_METRICS_TOKEN"),
+    )
+    metrics_token_file: OptionalPath = Field(
+        default=None,
+        description="File with the metrics token; read if `metrics_token` is unset or blank.",
+        json_schema_extra=env("FLOTTA_METRICS_TOKEN_FILE"),
+    )
     allow_plaintext: bool = Field(
         default=False,
         description="Start without a certificate although other hosts can reach the service, as in a service mesh. "
@@ -171,7 +181,18 @@ class TokenSettings(TlsSettings):
     @model_validator(mode="after")
     def _token_is_there(self) -> Self:
         self.token()
+        self.token_for_metrics()
         return self
+
+    def token_for_metrics(self) -> str | None:
+        """None: /metrics needs none. A blank one is refused, so that an empty variable opens nothing."""
+        if self.metrics_token is None and self.metrics_token_file is None:
+            return None
+        token = read_secret(
+            self.metrics_token, "metrics_token", "FLOTTA_METRICS_TOKEN",
+            self.metrics_token_file, "metrics_token_file", "FLOTTA_METRICS_TOKEN_FILE",
+        )  # fmt: skip
+        return for_metadata(token, "metrics_token")
 
     def token(self) -> str:
         token = read_secret(

@@ -24,6 +24,7 @@ from flotta_runtime.monitoring.metrics import CONTENT_TYPE, Metrics
 from flotta_runtime.network.listening import bind_all, close_all
 from flotta_runtime.readiness import Readiness, ReadyMetric
 from flotta_runtime.release import release
+from flotta_runtime.security.metrics_access import REFUSAL, may_scrape
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.web.bounds import bounded_http
@@ -148,14 +149,15 @@ def _recording_plaintext(app: AsgiApp, tls: Tls) -> AsgiApp:
     return recording
 
 
-def status_app(metrics: Metrics, readiness: Readiness) -> AsgiApp:
+def status_app(metrics: Metrics, readiness: Readiness, metrics_token: str | None = None) -> AsgiApp:
     """The ASGI app that serves `/livez`, `/readyz` and `/metrics`.
 
     `readiness()` returns whether the service is ready, and the reason.
     """
     metrics.only(ReadyMetric).readiness = readiness
 
-    async def answer(method: str, path: str) -> tuple[int, str, bytes]:
+    async def answer(scope: Scope) -> tuple[int, str, bytes]:
+        method, path = scope["method"], scope["path"]
         if path not in STATUS_PATHS:
             return 404, "application/json", b'{"error":"not found; this port serves /livez, /readyz and /metrics"}\n'
         if path == "/healthz":
@@ -163,6 +165,8 @@ def status_app(metrics: Metrics, readiness: Readiness) -> AsgiApp:
         if method not in ("GET", "HEAD"):
             return 405, "application/json", b'{"error":"method not allowed; use GET"}\n'
         if path == "/metrics":
+            if not may_scrape(metrics_token, scope["headers"]):
+                return 401, "application/json", json.dumps({"error": REFUSAL}).encode() + b"\n"
             return 200, CONTENT_TYPE, await metrics.scraped()
         ready, reason = (True, "alive") if path == "/livez" else readiness()
         said = {"status": "ok" if ready else "unavailable", "reason": reason, "release": release()}
@@ -170,8 +174,10 @@ def status_app(metrics: Metrics, readiness: Readiness) -> AsgiApp:
         return 200 if ready else 503, "application/json", body.encode()
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        status, content_type, body = await answer(scope["method"], scope["path"])
+        status, content_type, body = await answer(scope)
         headers = [(b"content-type", content_type.encode()), (b"content-length", str(len(body)).encode())]
+        if status == 401:
+            headers.append((b"www-authenticate", b"Bearer"))
         if status == 405:
             headers.append((b"allow", b"GET, HEAD"))
         await send({"type": "http.response.start", "status": status, "headers": headers})
@@ -189,5 +195,9 @@ class StatusServer(HttpServer):
         return port
 
 
-def status_server(metrics: Metrics, readiness: Readiness, listen: str, tls: Tls | None = None) -> HttpServer:
-    return StatusServer(status_app(metrics, readiness), listen, connections_max=64, grace_ms=1_000, tls=tls)
+def status_server(
+    metrics: Metrics, readiness: Readiness, listen: str, tls: Tls | None = None, metrics_token: str | None = None
+) -> HttpServer:
+    return StatusServer(
+        status_app(metrics, readiness, metrics_token), listen, connections_max=64, grace_ms=1_000, tls=tls
+    )

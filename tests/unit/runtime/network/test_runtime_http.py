@@ -9,7 +9,18 @@ import pytest
 from flotta_runtime.errors import StartupError
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_runtime.release import release
-from flotta_runtime.web.server import status_server
+from flotta_runtime.web.server import status_app, status_server
+
+
+async def test_metrics_need_their_token_but_probes_do_not() -> None:
+    app = status_app(Metrics("unit", "n-1"), lambda: (True, "serving"), "secret")
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://unit") as client:
+        for presented in (None, "", "Bearer", "Bearer other", "Basic secret"):
+            refused = await client.get("/metrics", headers={} if presented is None else {"Authorization": presented})
+            assert (refused.status_code, refused.headers["www-authenticate"]) == (401, "Bearer")
+            assert "flotta_" not in refused.text
+        assert "flotta_ready" in (await client.get("/metrics", headers={"Authorization": "Bearer secret"})).text
+        assert [(await client.get(path)).status_code for path in ("/livez", "/readyz", "/healthz")] == [200] * 3
 
 
 async def test_live_ready_and_metrics() -> None:

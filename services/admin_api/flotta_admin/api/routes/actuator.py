@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from fastapi import APIRouter, Path, Response
+from fastapi import APIRouter, Path, Request, Response
 from flotta_cluster.errors import NotFound
 from flotta_runtime.monitoring.metrics import CONTENT_TYPE
 from flotta_runtime.release import release
+from flotta_runtime.security.metrics_access import REFUSAL, may_scrape
 from prometheus_client.metrics_core import Metric
 
-from flotta_admin.api.responses import PrettyJson
+from flotta_admin.api.responses import PrettyJson, error_answer
 from flotta_admin.api.routes import UNKNOWN, Responses
 from flotta_admin.context import Context
 from flotta_admin.models import actuator as models
@@ -58,8 +59,10 @@ def router(context: Context) -> APIRouter:
         return PrettyJson(content, status_code=200 if ready else 503)
 
     @routes.get("/metrics", tags=["probes"], response_class=Response, summary="Prometheus Metrics")
-    async def prometheus() -> Response:
-        """Get this service's metrics in Prometheus format."""
+    async def prometheus(request: Request) -> Response:
+        """Get this service's metrics in Prometheus format. If `metrics_token` is set, send it as a bearer token."""
+        if not may_scrape(context.metrics_token, request.scope["headers"]):
+            return error_answer("UNAUTHENTICATED", REFUSAL, 401, {"WWW-Authenticate": "Bearer"})
         return Response(await context.metrics.scraped(), media_type=CONTENT_TYPE)
 
     return routes
