@@ -115,6 +115,7 @@ def test_bad_queries_and_values_are_refused(new_table):
         (lambda: list(other.scan("x", token=token)), "from another index"),
         (lambda: users.index("a b"), "index name"),
         (lambda: users.put("c", User("x", seen=naive)), "does not fit index 'seen' at the field 'seen'"),
+        (lambda: users.put("c", User("x", seen=naive)), "Store rows of other kinds in another table"),
         (lambda: users.update("a", lambda _: User("x" * 600)), "at most 512 encoded bytes"),
     ):
         with pytest.raises(InvalidArgumentError, match=message):

@@ -186,6 +186,17 @@ async def test_blocking_client_in_a_thread_is_refused(address, table):
     assert table.get("k").value == 1
 
 
+def test_advice_for_another_table_reaches_that_table(table, rooms):
+    with refused(r"Use t\.get, .* write t\.table\(table\) in place of t"):
+        table.transact(lambda t: rooms.get("1"))
+    assert table.transact(lambda t: t.table(rooms).get("1")).value == {"color": "blue"}
+
+
+def test_reverse_of_a_query_must_be_a_flag(rooms):
+    with pytest.raises(InvalidArgumentError, match="reverse is of type str; it must be True or False"):
+        rooms.transact(lambda t: t.index("by_color").scan(reverse="false"))
+
+
 def test_other_clients_of_the_cluster_are_refused(address, table):
     with flotta.Client(address.replace("127.0.0.1", "localhost")) as other, refused("t.put"):
         table.transact(lambda t: other.put("k", "2"))

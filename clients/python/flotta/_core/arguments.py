@@ -272,9 +272,9 @@ def limit_ms(name: str, given: Duration | None, purpose_of_none: str, most: int 
     out must not become unlimited."""
     if given is None:
         return 0
-    ms = duration_ms(name, given, most)
-    if not ms:
-        raise InvalidArgumentError(f"{name} is 0; it must be more than 0, or None {purpose_of_none}")
+    ms = given if type(given) is int and given < 0 else duration_ms(name, given, most)
+    if ms < 1:
+        raise InvalidArgumentError(f"{name} is {ms}; it must be more than 0, or None {purpose_of_none}")
     return ms
 
 
@@ -301,7 +301,7 @@ def ttl_ms(given: Duration | None, purpose_of_none: str = "for no expiry") -> in
 
 def touched_ttl_ms(given: Duration | None) -> int:
     """The TTL of `touch`. A None from a missing setting must not remove the key's expiry."""
-    if given is None or not duration_ms("ttl_ms", given, TTL_MS_MAX):
+    if given is None or (type(given) is int and given < 0) or not duration_ms("ttl_ms", given, TTL_MS_MAX):
         raise InvalidArgumentError(f"ttl_ms is {given}; it must be more than 0. To remove a TTL, call persist(key)")
     return ttl_ms(given)
 
@@ -334,6 +334,16 @@ def within(name: str, given: int, least: int, most: int) -> int:
 def size(name: str, given: int) -> int:
     """A number of bytes or rows, or an offset. The cluster has the upper limit."""
     return _whole(name, given, most=UINT64_MAX)
+
+
+def row_limit(given: int) -> int:
+    """The `limit` of a read."""
+    rows = _whole("limit", given, least=-math.inf, most=UINT64_MAX)
+    if rows < 1:
+        raise InvalidArgumentError(
+            f"limit is {rows}; it must be 1 or more. Skip the call for no rows, or pass None for all"
+        )
+    return rows
 
 
 def timeout_ms(given: Duration) -> float:

@@ -86,9 +86,7 @@ def checked_limit(limit: int | None) -> int:
         return 0
     if type(limit) is int and 0 < limit <= arguments.UINT64_MAX:  # nearly always
         return limit
-    if arguments.size("limit", limit) == 0:
-        raise InvalidArgumentError("limit is 0; it must be 1 or more. Skip the call for no rows, or pass None for all")
-    return arguments.size("limit", limit)
+    return arguments.row_limit(limit)
 
 
 def tag_prefix(key: bytes) -> bytes:

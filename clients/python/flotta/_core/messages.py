@@ -254,7 +254,7 @@ def scan_request(
     if end:
         request.end = end
     if reverse:
-        request.reverse = True
+        request.reverse = arguments.flag("reverse", reverse)
     add_trace(request)
     if consistency is not _STRONG or max_staleness_ms is not None:
         set_reading(request.options, consistency, max_staleness_ms)

@@ -70,8 +70,8 @@ class SnapshotPager(Pager):
 
 
 class Snapshot(Generic[V]):
-    """A view of the table as it was when you entered the snapshot. It never contains part of a transaction, except on a
-    mirror. See `snapshot`, which returns it, for when it expires.
+    """A view of the table as it was when you entered the snapshot. It contains part of a transaction only for a mirror,
+    a kept table or a table that is being restored. See `snapshot`, which returns it, for when it expires.
 
     The `timeout_ms` passed to `snapshot` applies to entering and leaving. Reads default to the client's timeout.
     """

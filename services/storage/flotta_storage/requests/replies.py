@@ -71,7 +71,7 @@ _FITTING_ROWS: Final = (
     "its value must be a JSON object whose indexed fields have their declared types and at most "
     f"{INDEXED_BYTES_MAX} encoded bytes, with up to {LIST_ITEMS_MAX} items in a list; "
     "a `datetime` needs a time zone, and a `naive_datetime` has none; "
-    "in a unique index, `$tag` needs a key with a tag"
+    "in a unique index, `$tag` needs a key with a tag. Store rows of other kinds in another table"
 )
 
 

@@ -20,6 +20,7 @@ from flotta._async.open_calls import OpenCalls, tracked_read
 from flotta._async.transactions.queried_rows import AsyncQueryReader
 from flotta._async.transactions.snapshot_reads import AsyncSnapshotReads
 from flotta._async.transactions.written_positions import locate_puts
+from flotta._core import arguments
 from flotta._core.indexes.index_fields import index_name
 from flotta._core.indexes.index_queries import only_entry, query_of
 from flotta._core.indexes.invalid_rows import refuse_missed_puts
@@ -50,7 +51,7 @@ class AsyncTransactionIndex(Generic[V]):
 
     A query includes the transaction's earlier writes, as entries with version 0. It raises InvalidArgumentError if the
     index has `$created` or `$updated` and the transaction has put a row into its table, or if all queries together read
-    more than 10,000 stored rows. Other errors and warnings are as for `AsyncIndex`.
+    more than 10,000 stored rows. Other errors are as for `AsyncIndex`.
 
     If the transaction has put a duplicate or an invalid row, the cluster reports that only at the commit. Stored rows
     that a query skips, or omits because the transaction has deleted or changed them, belong to its range and count
@@ -84,7 +85,7 @@ class AsyncTransactionIndex(Generic[V]):
         The rows that `offset` skips count as read."""
         needed = rows_needed(limit, offset)
         query = query_of(self._calls.table, self.name, values, start, end, prefix)
-        query.scan.reverse = bool(reverse)
+        query.scan.reverse = bool(reverse) and arguments.flag("reverse", reverse)
         entries = await self._read(query, needed)
         return [self._run.decoded(entry) for entry in entries[offset:]]
 

@@ -26,6 +26,7 @@ from flotta.errors import FlottaError, InvalidArgumentError
 from flotta.models import Consistency
 
 _ALLOWED_FAMILIES: Final = ("t.", "snapshot.", "lock.")
+_QUEUE_FAMILIES: Final = ("queue.", "job.", "consumer.")
 _WITHOUT_DATA: Final = frozenset(
     {
         "ping",
@@ -169,7 +170,9 @@ def _normalized(addresses: Iterable[str]) -> set[str]:
 
 def _refuse(operation: str, run: RunAccesses) -> NoReturn:
     if replacement := _READS.get(operation) or _WRITES.get(operation):
-        advice = f"Use {replacement}, where t is the argument that `transact` passes to its function, or t.table(...)"
+        advice = f"Use {replacement}, where t is the argument that `transact` passes to its function"
+        if not operation.startswith(_QUEUE_FAMILIES):
+            advice += ". If the table is not the transaction's own, write t.table(table) in place of t"
     else:
         advice = "Call it before or after the transaction"
     problem = f"{operation}() was called in a transaction's function, but would not be part of the transaction"

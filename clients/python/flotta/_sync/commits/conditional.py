@@ -113,9 +113,8 @@ class Conditional(Generic[V]):
                 return PayloadTooLargeError("the entries of a scan in a conditional commit exceed 1 MiB")
             return [entry_in(row, self._calls.values) for row in result.rows]
 
-        return self._add(
-            read, get=pb.GetStep(**self._read_range(prefix, start, end), limit=limit, reverse=bool(reverse))
-        )
+        is_reversed = bool(reverse) and arguments.flag("reverse", reverse)
+        return self._add(read, get=pb.GetStep(**self._read_range(prefix, start, end), limit=limit, reverse=is_reversed))
 
     def count(self, prefix: Data = OMITTED, *, start: Data = OMITTED, end: Data = OMITTED) -> Self:
         """Result: the number of keys in the range, without the rows of queues."""

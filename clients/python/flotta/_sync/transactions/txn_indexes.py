@@ -14,6 +14,7 @@ from typing import Any, Generic, NamedTuple
 
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
+from flotta._core import arguments
 from flotta._core.indexes.index_fields import index_name
 from flotta._core.indexes.index_queries import only_entry, query_of
 from flotta._core.indexes.invalid_rows import refuse_missed_puts
@@ -51,7 +52,7 @@ class TransactionIndex(Generic[V]):
 
     A query includes the transaction's earlier writes, as entries with version 0. It raises InvalidArgumentError if the
     index has `$created` or `$updated` and the transaction has put a row into its table, or if all queries together read
-    more than 10,000 stored rows. Other errors and warnings are as for `Index`.
+    more than 10,000 stored rows. Other errors are as for `Index`.
 
     If the transaction has put a duplicate or an invalid row, the cluster reports that only at the commit. Stored rows
     that a query skips, or omits because the transaction has deleted or changed them, belong to its range and count
@@ -85,7 +86,7 @@ class TransactionIndex(Generic[V]):
         The rows that `offset` skips count as read."""
         needed = rows_needed(limit, offset)
         query = query_of(self._calls.table, self.name, values, start, end, prefix)
-        query.scan.reverse = bool(reverse)
+        query.scan.reverse = bool(reverse) and arguments.flag("reverse", reverse)
         entries = self._read(query, needed)
         return [self._run.decoded(entry) for entry in entries[offset:]]
 
