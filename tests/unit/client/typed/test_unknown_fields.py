@@ -278,6 +278,33 @@ def changed(**fields):
     return lambda row: row.model_copy(update=fields, deep=True)
 
 
+class Contact(pydantic.BaseModel, validate_by_name=True):
+    address: str = pydantic.Field(alias="email")
+    backup: "Contact | None" = None
+
+    @pydantic.computed_field
+    @property
+    def domain(self) -> str:
+        return self.address.partition("@")[2]
+
+
+@both_writes
+@pytest.mark.parametrize("name", ["adress", "email"])
+def test_copy_with_an_undeclared_name_is_rejected(write, name):
+    stored = {"address": "a@old", "backup": {"address": "b@old"}}
+    slip = changed(**{name: "a@new"})
+    with pytest.raises(InvalidArgumentError, match=f": {name} is not a field of Contact, so it would not be stored"):
+        write(Contact, stored, slip)
+    with pytest.raises(InvalidArgumentError, match=f": backup.{name} is not a field of Contact"):
+        write(Contact, stored, lambda row: changed(backup=slip(row.backup))(row))
+
+
+@both_writes
+def test_copy_may_take_the_dump_of_another_model(write):
+    dump = Contact(address="a@new").model_dump()
+    assert write(Contact, {"address": "a@old"}, changed(**dump)) == {"address": "a@new", "backup": None}
+
+
 @both_writes
 def test_unchanged_fields_keep_their_text_and_defaults_are_stored(write):
     assert write(Profile, PROFILE, changed(name="Anna")) == PROFILE | {"name": "Anna", "plan": "free"}

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from enum import Enum
 from typing import Any, Final
 
-from flotta._core.typed.round_trips import Change, EntryStep, Path, Step, class_of, field_names
+from flotta._core.typed.round_trips import UNDECLARED, Change, EntryStep, Path, Step, class_of, field_names
 
 PROBLEMS_MAX: Final = 3  # in one message
 
@@ -34,6 +34,11 @@ def describe_path(path: Path, declared: Set[str]) -> str:
 
 def describe_change(change: Change, declared: Set[str]) -> str:
     old = class_of(change.before)
+    if change.after is UNDECLARED:
+        return (
+            f"{describe_path(change.path, declared)} is not a field of {old.__name__}, so it would not be stored."
+            " Correct or remove that name in model_copy(update=...)"
+        )
     new = class_of(change.after)
     problem = f"{_describe_part(change.path, change.before, declared)} would not survive a round trip"
     if old is new:

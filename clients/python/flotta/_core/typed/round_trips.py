@@ -14,10 +14,12 @@ from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time
 from enum import Enum
 from functools import cached_property, lru_cache
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 _SCALARS = frozenset({str, int, float, bool, bytes, date, type(None)})
 _MISSING = object()
+UNDECLARED: Final = object()
+"""The `after` of a change whose path ends in a name that is no field of the model `before`."""
 
 
 class EntryStep(NamedTuple):
@@ -61,7 +63,11 @@ def first_change(before: Any, after: Any) -> Change | None:
     if (names := field_names(kind)) is not None:
         if kind is not type(after) and class_of(before) is not class_of(after):
             return Change(before, after)
-        if getattr(before, "__pydantic_extra__", None) is not None:
+        extra = getattr(before, "__pydantic_extra__", _MISSING)
+        if extra is None:
+            if len(getattr(before, "__dict__", ())) > len(names) and (change := _first_undeclared(before, names)):
+                return change
+        elif extra is not _MISSING:
             names = (*names, "model_extra")
         for field in names:
             old = getattr(before, field, _MISSING)
@@ -80,6 +86,14 @@ def first_change(before: Any, after: Any) -> Change | None:
     if any(isinstance(before, base) and isinstance(after, base) for base in (Mapping, Set)):
         return _first_change_by_key(before, after)
     return None if _is_same_leaf(before, after) else Change(before, after)
+
+
+def _first_undeclared(model: Any, names: tuple[str, ...]) -> Change | None:
+    """`model_copy(update=...)` accepts any name, such as a field's former one. Properties are never stored."""
+    for name in sorted(getattr(model, "__pydantic_fields_set__", set()).difference(names), key=str):
+        if not str(name).startswith("_") and not hasattr(type(model), str(name)):
+            return Change(model, UNDECLARED, (str(name),))
+    return None
 
 
 def _is_same_instant(before: datetime, after: datetime) -> bool:
