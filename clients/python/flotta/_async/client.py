@@ -199,7 +199,7 @@ class AsyncClient(AsyncTable[bytes]):
         raises DecodeError.
 
         Fields are stored under their attribute names, or with `by_alias` under their pydantic aliases. A write raises
-        InvalidArgumentError if the class stores the field of a unique or strict index under another name.
+        InvalidArgumentError if the class stores an indexed field under another name, and so does a query.
         """
         name = name_of_table(self._calls, name)
         return AsyncTable(self._calls.of_table(arguments.table_name(name), values_of(values, by_alias)))
