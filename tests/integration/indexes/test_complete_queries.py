@@ -13,6 +13,8 @@ from flotta import AnyOf, IndexField, InvalidArgumentError
 from flotta._core.indexes.index_fields import WantedIndex
 from flotta._sync.indexes import index_calls, page_checks
 from flotta_cluster.features import Feature
+from flotta_cluster.indexes.definitions import satisfies
+from flotta_proto.flotta.indexes_pb2 import ListIndexesRequest
 
 from tests.harness.client.built_command_line import run_main
 from tests.harness.cluster.whole_cluster import running_in_thread
@@ -198,6 +200,18 @@ def test_stored_index_becomes_strict_in_place_once_its_rows_fit(orders, other, n
         with pytest.raises(InvalidArgumentError, match="does not fit index 'recent'"):
             other.table(name, Order).put(key, Order("ann", NAIVE_NOON))
     assert keys(index.scan(token=token)) == "23"
+
+
+def test_earlier_sdk_still_finds_its_definition_in_an_index_that_has_become_strict(orders):
+    """That SDK lists the indexes, and raises unless `satisfies` holds."""
+    orders.delete("2")
+    assert orders.create_index("recent", FIELDS, exist_ok=True).info().strict
+    calls = orders._calls
+    request = ListIndexesRequest(table=calls.table)
+    (status,) = calls.cluster.exchange(index_calls._METHODS["List"], request, calls.attempts(None)).indexes
+    assert satisfies(status.index, WantedIndex("recent", FIELDS, False, False, calls.values).definition())
+    with pytest.raises(flotta.AlreadyExistsError):
+        orders.create_index("recent", FIELDS, strict=False, exist_ok=True)
 
 
 def test_choice_to_skip_rows_reaches_other_clients_and_survives_an_earlier_sdk(orders, other, name):

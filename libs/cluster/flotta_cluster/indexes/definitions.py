@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any, Final
 
+from flotta_proto.flotta.indexes_pb2 import IndexStatus, ListIndexesResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField, TableOptions
 
 from flotta_cluster.errors import InvalidArgument
@@ -67,6 +68,14 @@ def satisfies(existing: IndexDefinition, wanted: IndexDefinition) -> bool:
     if wanted.unique:
         return is_strict(existing) or not wanted.strict
     return existing.strict == wanted.strict
+
+
+def statuses_in(listed: ListIndexesResponse) -> list[IndexStatus]:
+    """All indexes of a listing, with their current definitions, in the order of their names."""
+    statuses = [*listed.indexes, *listed.extended_indexes]
+    for status in statuses:
+        status.index.strict |= status.became_strict
+    return sorted(statuses, key=lambda status: status.index.name)
 
 
 def without_state(index: IndexDefinition) -> IndexDefinition:

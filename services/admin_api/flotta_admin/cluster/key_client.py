@@ -21,6 +21,7 @@ from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.hashing import has_tags
+from flotta_cluster.indexes.definitions import statuses_in
 from flotta_cluster.older_peers import info_of
 from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_names import table_name_fault
@@ -138,7 +139,7 @@ class KeyClient:
     async def indexes(self, token: str, table: str) -> list[indexes_pb2.IndexStatus]:
         """In the order of their names."""
         listed = await self._send(token, IndexesStub, "List", indexes_pb2.ListIndexesRequest(table=table))
-        return sorted([*listed.indexes, *listed.extended_indexes], key=lambda status: status.index.name)
+        return statuses_in(listed)
 
     async def query(self, token: str, query: indexes_pb2.QueryRequest) -> kv_pb2.ScanResponse:
         """One page of an index."""

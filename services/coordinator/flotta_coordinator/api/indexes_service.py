@@ -62,8 +62,11 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         response = pb.ListIndexesResponse(table_id=table.table_id)
         for index in table.indexes:
             definition = wire.index_definition(index)
+            if index.became_strict:
+                definition.strict = False
             listed = response.extended_indexes if has_extended_fields(definition) else response.indexes
-            listed.add(index=definition).MergeFrom(reports.status(state, table, index))
+            status = listed.add(index=definition, became_strict=index.became_strict)
+            status.MergeFrom(reports.status(state, table, index))
         return response
 
     async def _create(self, request: pb.CreateIndexRequest, context: Context) -> pb.ChangeIndexResponse:

@@ -54,6 +54,7 @@ class IndexRecord:
     ready: bool = False
     error: str = ""  # why the build failed. It may name keys, so only readers of the table get it
     error_kind: int = later(0)  # a flotta.indexes.v1.IndexStatus.ErrorKind
+    became_strict: bool = later(False)  # after it was created
 
     @property
     def is_building(self) -> bool:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.indexes.definitions import is_extended
+from flotta_cluster.indexes.definitions import is_extended, statuses_in
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanResponse
@@ -62,8 +62,7 @@ async def list_statuses(calls: AsyncCalls, attempts: Attempts) -> dict[str, pb.I
     request = pb.ListIndexesRequest(table=calls.table)
     with nothing_written("the indexes cannot be listed"):
         listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
-    statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
-    return dict(sorted(statuses.items()))
+    return {status.index.name: status for status in statuses_in(listed)}
 
 
 async def list_definitions(calls: AsyncCalls, attempts: Attempts) -> list[IndexDefinition]:
@@ -76,7 +75,7 @@ async def list_definitions(calls: AsyncCalls, attempts: Attempts) -> list[IndexD
     request = pb.ListIndexesRequest(table=calls.table, definitions_only=True)
     with nothing_written():
         listed: Any = await cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
-    return [status.index for status in (*listed.indexes, *listed.extended_indexes)]
+    return [status.index for status in statuses_in(listed)]
 
 
 async def get_status(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.IndexStatus:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.indexes.definitions import is_extended
+from flotta_cluster.indexes.definitions import is_extended, statuses_in
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanResponse
@@ -61,8 +61,7 @@ def list_statuses(calls: Calls, attempts: Attempts) -> dict[str, pb.IndexStatus]
     request = pb.ListIndexesRequest(table=calls.table)
     with nothing_written("the indexes cannot be listed"):
         listed: Any = calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
-    statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
-    return dict(sorted(statuses.items()))
+    return {status.index.name: status for status in statuses_in(listed)}
 
 
 def list_definitions(calls: Calls, attempts: Attempts) -> list[IndexDefinition]:
@@ -75,7 +74,7 @@ def list_definitions(calls: Calls, attempts: Attempts) -> list[IndexDefinition]:
     request = pb.ListIndexesRequest(table=calls.table, definitions_only=True)
     with nothing_written():
         listed: Any = cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
-    return [status.index for status in (*listed.indexes, *listed.extended_indexes)]
+    return [status.index for status in statuses_in(listed)]
 
 
 def get_status(calls: Calls, name: str, attempts: Attempts) -> pb.IndexStatus:

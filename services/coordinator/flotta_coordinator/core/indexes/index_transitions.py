@@ -76,7 +76,7 @@ def declare_index(draft: Draft, command: DeclareIndex) -> Applied:
     if command.strict and spec.extraction == FIRST_EXTRACTION:
         text = f"{name} is too old to become strict: create an index with a new name"
         raise checks.unmet(ErrorReason.INDEX_CONFLICT, "strict", text)
-    declared = replace(index, spec=spec)
+    declared = replace(index, spec=spec, became_strict=command.strict)
     draft.put_table(_with(table, (declared if other is index else other for other in table.indexes)))
     return _decided(draft, table, "index-declared", index=spec.name, treatment="refuses" if spec.strict else "skips")
 
