@@ -6,9 +6,17 @@ they may be `b""` and None before the first page. The checks run before anything
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from flotta_replica.keys import prefix_end
+from flotta_cluster.requests.bound_types import Probe, bound_types_of
+from flotta_cluster.requests.range_rules import KeyRange, RangeRules, is_resumed
+
+from flotta_replica.api import Row
+
+_RULES: Final = RangeRules("low", "high", ValueError)
+UncheckedScan = Callable[[bytes, bytes | None, bytes, bool, int], Iterator[Row]]
+"""Takes low, high, prefix, reverse and limit."""
 
 
 class _Omitted:
@@ -29,14 +37,10 @@ class ClearedRange(NamedTuple):
 
 
 def checked_prefix(prefix: bytes, low: bytes = b"", high: bytes | None = None) -> bytes:
-    """The prefix, or `b""` if it is omitted. ValueError if it is empty, or if a bound lies outside it."""
-    if prefix is OMITTED:
-        return b""
-    _check_bound("prefix", prefix)
-    if low and not low.startswith(prefix):
-        raise _outside_prefix("low", low, prefix)
-    if high and not high.startswith(prefix) and high != prefix_end(prefix):
-        raise _outside_prefix("high", high, prefix)
+    """The prefix of a scan, or `b""` if it is omitted. ValueError if it is empty, or the bounds break the rules."""
+    prefix = _bound("prefix", prefix)
+    if low or high:
+        _RULES.check_bounds(KeyRange(prefix, low, high or b""), everything=is_resumed(low))
     return prefix
 
 
@@ -44,32 +48,40 @@ def checked_clear(low: bytes, high: bytes, prefix: bytes, *, everything: bool) -
     """The range of a deletion. Without a prefix it needs both bounds or neither, unless `everything` is true."""
     if type(everything) is not bool:
         raise TypeError(f"everything must be True or False, not {type(everything).__name__}")
-    has_low = low is not OMITTED
-    has_high = high is not OMITTED
-    if has_low:
-        _check_bound("low", low)
-    if has_high:
-        _check_bound("high", high)
-    if has_low != has_high and prefix is OMITTED and not everything:
-        side = "from low on" if has_low else "before high"
-        raise ValueError(
-            f"clear has only one bound, so it would delete every row {side}, whatever its prefix. "
-            "Pass a prefix or the other bound too. If you mean all those rows, add everything=True"
-        )
-    first = low if has_low else b""
-    end = high if has_high else None
-    return ClearedRange(first, end, checked_prefix(prefix, first, end))
+    keys = KeyRange(_bound("prefix", prefix), _bound("low", low), _bound("high", high))
+    _RULES.check_bounds(keys, everything=everything)
+    if not everything:
+        _RULES.check_deletion(keys)
+    return ClearedRange(keys.start, keys.end or None, keys.prefix)
 
 
-def _check_bound(name: str, bound: object) -> None:
+def check_bound_types(scan: UncheckedScan, low: bytes, high: bytes | None, prefix: bytes) -> None:
+    """ValueError if a bound from `flotta.key` has another type than the rows' keys."""
+    types = bound_types_of(KeyRange(prefix, low or b"", high or b""), _RULES)
+    if types is None:
+        return
+    if inside := _first_keys(scan, types.probes_inside()):
+        types.check_inside(inside)
+    else:
+        types.check_outside(_first_keys(scan, types.probes_outside()))
+
+
+def check_scanned_types(scan: UncheckedScan, low: bytes, high: bytes | None, prefix: bytes, *, reverse: bool) -> None:
+    """Like `check_bound_types`, but a reverse scan may continue from a row of any type."""
+    is_cursor = reverse and high and any(scan(high, high + b"\0", b"", False, 1))
+    if not is_cursor:
+        check_bound_types(scan, low, high, prefix)
+
+
+def _first_keys(scan: UncheckedScan, probes: list[Probe]) -> list[bytes]:
+    return [key for keys, reverse in probes for key, _ in scan(keys.start, keys.end or None, keys.prefix, reverse, 1)]
+
+
+def _bound(name: str, bound: bytes) -> bytes:
+    if bound is OMITTED:
+        return b""
     if not isinstance(bound, bytes):
         raise TypeError(f"{name} must be bytes, not {type(bound).__name__}; omit the argument to set no {name}")
     if not bound:
-        raise ValueError(f"{name} is empty. Check the variable; omit the argument to set no {name}")
-
-
-def _outside_prefix(name: str, bound: bytes, prefix: bytes) -> ValueError:
-    return ValueError(
-        f"{name} is {bound!r:.80}, which does not begin with the prefix {prefix!r:.80}. A bound is a whole key, "
-        f"so repeat the prefix in it: {name}=prefix + ..."
-    )
+        raise _RULES.blank_error(name, bound)
+    return bound

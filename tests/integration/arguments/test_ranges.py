@@ -120,9 +120,17 @@ def test_bound_of_another_type_is_refused(client, call, stored, given):
 def test_both_bounds_select_one_type_among_other_kinds_of_rows(client, call):
     events = [key("ann", time) for time in MIDNIGHTS]
     table = table_for(client, call, [key("ann", "profile"), key("bob", "profile"), *events])
-    refuses(call, table, "pass both start and end", prefix=key("ann"), end=events[2])
+    refuses(call, table, "pass prefix=b's:ann#t:'", prefix=key("ann"), end=events[2])
     assert CALLS[call](table, start=key("bob", MIDNIGHTS[0]), end=key("bob", MIDNIGHTS[2])) == 0
     assert CALLS[call](table, start=events[0], end=events[2]) == 2
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_prefix_that_the_error_names_selects_a_type_without_rows(client, call):
+    table = table_for(client, call, [key("ann", 7)])
+    bounds = {"start": key("ann", DAYS[0]), "end": key("ann", DAYS[2])}
+    refuses(call, table, "pass prefix=b's:ann#d:'", **bounds)
+    assert CALLS[call](table, prefix=b"s:ann#d:", **bounds) == 0
 
 
 def test_reads_with_confirmed_bounds_take_one_request(client, monkeypatch):

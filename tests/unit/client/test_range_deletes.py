@@ -10,9 +10,9 @@ from flotta._async.connections import AsyncConnections
 from flotta._async.scheduling.client_state import ClientState
 from flotta._async.transactions.transact import transact
 from flotta._async.transactions.transaction import AsyncTransaction
-from flotta._core.key_ranges import KeyRange
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
+from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status

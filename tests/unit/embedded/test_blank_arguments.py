@@ -3,8 +3,10 @@
 import inspect
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, date, datetime
 from random import Random
 
+import flotta
 import pytest
 from flotta_embedded import AsyncDatabase, CommandError, CommandTxn, Database, DatabaseError, Registry, Snapshot
 from flotta_embedded.database.commands.command_txn import TxnTable
@@ -171,6 +173,37 @@ def test_clear_deletes_its_range(db, arguments, left):
     db.command("reset", [b"a1", b"b1", b"b2", b"c1"])
     db.command("invoke", "mine", "clear", arguments)
     assert [key for name, key in rows_of(db) if name == "mine"] == left
+
+
+RANGE_CALLS = [(call_in_command, "clear"), (call_in_command, "scan"), (call_in_snapshot, "scan")]
+DAILY_KEYS = [flotta.key(date(2026, 1, day), tag=tag) for tag in ("ann", "bob") for day in (1, 2)]
+BOB = flotta.key(tag="bob")
+MIDNIGHT = flotta.key(datetime(2026, 1, 2, tzinfo=UTC), tag="bob")
+
+
+@pytest.mark.parametrize(("call", "method"), RANGE_CALLS)
+@pytest.mark.parametrize(
+    ("arguments", "hint"),
+    [
+        ({"low": DAILY_KEYS[1]}, "low has a tag and is the only bound"),
+        ({"high": DAILY_KEYS[3]}, "high has a tag and is the only bound"),
+        ({"prefix": BOB, "high": MIDNIGHT}, "high has a part of type datetime"),
+        ({"prefix": BOB, "low": MIDNIGHT}, "low has a part of type datetime"),
+    ],
+)
+def test_bound_that_would_reach_other_tags_or_types_is_refused(db, call, method, arguments, hint):
+    db.command("reset", DAILY_KEYS)
+    with pytest.raises((ValueError, CommandError), match=hint):
+        call(db, method, {"table": "mine", **arguments})
+    assert len(call(db, "scan", {"table": "mine", "prefix": BOB, "high": DAILY_KEYS[3]})) == 1
+
+
+def test_pages_continue_across_tags_and_types(db):
+    keys = sorted([*DAILY_KEYS, MIDNIGHT, flotta.key(7), flotta.key("seven")])
+    db.command("reset", keys)
+    with db.read() as now:
+        assert [key for last in keys for key, _ in now.scan(last + bytes(1), limit=1)] == keys[1:]
+        assert [key for last in keys for key, _ in now.scan(bytes(1), last, reverse=True, limit=1)] == keys[:-1]
 
 
 def test_empty_path_is_refused(tmp_path, monkeypatch):

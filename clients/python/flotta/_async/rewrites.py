@@ -18,6 +18,7 @@ from typing import Any
 
 from flotta_cluster.error_info import Effect
 from flotta_cluster.hashing import table_of
+from flotta_cluster.requests.range_rules import FIRST_KEY, KeyRange
 from flotta_cluster.text_format import count
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import CommitResponse
@@ -34,7 +35,6 @@ from flotta._async.transactions.transact import transact
 from flotta._async.transactions.transaction import AsyncTransaction
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps
-from flotta._core.key_ranges import FIRST_KEY, KeyRange
 from flotta._core.messages import PAGE_ROWS, raise_unless_ok
 from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
 from flotta._core.transactions.running_functions import outside_transaction

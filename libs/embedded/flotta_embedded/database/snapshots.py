@@ -8,7 +8,7 @@ from typing import Final, Literal, NoReturn, Self
 
 from flotta_replica.api import FrozenView, Row
 from flotta_replica.keys import prefix_end
-from flotta_replica.range_arguments import OMITTED, checked_prefix
+from flotta_replica.range_arguments import OMITTED, check_scanned_types, checked_prefix
 
 from flotta_embedded.database.commands.command_txn import bounds, checked_table, stripped
 from flotta_embedded.database.layout import HEAD, DatabaseHead, prefix_of
@@ -49,11 +49,17 @@ class ReadTable:
         limit: int | None = None,
     ) -> Iterator[Row]:
         """Rows with low <= key < high that begin with `prefix`, in key order. To continue after a page, scan from
-        `last_key + bytes(1)`, or with `reverse` up to `last_key`. An empty prefix, or a bound outside it, raises
-        ValueError."""
+        `last_key + bytes(1)`, or with `reverse` from `bytes(1)` or the prefix up to `last_key`. ValueError is raised
+        for an empty prefix, a bound outside it, a lone bound with a tag, and a bound of another type than the rows'."""
         if limit is not None and limit < 0:
             raise ValueError(f"limit is {limit}; it must be at least 0")
-        first, last = bounds(self._prefix, self._end, low, high, checked_prefix(prefix, low, high))
+        prefix = checked_prefix(prefix, low, high)
+        if low or high:
+            check_scanned_types(self._scan, low, high, prefix, reverse=reverse)
+        return self._scan(low, high, prefix, reverse, limit)
+
+    def _scan(self, low: bytes, high: bytes | None, prefix: bytes, reverse: bool, limit: int | None) -> Iterator[Row]:
+        first, last = bounds(self._prefix, self._end, low, high, prefix)
         return stripped(self._view.scan(first, last, reverse=reverse, limit=limit), len(self._prefix))
 
     def put(self, *_: object, **__: object) -> NoReturn:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
@@ -17,7 +18,6 @@ from flotta._async.ranges.bound_checks import check_written_bounds
 from flotta._async.ranges.range_counts import may_hold_queues
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core.error_fields import in_steps
-from flotta._core.key_ranges import KeyRange
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.paging.queue_filter import around_queues, spares_queues
 from flotta._core.requests.attempts import Attempts

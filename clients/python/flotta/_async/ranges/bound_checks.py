@@ -1,4 +1,4 @@
-"""Refuses a bound of another type than the rows' keys. `flotta._core.bound_types` decides; this module reads the rows.
+"""Refuses a bound of another type than the rows' keys. `bound_types` decides; this module reads the rows.
 
 A scan shows its own rows, so it needs a further request only if it finds none. A client remembers the shapes of bounds
 that rows have confirmed, and does not read for those again, except before it writes a range.
@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from flotta_cluster.requests.bound_types import BoundTypes, Probe, bound_types_of
+from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.gateway_pb2 import ReadOptions, Status
 
 from flotta._async.scans import AsyncPager, AsyncScan
-from flotta._core.bound_types import BoundTypes, Probe, bound_types_of
-from flotta._core.key_ranges import KeyRange
+from flotta._core.key_ranges import RANGE_RULES
 from flotta._core.messages import scan_request
 from flotta._core.paging.pages import ScanReply
 
@@ -90,13 +91,13 @@ def _shows_empty_range(request: ScanRequest, reply: ScanReply) -> bool:
 
 def checking_bounds(pager: AsyncPager, keys: KeyRange) -> AsyncPager:
     """The pager for a scan of `keys`."""
-    types = bound_types_of(keys)
+    types = bound_types_of(keys, RANGE_RULES)
     return pager if types is None else AsyncCheckingPager(pager, types)
 
 
 async def check_read_bounds(pager: AsyncPager, keys: KeyRange, options: ReadOptions | None = None) -> None:
     """Before a read that shows no keys, such as a count."""
-    if (types := bound_types_of(keys)) is not None:
+    if (types := bound_types_of(keys, RANGE_RULES)) is not None:
         check = AsyncBoundCheck(pager, types, options)
         if not check.is_confirmed():
             await check.check_range()
@@ -104,5 +105,5 @@ async def check_read_bounds(pager: AsyncPager, keys: KeyRange, options: ReadOpti
 
 async def check_written_bounds(pager: AsyncPager, keys: KeyRange) -> None:
     """Before a range is deleted or rewritten."""
-    if (types := bound_types_of(keys)) is not None:
+    if (types := bound_types_of(keys, RANGE_RULES)) is not None:
         await AsyncBoundCheck(pager, types).check_range()

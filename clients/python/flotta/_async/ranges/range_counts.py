@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
 from flotta_cluster.queue_rows import QUEUE_PREFIX
+from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.ranges.bound_checks import check_read_bounds
 from flotta._async.scans import AsyncPager
-from flotta._core.key_ranges import KeyRange
 from flotta._core.messages import scan_request
 from flotta._core.paging.pages import ScanReply
 from flotta._core.paging.queue_filter import around_queues, spares_queues

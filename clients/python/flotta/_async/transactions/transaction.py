@@ -12,6 +12,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.bound_types import bound_types_of
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
@@ -26,9 +27,8 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, TableGet, checked_gets, get_all
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._core import arguments
-from flotta._core.bound_types import bound_types_of
 from flotta._core.entry_drafts import with_value
-from flotta._core.key_ranges import checked_range
+from flotta._core.key_ranges import RANGE_RULES, checked_range
 from flotta._core.messages import entry_of, get_request, scan_request
 from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
@@ -316,7 +316,7 @@ class AsyncTransaction(Generic[V]):
             with nothing_written():
                 pages = AsyncScan[bytes](pager, request, rows_max, 0).pages()
                 stored = [entry async for page in pages for entry in page.entries]
-        if (types := bound_types_of(keys)) is not None:
+        if (types := bound_types_of(keys, RANGE_RULES)) is not None:
             with nothing_written():
                 await AsyncBoundCheck(pager, types).check_result([entry.key for entry in stored[:1] + stored[-1:]])
         omits_queues = queues is not None and queues.has_tags

@@ -12,9 +12,9 @@ from typing import Final
 from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.ranges import after_prefix, bounds_of
+from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
-from flotta._core.key_ranges import KeyRange
 from flotta._core.paging.pages import ScanReply
 from flotta._core.values import Values
 from flotta.changes import Change

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._core.key_ranges import KeyRange
 from flotta._core.paging.queue_filter import around_queues, spares_queues
 
 

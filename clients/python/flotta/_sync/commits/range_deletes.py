@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.error_fields import in_steps
-from flotta._core.key_ranges import KeyRange
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.paging.queue_filter import around_queues, spares_queues
 from flotta._core.requests.attempts import Attempts

@@ -13,12 +13,12 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.bound_types import bound_types_of
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core import arguments
-from flotta._core.bound_types import bound_types_of
 from flotta._core.entry_drafts import with_value
-from flotta._core.key_ranges import checked_range
+from flotta._core.key_ranges import RANGE_RULES, checked_range
 from flotta._core.messages import entry_of, get_request, scan_request
 from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
@@ -315,7 +315,7 @@ class Transaction(Generic[V]):
             with nothing_written():
                 pages = Scan[bytes](pager, request, rows_max, 0).pages()
                 stored = [entry for page in pages for entry in page.entries]
-        if (types := bound_types_of(keys)) is not None:
+        if (types := bound_types_of(keys, RANGE_RULES)) is not None:
             with nothing_written():
                 BoundCheck(pager, types).check_result([entry.key for entry in stored[:1] + stored[-1:]])
         omits_queues = queues is not None and queues.has_tags

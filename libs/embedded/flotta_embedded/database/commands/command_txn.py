@@ -14,7 +14,13 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, VALUE_BYTES_MA
 from flotta_replica.api import Row
 from flotta_replica.keys import DATA, prefix_end
 from flotta_replica.overlay import Layer
-from flotta_replica.range_arguments import OMITTED, checked_clear, checked_prefix
+from flotta_replica.range_arguments import (
+    OMITTED,
+    check_bound_types,
+    check_scanned_types,
+    checked_clear,
+    checked_prefix,
+)
 from flotta_replica.scanned_rows import ScannedRows
 
 from flotta_embedded.database.layout import prefix_of
@@ -80,7 +86,9 @@ class TxnTable:
 
         An empty argument, or a bound outside the prefix, raises ValueError. So does a single bound without a prefix,
         unless `everything` is true."""
-        first, last = bounds(self._prefix, self._end, *checked_clear(low, high, prefix, everything=everything))
+        cleared = checked_clear(low, high, prefix, everything=everything)
+        check_bound_types(self._scan, *cleared)
+        first, last = bounds(self._prefix, self._end, *cleared)
         if last is None or first < last:
             self._txn._count(len(first) + len(last or b""), 0)
             self._txn._live().clear(first, last or _LAST)
@@ -96,7 +104,13 @@ class TxnTable:
     ) -> Iterator[Row]:
         """Rows with low <= key < high that begin with `prefix`, as they are when the scan begins. An empty
         prefix, or a bound outside it, raises ValueError."""
-        first, last = bounds(self._prefix, self._end, low, high, checked_prefix(prefix, low, high))
+        prefix = checked_prefix(prefix, low, high)
+        if low or high:
+            check_scanned_types(self._scan, low, high, prefix, reverse=reverse)
+        return self._scan(low, high, prefix, reverse, limit)
+
+    def _scan(self, low: bytes, high: bytes | None, prefix: bytes, reverse: bool, limit: int | None) -> Iterator[Row]:
+        first, last = bounds(self._prefix, self._end, low, high, prefix)
         return stripped(self._txn._live().scan(first, last, reverse=reverse, limit=limit), len(self._prefix))
 
 

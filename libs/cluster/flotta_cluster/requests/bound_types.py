@@ -11,8 +11,7 @@ from collections.abc import Iterable
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from flotta._core.key_ranges import KeyRange, tag_prefix
-from flotta.errors import InvalidArgumentError
+from flotta_cluster.requests.range_rules import KeyRange, RangeRules, tag_prefix
 
 _TYPE_NAMES: Final = {b"d": "date", b"i": "int", b"s": "str", b"t": "datetime", b"u": "UUID", b"x": "bytes"}
 _PART: Final = re.compile(rb"([distux]):[^#{}]*#")
@@ -43,9 +42,10 @@ class _Part(NamedTuple):
 
 
 class BoundTypes:
-    """The types of the parts of a range's bounds. Raises InvalidArgumentError if the two bounds disagree."""
+    """The types of the parts of a range's bounds. Raises the error of `rules` if the two bounds disagree."""
 
-    def __init__(self, keys: KeyRange, start_head: bytes, end_head: bytes) -> None:
+    def __init__(self, keys: KeyRange, rules: RangeRules, start_head: bytes, end_head: bytes) -> None:
+        self._rules = rules
         self._keys = keys
         self._start_head = start_head
         self._end_head = end_head
@@ -54,11 +54,11 @@ class BoundTypes:
 
     @cached_property  # most scans need only the heads, which cost far less
     def _start(self) -> list[_Part]:
-        return _parts_of("start", self._keys.start) if self._start_head else []
+        return _parts_of(self._rules.start, self._keys.start) if self._start_head else []
 
     @cached_property
     def _end(self) -> list[_Part]:
-        return _parts_of("end", self._keys.end) if self._end_head else []
+        return _parts_of(self._rules.end, self._keys.end) if self._end_head else []
 
     def shape(self) -> tuple[bytes, ...]:
         """What the bounds of one query have in common from call to call: their types and labels."""
@@ -94,7 +94,7 @@ class BoundTypes:
                 continue
             for part in (*self._start, *self._end):
                 if other := part.conflict_in(key):
-                    raise _mismatch(part, other)
+                    raise self._rules.error(_mismatch(part, other))
 
     def check_outside(self, keys: list[bytes]) -> None:
         """Refuse a range that is empty because of its type, given the rows next to it."""
@@ -103,24 +103,25 @@ class BoundTypes:
         for key in keys:
             for part in (*self._start, *self._end):
                 if (other := part.conflict_in(key)) and not _LABEL.match(other[0]):
-                    raise _mismatch(part, other)
+                    raise self._rules.error(_mismatch(part, other))
 
     def _check_pair(self) -> None:
+        rules = self._rules
         if self._keys.start.startswith(b"{") != self._keys.end.startswith(b"{"):
-            raise InvalidArgumentError("only one of start and end has a tag. Build both with the same tag")
+            raise rules.error(f"only one of {rules.start} and {rules.end} has a tag. Build both with the same tag")
         for part in self._start:
             if other := part.conflict_in(self._keys.end):
-                raise InvalidArgumentError(
-                    f"start has a part of type {_TYPE_NAMES[part.letter]} where end has one of type "
+                raise rules.error(
+                    f"{rules.start} has a part of type {_TYPE_NAMES[part.letter]} where {rules.end} has one of type "
                     f"{_TYPE_NAMES[other[1]]}. Build both with the types of the rows' keys"
                 )
 
 
-def bound_types_of(keys: KeyRange) -> BoundTypes | None:
+def bound_types_of(keys: KeyRange, rules: RangeRules) -> BoundTypes | None:
     """None if `flotta.key` built neither bound."""
     start_head = _head_of(keys.start)
     end_head = _head_of(keys.end)
-    return BoundTypes(keys, start_head, end_head) if start_head or end_head else None
+    return BoundTypes(keys, rules, start_head, end_head) if start_head or end_head else None
 
 
 def _head_of(bound: bytes) -> bytes:
@@ -135,10 +136,11 @@ def _parts_of(argument: str, bound: bytes) -> list[_Part]:
     return [_Part(argument, bound[: part.start()], part[1]) for part in _PART.finditer(bound)]
 
 
-def _mismatch(part: _Part, other: re.Match[bytes]) -> InvalidArgumentError:
+def _mismatch(part: _Part, other: re.Match[bytes]) -> str:
     given = _TYPE_NAMES[part.letter]
     stored = _TYPE_NAMES[other[1]]
-    return InvalidArgumentError(
+    typed_prefix = part.stem + part.letter + b":"
+    return (
         f"{part.argument} has a part of type {given} where a row's key has one of type {stored}, and keys sort by type "
-        f"first. Convert the part to {stored}. To select only the keys of type {given}, pass both start and end"
+        f"first. Convert the part to {stored}. To select only keys of type {given}, pass prefix={typed_prefix!r:.80}"
     )
