@@ -204,10 +204,6 @@ def is_extra_json(message: str) -> bool:
     return message == "Extra data"
 
 
-def is_long_csv_cell(text: str) -> bool:
-    return "field limit" in text
-
-
 def is_unclosed_csv_quote(text: str) -> bool:
     return "unexpected end" in text
 

@@ -25,10 +25,12 @@ from flotta.bulk.fields import BadInput, UnknownColumns
 from flotta.bulk.json_text import parsed, syntax_hint
 from flotta.bulk.mangled_cells import is_mangled
 from flotta.bulk.rows import FIELDS, IGNORED, Row, checked_row, row_of
+from flotta.bulk.splitting import COMMENT, CsvSplitter, Dialect, Unquoted
 from flotta.bulk.text_lines import text_source
 from flotta.models import Entry, Page
 
-CELL_CHARS_MAX = 24 << 20  # enough for a value of 16 MiB in base64
+CSV_ROW_CHARS_MAX = 33 << 20  # enough for the largest value with every byte a doubled quote
+UNQUOTED_CHARS_MAX = 1 << 16  # of a row in JSON, which has a few strings and numbers
 PREAMBLE_LINES_MAX = 20
 _JSON_ROW = re.compile(r'\s*\{\s*"')
 _PEEK_CHARS = 1 << 12
@@ -70,6 +72,9 @@ def _json_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
         text = line.strip().lstrip("\ufeff")  # joined files may have further byte order marks
         if not text:
             continue
+        if len(text) > UNQUOTED_CHARS_MAX < sum(map(len, Unquoted(has_escapes=True).blocks(text))):
+            problem = f"has more than {UNQUOTED_CHARS_MAX} characters outside strings, the limit"
+            raise UnknownColumns(f"line {number} {problem}", _FIELD_NAME.findall(text[:_PEEK_CHARS]))
         try:
             fields = parsed(text)
         except json.JSONDecodeError as error:  # its own text counts lines from this one
@@ -90,37 +95,22 @@ def _csv_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
     if re.fullmatch(r"sep=.", header.strip()):  # Excel's own first line
         reached, header = next(lines, (reached + 1, ""))
     names, separator = _columns(header, reached, lines)
-
-    def text() -> Iterator[str]:
-        nonlocal reached
-        for number, line in lines:
-            reached = number
-            yield line
-
-    csv.field_size_limit(CELL_CHARS_MAX)
-    spaced = f"{separator} " in header
-    reader = csv.reader(text(), delimiter=separator, skipinitialspace=spaced, strict=True)
-    while True:
-        begins = reached + 1
-        try:
-            cells = next(reader, None)
-        except csv.Error as error:
-            raise BadInput(f"line {begins}: {explain_csv_error(error)}") from error
-        if cells is None:
-            return
+    dialect = Dialect(separator, is_spaced=f"{separator} " in header)
+    body = (text for _, text in lines)
+    for begins, _, cells in CsvSplitter(body, reached + 1, dialect, chars_max=CSV_ROW_CHARS_MAX):
         if any(cells) and not (len(cells) == 1 and cells[0].isspace()):  # spreadsheets may end with empty rows
             yield make(_fields(names, cells, begins), begins)
 
 
 def _columns(header: str, line: int, rest: Lines) -> tuple[list[str], str]:
     """The names of the columns, and the separator. `rest` is read only to explain a bad header."""
-    cells, separator = _header_cells(header)
+    cells, separator = _header_cells(header, line)
     names = list(map(_column_name, cells))
     known = {*FIELDS, *IGNORED, ""}
     if missing := _missing(cells):
         _check_preamble(line, rest)
         problem = f"it has no {' or '.join(missing)} column: {printable(header.strip())[:60]!r}"
-        columns = [cell.strip(' "\r\n') for cell in re.split(f"[{_SEPARATORS}]", header)]
+        columns = [cell.strip(' "\r\n') for cell in re.split(f"[{_SEPARATORS}]", header[:_PEEK_CHARS])]
         raise UnknownColumns(f"line {line} must be a header such as key,value, but {problem}", columns)
     if unknown := [cell.strip() for cell, name in zip(cells, names, strict=True) if name not in known]:
         listed = ", ".join(repr(cell[:40]) for cell in unknown[:5]) + (", ..." if unknown[5:] else "")
@@ -131,16 +121,13 @@ def _columns(header: str, line: int, rest: Lines) -> tuple[list[str], str]:
     return names, separator
 
 
-def _header_cells(header: str) -> tuple[list[str], str]:
-    """The cells of a line, split at the separator that finds the most required columns."""
-    splits: list[tuple[list[str], str]] = []
-    for separator in _SEPARATORS:
-        try:
-            cells = next(csv.reader([header], delimiter=separator, skipinitialspace=True, strict=True), [])
-        except csv.Error:
-            cells = []
-        splits.append((cells, separator))
-    return min(splits, key=lambda split: len(_missing(split[0])))
+def _header_cells(header: str, line: int) -> tuple[list[str], str]:
+    try:
+        separator = csv.Sniffer().sniff(header[:_PEEK_CHARS].replace('"', ""), _SEPARATORS).delimiter
+    except csv.Error:  # a single column
+        separator = ","
+    _, _, cells = next(iter(CsvSplitter([header], line, Dialect(separator, is_spaced=True), strict=False)))
+    return cells, separator
 
 
 def _column_name(cell: str) -> str:
@@ -157,7 +144,7 @@ def _check_preamble(line: int, rest: Lines) -> None:
     for number, text in islice(rest, PREAMBLE_LINES_MAX):
         if _JSON_ROW.match(text):
             raise BadInput(f"line {line} is not JSON; remove the comments or titles above line {number}")
-        if not _missing(_header_cells(text)[0]):
+        if not _missing(_header_cells(text, number)[0]):
             raise BadInput(f"line {line} is not the header; remove the comments or titles above line {number}")
 
 
@@ -167,7 +154,9 @@ def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:
     value_at = min(names.index(name) for name in ("value", "value_base64") if name in names)
     if len(cells) <= value_at or any(cells[len(names) :]):
         problem = f"line {line} has {count(len(cells), 'cell')}, but the header has {len(names)} columns"
-        if len(cells) > len(names):
+        if cells[0].startswith(("#", "//")):
+            problem += "; if it is a comment, remove it"
+        elif len(cells) > len(names):
             problem += "; quote any cell that contains the separator, with no space before the opening quote"
         raise BadInput(problem)
     fields = {name: cell for name, cell in zip(names, cells, strict=False) if cell}
@@ -178,16 +167,6 @@ def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:
     if "value_base64" not in fields:
         fields.setdefault("value", "")
     return fields
-
-
-def explain_csv_error(error: csv.Error) -> str:
-    reason = str(error)
-    if library_errors.is_long_csv_cell(reason):
-        return f"a cell has more than {CELL_CHARS_MAX} characters, the limit; is a closing quote missing?"
-    if library_errors.is_unclosed_csv_quote(reason):
-        return "the file ends inside a quoted cell; is it complete?"
-    reason = reason.replace("\t", r"\t")
-    return f"{reason}; a quote inside a quoted cell must be doubled"
 
 
 def json_line(entry: Entry) -> str:
@@ -206,7 +185,8 @@ def csv_line(entry: Entry) -> str:
     encoded = []
     for data, is_key in ((entry.key, True), (entry.value, False)):
         text = _text_of(data)
-        plain = text is not None and not _CONTROL.search(text) and not (is_key and is_mangled(text))
+        plain = text is not None and not _CONTROL.search(text) and not is_mangled(text)
+        plain = plain and not (is_key and COMMENT.match(text or ""))
         texts.append(_cell(text) if text is not None and plain else "")
         encoded.append("" if plain else _base64(data))
     return ",".join([*texts, *encoded, str(entry.expire_time_ms or "")]) + "\n"

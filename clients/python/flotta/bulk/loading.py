@@ -1,5 +1,5 @@
-"""Loads rows into a cluster batch by batch. Of several rows of a key in a batch, only the last one that has not expired
-is written. A load with `if_absent` never replaces a value, so there the first one wins.
+"""Loads rows into a cluster batch by batch. Unless it may replace values, a load writes only keys that do not exist, so
+it also keeps a row that another client writes meanwhile.
 
 Before a batch is sent, the journal, if there is one, says which batch it is. So after an interruption it is known what
 may have been written: all rows before that batch, and any part of it.
@@ -31,7 +31,17 @@ from flotta._core.request_ids import REMEMBERED_MS
 from flotta._sync.tables import Table
 from flotta.bulk.fields import BadInput
 from flotta.bulk.journal import Journal, UnusableJournal
-from flotta.bulk.plan import LoadCheckpoint, RowDigest, after_refusal, batches, is_written, late_put_of, put_of, wanted
+from flotta.bulk.plan import (
+    LoadCheckpoint,
+    OnConflict,
+    RowDigest,
+    after_refusal,
+    batches,
+    is_written,
+    late_put_of,
+    put_of,
+    wanted,
+)
 from flotta.bulk.rows import Row
 from flotta.models import Entry, Get, Put
 
@@ -52,7 +62,7 @@ class _Outcome:
     """What became of the rows of a batch."""
 
     written: list[Row] = field(default_factory=list)
-    refused: list[tuple[Row, errors.FlottaError]] = field(default_factory=list)
+    refused: list[tuple[Row, str]] = field(default_factory=list)
     expired: int = 0
     skipped: int = 0
 
@@ -69,7 +79,7 @@ class Loading:
         on_progress: Callable[[], None] = lambda: None,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         *,
-        if_absent: bool = False,
+        on_conflict: OnConflict = OnConflict.REFUSE,
         unit: str = "line",
     ) -> None:
         self.rows = 0
@@ -77,9 +87,9 @@ class Loading:
         self.expired = 0
         self.skipped = 0
         self.waits_for = ""
-        self.has_started = False
         self._table = table
-        self._if_absent = if_absent
+        self._on_conflict = on_conflict
+        self._if_absent = on_conflict is OnConflict.SKIP
         self._unit = unit
         self._gateways = tuple(gateways)
         self._journal = journal
@@ -93,7 +103,7 @@ class Loading:
     def run(self, rows: Iterable[Row]) -> None:
         """Return when no row is left to write.
 
-        BadInput: all rows before the bad line are loaded. UnusableJournal: the journal cannot be used, for example
+        RefusedRow: all earlier batches are loaded. UnusableJournal: the journal cannot be used, for example
         because the earlier load was of another file or cluster. FlottaError: there was no progress for too long, or the
         cluster refuses the load.
         """
@@ -103,22 +113,14 @@ class Loading:
         if reached is None:
             reached = LoadCheckpoint(_new_load_id(), self._gateways, 0, passed.digest, if_absent=self._if_absent)
         else:
-            self.has_started = True
             reached = self._resume(reached, given, passed)
-        try:
-            for batch in batches(given, reached.batch_rows):
-                reached = self._load_batch(batch, reached)
-                for row in batch:
-                    passed.add(row)
-                reached = replace(reached, rows=passed.rows, digest=passed.digest, batch_rows=0, written={})
-                self.rows = passed.rows
-                self._on_progress()
-        except RefusedRow:
-            raise  # the journal is up to date
-        except BadInput:
-            if self.has_started and not reached.batch_rows:
-                self._journal.write(reached)
-            raise
+        for batch in batches(given, reached.batch_rows):
+            reached = self._load_batch(batch, reached)
+            for row in batch:
+                passed.add(row)
+            reached = replace(reached, rows=passed.rows, digest=passed.digest, batch_rows=0, written={})
+            self.rows = passed.rows
+            self._on_progress()
         self._journal.remove()
 
     def _load_batch(self, batch: Sequence[Row], reached: LoadCheckpoint) -> LoadCheckpoint:
@@ -131,7 +133,6 @@ class Loading:
                 reached, gateways=self._gateways, batch_rows=len(batch), sent_ms=sent_ms, revisions=revisions
             )
             self._journal.write(reached)
-        self.has_started = True
         outcome = self._write(batch, reached)
         if not outcome.refused:
             self.expired += outcome.expired
@@ -147,10 +148,6 @@ class Loading:
         unit = self._unit
         first, reason = min(outcome.refused, key=lambda refusal: refusal[0].line)
         message = f"{unit} {first.line}: {reason}"
-        keys = {row.key for row, _ in outcome.refused}
-        superseded = [row.line for row in batch if row.line < first.line and row.key in keys]
-        if superseded:
-            message += f"; {unit} {superseded[0]} has the same key as a rejected {unit}, so it is not loaded either"
         if len(outcome.refused) > 1:
             message += f"; {count(len(outcome.refused) - 1, 'later row')} rejected too"
         later = [row.line for row in batch if row.line > first.line and is_written(row, reached)]
@@ -194,7 +191,8 @@ class Loading:
         outcome.expired = sum(0 < row.ends_ms(reached.sent_ms) <= reached.sent_ms for row in batch)
         if self._if_absent:
             outcome.skipped = len(batch) - outcome.expired - len(chosen)
-        waiting = [(row, put_of(row, reached)) for row in chosen if not is_written(row, reached)]
+        waiting = [(row, put_of(row, reached, self._on_conflict)) for row in chosen if not is_written(row, reached)]
+        existing: list[Row] = []
         part_rows = len(batch)
         while waiting:
             part = waiting[:part_rows]
@@ -220,37 +218,39 @@ class Loading:
                     waiting.append((row, put))
                     stuck = result
                 elif isinstance(result, errors.InvalidArgumentError | errors.DuplicateError):
-                    outcome.refused.append((row, result))
+                    outcome.refused.append((row, str(result)))
                 elif isinstance(result, errors.VersionMismatchError):
-                    outcome.skipped += self._if_absent
+                    existing.append(row)
                 else:
                     raise result
             if stuck is None:
                 self._progressed()
             else:
                 self._back_off(stuck)
+        self._settle_existing(existing, outcome)
         return outcome
+
+    def _settle_existing(self, rows: Sequence[Row], outcome: _Outcome) -> None:
+        """Decide about the rows that were not written because their keys exist."""
+        if self._on_conflict is OnConflict.SKIP:
+            outcome.skipped += len(rows)
+        elif self._on_conflict is OnConflict.REFUSE and rows:
+            entries = self._retried(lambda: read_entries(self._table, rows, self._attempt_ms))
+            for row, entry in zip(rows, entries, strict=True):
+                if entry is None or entry.value != row.value:
+                    outcome.refused.append((row, "its key has a different value in the table; --replace overwrites it"))
 
     def _pending_writes(self, rows: Sequence[Row], reached: LoadCheckpoint) -> list[tuple[Row, Put]]:
         """The writes that are still to be done, after the cluster may have forgotten the request ids of this batch."""
         now_ms = self._now_ms()
-        gets = [Get(row.key, head_only=True) for row in rows]
         due = []
-        entries = self._retried(lambda: self._read(gets))
+        entries = self._retried(lambda: read_entries(self._table, rows, self._attempt_ms, head_only=True))
         reached = _comparable(reached, self._retried(self._revisions))
         for row, entry in zip(rows, entries, strict=True):
-            put = late_put_of(row, entry, reached, now_ms)
+            put = late_put_of(row, entry, reached, now_ms, self._on_conflict)
             if put is not None:
                 due.append((row, put))
         return due
-
-    def _read(self, gets: Sequence[Get]) -> list[Entry | None]:
-        entries: list[Entry | None] = []
-        for result in self._table.batch(gets, return_errors=True, timeout_ms=self._attempt_ms):
-            if isinstance(result, errors.FlottaError):
-                raise result
-            entries.append(result if isinstance(result, Entry) else None)
-        return entries
 
     def _revisions(self) -> Mapping[str, int]:
         """The current revision of each shard. A page of a scan includes them, even if its range is empty."""
@@ -284,6 +284,17 @@ class Loading:
         self._on_progress()
         time.sleep(pause_s)
         self._retries += 1
+
+
+def read_entries(table: Table, rows: Sequence[Row], timeout_ms: int, *, head_only: bool = False) -> list[Entry | None]:
+    """What the table has under the key of each row."""
+    gets = [Get(row.key, head_only=head_only) for row in rows]
+    entries: list[Entry | None] = []
+    for result in table.batch(gets, return_errors=True, timeout_ms=timeout_ms):
+        if isinstance(result, errors.FlottaError):
+            raise result
+        entries.append(result if isinstance(result, Entry) else None)
+    return entries
 
 
 def _new_load_id() -> str:

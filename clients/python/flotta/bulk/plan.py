@@ -7,6 +7,7 @@ forgotten the first ids of a batch, a retried row has the same id and the same c
 
 from __future__ import annotations
 
+import enum
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -14,12 +15,19 @@ from dataclasses import dataclass, field, replace
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 
 from flotta._core.arguments import as_ttl
-from flotta.bulk.fields import BadInput
 from flotta.bulk.rows import Row
 from flotta.models import Duration, Entry, Put
 
 LOAD_BATCH_ROWS_MAX = 1_000
 BYTES_MAX = 4 << 20  # of a batch with several rows
+
+
+class OnConflict(enum.Enum):
+    """What a load does with a row whose key has a different value in the table."""
+
+    REFUSE = enum.auto()
+    SKIP = enum.auto()
+    REPLACE = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,47 +95,49 @@ def after_refusal(reached: LoadCheckpoint, written: Iterable[Row], load: str) ->
 
 
 def batches(rows: Iterable[Row], first_rows: int = 0) -> Iterator[list[Row]]:
-    """The rows in batches. `first_rows` is the size of the first batch if it was sent before. Rows before a bad line
-    are returned before BadInput is raised."""
+    """The rows in batches. `first_rows` is the size of the first batch if it was sent before."""
     made: list[Row] = []
     size = 0
     most = first_rows or LOAD_BATCH_ROWS_MAX
-    try:
-        for row in rows:
-            adds = len(row.key) + len(row.value)
-            if made and (len(made) >= most or (size + adds > BYTES_MAX and not first_rows)):
-                yield made
-                made = []
-                size = 0
-                most = LOAD_BATCH_ROWS_MAX
-                first_rows = 0
-            made.append(row)
-            size += adds
-    except BadInput:
-        if made:
+    for row in rows:
+        adds = len(row.key) + len(row.value)
+        if made and (len(made) >= most or (size + adds > BYTES_MAX and not first_rows)):
             yield made
-        raise
+            made = []
+            size = 0
+            most = LOAD_BATCH_ROWS_MAX
+            first_rows = 0
+        made.append(row)
+        size += adds
     if made:
         yield made
 
 
 def wanted(batch: Sequence[Row], now_ms: int, *, if_absent: bool = False) -> list[Row]:
-    """The last row of each key among the rows that have not expired. With `if_absent` the first, as across batches."""
+    """The last row of each key, unless it has expired. With `if_absent` the first that has not, as across batches."""
     chosen: dict[bytes, Row] = {}
     for row in batch:
-        if not 0 < row.ends_ms(now_ms) <= now_ms and not (if_absent and row.key in chosen):
+        has_expired = 0 < row.ends_ms(now_ms) <= now_ms
+        if has_expired and not if_absent:
+            chosen.pop(row.key, None)
+        elif not has_expired and not (if_absent and row.key in chosen):
             chosen[row.key] = row
     return list(chosen.values())
 
 
-def put_of(row: Row, reached: LoadCheckpoint) -> Put:
+def put_of(row: Row, reached: LoadCheckpoint, on_conflict: OnConflict) -> Put:
     """The write for a row, as it is sent first, and again while the cluster remembers its request id."""
     request_id = f"load:{reached.load}:{reached.rows}:{fingerprint(content(row))}"
+    if on_conflict is OnConflict.REFUSE:  # a load may be resumed with --replace, which makes this another write
+        request_id += ":new"
+    if_version = None if on_conflict is OnConflict.REPLACE else 0
     ttl_ms = _ttl_ms(row, reached.sent_ms, reached.sent_ms)
-    return Put(row.key, row.value, ttl_ms, if_version=0 if reached.if_absent else None, request_id=request_id)
+    return Put(row.key, row.value, ttl_ms, if_version=if_version, request_id=request_id)
 
 
-def late_put_of(row: Row, entry: Entry | None, reached: LoadCheckpoint, now_ms: int) -> Put | None:
+def late_put_of(
+    row: Row, entry: Entry | None, reached: LoadCheckpoint, now_ms: int, on_conflict: OnConflict
+) -> Put | None:
     """The write for a row whose request id the cluster may have forgotten. `entry` is what is under the key now.
 
     None: there is nothing to write, because the key was written since the batch began, or the row has expired. A key
@@ -138,12 +148,12 @@ def late_put_of(row: Row, entry: Entry | None, reached: LoadCheckpoint, now_ms: 
         return None
     if entry is not None and entry.version > reached.revisions.get(entry.shard_id, entry.version):
         return None
-    first = put_of(row, reached)
+    first = put_of(row, reached, on_conflict)
     return Put(
         row.key,
         row.value,
         _ttl_ms(row, reached.sent_ms, now_ms),
-        if_version=0 if entry is None or reached.if_absent else entry.version,
+        if_version=0 if entry is None or on_conflict is not OnConflict.REPLACE else entry.version,
         request_id=f"{first.request_id}:{now_ms}",
     )
 

@@ -7,13 +7,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from flotta.bulk.mangled_cells import is_float_key, is_mangled
+from flotta.bulk.mangled_cells import is_float_key
 
 TTL_MS_LOW: Final = 1_000
 """A shorter TTL ends before most loads do. It also covers up to three decimals after an unquoted comma."""
-TIMESTAMP_MS_LOW = 10**11
-TIMESTAMP_MS_HIGH = 10**14
-"""The years 1973 and 5138. Any current time in seconds is below this range, and in microseconds above it."""
 _INVISIBLE: Final = "\ufeff\u200b\0"  # not white space to `str.isspace`
 _COMMA_ADVICE: Final = "; if these are the decimals of the value, put the value in quotes"
 
@@ -29,24 +26,17 @@ def key_warnings(key: str) -> Iterator[RowWarning]:
         yield "key-form", f"key {_excerpt(key)} {text}"
 
 
-def expiry_warnings(ttl_ms: int, expire_time_ms: int, *, is_csv: bool) -> Iterator[RowWarning]:
+def expiry_warnings(ttl_ms: int, *, is_csv: bool) -> Iterator[RowWarning]:
     advice = _COMMA_ADVICE if is_csv else ""
     if 0 < ttl_ms < TTL_MS_LOW:
         yield "short-ttl", f"ttl_ms is {ttl_ms}, so the row expires in less than a second{advice}"
-    elif 0 < expire_time_ms < TIMESTAMP_MS_LOW:
-        advice = advice if expire_time_ms < TTL_MS_LOW else "; it must be in milliseconds since 1970, not seconds"
-        yield "early-expiry", f"expire_time_ms is {expire_time_ms}, so the row has already expired{advice}"
-    elif expire_time_ms > TIMESTAMP_MS_HIGH:
-        yield "late-expiry", f"expire_time_ms is {expire_time_ms}, thousands of years away; it must be in milliseconds"
 
 
 def cell_warnings(key: str, value: str, expiry: str) -> Iterator[RowWarning]:
     """Problems that only CSV has. `expiry` is the cell of ttl_ms or expire_time_ms."""
     if is_float_key(key):
         yield "float-key", f"key is {key!r}; if it was {key[:-2]!r}, read the file as text with pandas"
-    if is_mangled(value):
-        yield "mangled-value", f"value is {value!r}; a spreadsheet may have changed it"
-    elif value.startswith((" ", "\t")):
+    if value.startswith((" ", "\t")):
         if value.lstrip().startswith('"'):
             text = "keeps its quotes and the space before them; remove the space after the separator"
             yield "spaced-quote", f"value {_excerpt(value)} {text}"

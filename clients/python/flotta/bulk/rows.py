@@ -11,10 +11,13 @@ from flotta._core.arguments import EXPIRY_TIMES_MS
 from flotta.bulk.fields import BadInput, UnknownColumns, bytes_of
 from flotta.bulk.mangled_cells import is_mangled, whole_number
 from flotta.bulk.row_warnings import RowWarning, cell_warnings, expiry_warnings, key_warnings
+from flotta.bulk.splitting import COMMENT
 
 FIELDS = ("key", "value", "key_base64", "value_base64", "ttl_ms", "expire_time_ms")
 IGNORED = ("version", "create_time_ms", "update_time_ms")
 """Further fields in the output of `flotta scan --json`. They are ignored, because the cluster sets them."""
+LIKELY_EXPIRY_TIMES_MS = range(10**11, 10**14)
+"""The years 1973 to 5138. Any current time in seconds is below this range, and in microseconds above it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,16 +63,24 @@ def row_of(fields: Mapping[str, object], line: int) -> Row:
 
 
 def checked_row(fields: Mapping[str, object], line: int, *, is_csv: bool) -> Row:
-    """Like `row_of`, with warnings. Rejects a CSV key that a spreadsheet has probably mangled."""
+    """Like `row_of`, with warnings. Rejects what is probably not what its author meant."""
     key = _text(fields, "key")
     value = _text(fields, "value")
-    if is_csv and is_mangled(key):
-        raise BadInput(
-            f"line {line}: key is {key!r}, which looks like a key that a spreadsheet has changed; format the column as "
-            "text, or add --as-is if the key is correct"
-        )
+    for name, cell in (("key", key), ("value", value)):
+        if is_csv and is_mangled(cell):
+            raise BadInput(
+                f"line {line}: {name} is {cell!r}, which looks like a {name} that a spreadsheet has changed; format "
+                f"the column as text, or add --as-is if the {name} is correct"
+            )
+    if is_csv and COMMENT.match(key):
+        raise BadInput(f"line {line} looks like a comment; remove it, or add --as-is if it is a row")
     row = row_of(fields, line)
-    warnings = [*key_warnings(key), *expiry_warnings(row.ttl_ms, row.expire_time_ms, is_csv=is_csv)]
+    if row.expire_time_ms and row.expire_time_ms not in LIKELY_EXPIRY_TIMES_MS:
+        raise BadInput(
+            f"line {line}: expire_time_ms is {row.expire_time_ms}, which is not a time of this era; write milliseconds "
+            "since 1970, not seconds, or add --as-is if it is correct"
+        )
+    warnings = [*key_warnings(key), *expiry_warnings(row.ttl_ms, is_csv=is_csv)]
     if is_csv:
         warnings += cell_warnings(key, value, _text(fields, "ttl_ms") or _text(fields, "expire_time_ms"))
     return replace(row, warnings=tuple(warnings)) if warnings else row

@@ -1,4 +1,4 @@
-"""Reads a text file by lines or in blocks, in the encoding that its first bytes indicate, or else the caller's.
+"""Reads a text file by lines or in blocks, in the encoding of its byte order mark, or else the caller's.
 
 Invariant: a byte that is invalid in that encoding is an error, and never becomes another character.
 """
@@ -10,12 +10,13 @@ import io
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from itertools import chain
 
 from flotta.bulk.fields import BadInput
+from flotta.bulk.splitting import BLOCK_CHARS
 
-LINE_CHARS_MAX = 128 << 20  # enough for a value of 16 MiB with every byte written as \u0000
+LINE_BYTES_MAX = 33 << 20
+"""Enough for the largest value with every byte escaped. An escape such as \\u0000 counts as one byte."""
 _MARKS = (  # UTF-32 first, because its mark begins with that of UTF-16
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -38,13 +39,10 @@ _UNKNOWN_BYTE = re.compile("[\udc80-\udcff]")  # how "surrogateescape" marks inv
 
 
 def encoding_of(begin: bytes, otherwise: str = "utf-8") -> str:
-    """The encoding given by the byte order mark. UTF-16 without a mark is known by its first character, if that is
-    ASCII: one of its two bytes is 0."""
+    """The encoding given by the byte order mark."""
     for mark, encoding in _MARKS:
         if begin.startswith(mark):
             return encoding
-    if len(begin) > 1 and 0 in begin[:2] and begin[:2] != b"\0\0":
-        return "utf-16-le" if begin[0] else "utf-16-be"
     return otherwise
 
 
@@ -64,21 +62,41 @@ class TextSource:
             if not line:
                 break
             self._peeked += line
+        if "\0" in self._peeked[:2]:
+            raise BadInput(f"the file is not {_name(self._encoding)}; specify the encoding, e.g. --encoding utf-16-le")
         return self._peeked
 
     def lines(self) -> Iterator[tuple[int, str]]:
         """Each line with its number and its line end."""
-        begin = self._peeked
-        if not begin.endswith("\n"):  # `peek` may have stopped inside a line
-            begin += self._decode(self._text.readline, LINE_CHARS_MAX)
-        read_line = partial(self._decode, self._text.readline, LINE_CHARS_MAX)
-        for line in chain(io.StringIO(begin, newline=""), iter(read_line, "")):
-            if len(line) >= LINE_CHARS_MAX:
-                raise BadInput(f"line {self._line} has more than {LINE_CHARS_MAX} characters, the limit")
+        peeked = io.StringIO(self._peeked, newline="").readlines()
+        rest = self._whole_lines(peeked.pop() if peeked else "")  # `peek` may have stopped inside a line
+        for line in chain(peeked, rest):
             if not line.isascii():
                 self._reject_unknown_bytes(line)
             yield self._line, line
             self._line += 1
+
+    def _whole_lines(self, begin: str) -> Iterator[str]:
+        block = begin or self._decode(self._text.readline, BLOCK_CHARS)
+        while block:
+            line, following = (block, "") if block.endswith("\n") else self._complete(block)
+            yield line
+            block = following or self._decode(self._text.readline, BLOCK_CHARS)
+
+    def _complete(self, block: str) -> tuple[str, str]:
+        """The line that starts with `block`, and what had to be read of the next one."""
+        line = bytearray()
+        size = 0
+        while True:
+            data = block.encode(errors="surrogatepass")
+            size += max(len(data) - 5 * data.count(b"\\u"), len(data) // 6)
+            if size > LINE_BYTES_MAX:
+                raise BadInput(f"line {self._line} has more than {LINE_BYTES_MAX} bytes, the limit")
+            line += data
+            following = "" if block.endswith("\n") else self._decode(self._text.readline, BLOCK_CHARS)
+            if not following or (block.endswith("\r") and following != "\n"):
+                return line.decode(errors="surrogatepass"), following
+            block = following
 
     def read(self, chars: int) -> str:
         """About this many characters; none at the end."""

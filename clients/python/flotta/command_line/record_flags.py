@@ -52,6 +52,8 @@ SkipLast = Annotated[
 Zone = Annotated[str, Option("--zone", metavar="ZONE", help="Zone of times without one, as in Europe/Oslo or +01:00.")]
 KeepEmpty = Annotated[bool, Option("--keep-empty", help="Store a row of empty cells as a record of nulls.")]
 KeepHeaders = Annotated[bool, Option("--keep-headers", help="Store a row that repeats the header as a record.")]
+SkipHeaders = Annotated[bool, Option("--skip-headers", help="Omit a row that repeats the header.")]
+Comment = Annotated[str, Option("--comment", metavar="TEXT", help="Omit CSV lines that start with this, such as '#'.")]
 Unescape = Annotated[bool, Option("--unescape", help="Remove the apostrophe that export puts before a formula.")]
 FirstRow = Annotated[
     int, Option("--first-row", metavar="NUMBER", min=0, max=10**18, help="The $row of the first record.")
@@ -144,6 +146,8 @@ def check_combination(options: RecordOptions) -> None:
         fail(f"these flags apply only to records: {', '.join(flags)}", Exit.USAGE, hint)
     if options.header_line and (options.columns or options.skip_first):
         fail("--header-line cannot be combined with --columns or --skip-first", Exit.USAGE, "omit one of them")
+    if options.keep_headers and options.skip_headers:
+        fail("--keep-headers cannot be combined with --skip-headers", Exit.USAGE, "omit one of them")
     if options.first_row != 1 and ROW_NUMBER not in options.key_columns:
         fail(f"--first-row applies only to a key with {ROW_NUMBER}", Exit.USAGE, "omit it")
     if options.zone is not None and any("%Z" in declared.time_format for declared in options.types.values()):

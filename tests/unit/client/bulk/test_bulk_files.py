@@ -7,9 +7,10 @@ import json
 from dataclasses import replace
 
 import pytest
+from flotta.bulk import text_lines
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import WRITERS, read_rows
-from flotta.bulk.rows import Row
+from flotta.bulk.rows import LIKELY_EXPIRY_TIMES_MS, Row
 from flotta.models import Entry
 from hypothesis import given
 from hypothesis import strategies as st
@@ -30,9 +31,31 @@ def pairs(data: bytes, encoding: str = "utf-8") -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("text", [JSON, CSV])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_encoding_is_detected_from_the_file(text: str, encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_byte_order_mark_gives_the_encoding(text: str, encoding: str) -> None:
     assert pairs(text.encode(encoding)) == ADA
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_utf_16_without_a_mark_must_be_specified(encoding: str) -> None:
+    assert pairs(CSV.encode(encoding), encoding) == ADA
+    with pytest.raises(BadInput, match="the file is not UTF-8; specify the encoding"):
+        rows_of(CSV.encode(encoding))
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r", "\r\n"])
+@pytest.mark.parametrize("block_chars", [1, 2, 3, 4])
+def test_line_may_be_cut_anywhere(line_end: str, block_chars: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(text_lines, "BLOCK_CHARS", block_chars)
+    text = line_end.join(["key,value", "a,ä", "", "b,22"])
+    assert rows_of(text.encode()) == [Row(2, b"a", "ä".encode()), Row(4, b"b", b"22")]
+
+
+def test_escapes_do_not_count_towards_the_limit_of_a_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(text_lines, "LINE_BYTES_MAX", 100_000)
+    assert pairs(json.dumps({"key": "a", "value": "\0" * 90_000}).encode()) == [(b"a", bytes(90_000))]
+    with pytest.raises(BadInput, match="line 1 has more than 100000 bytes, the limit"):
+        rows_of(json.dumps({"key": "a", "value": "v" * 100_000}).encode())
 
 
 def test_other_encodings_must_be_specified() -> None:
@@ -76,8 +99,8 @@ def test_common_number_formats_are_accepted() -> None:
         (row,) = rows_of(f'{{"key": "a", "value": "1", "ttl_ms": {written}}}'.encode())
         assert row.ttl_ms == 60_000
     for written in ("60000", " 60000", "60000.0", "60000,0", "60000.00"):
-        (row,) = rows_of(f"key;value;expire_time_ms\na;1;{written}\n".encode())
-        assert row.expire_time_ms == 60_000
+        (row,) = rows_of(f"key;value;ttl_ms\na;1;{written}\n".encode())
+        assert row.ttl_ms == 60_000
 
 
 @pytest.mark.parametrize("written", ["60.000", "60,000", "1.79803E+12", "60000.5", "nan", "1e400"])
@@ -99,11 +122,25 @@ def test_key_mangled_by_a_spreadsheet_is_rejected(key: str) -> None:
     assert pairs((begin + line(Entry(key.encode(), b"tea", 1, 0, 0, 0))).encode()) == [(key.encode(), b"tea")]
 
 
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("key,value\ntea,4.00638E+12\n", "line 2: value is '4.00638E"),
+        ("key,value\n# prices, net\n", "line 2 looks like a comment"),
+        ("key,value,expire_time_ms\ntea,3,2000000000\n", "milliseconds since 1970, not seconds"),
+        ('{"key": "tea", "value": "3", "expire_time_ms": 2000000000000000}', "milliseconds since 1970"),
+    ],
+)
+def test_likely_wrong_row_needs_as_is(text: str, words: str) -> None:
+    with pytest.raises(BadInput, match=f"{words}.*--as-is"):
+        rows_of(text.encode())
+    assert len(rows_of(text.encode(), as_is=True)) == 1
+
+
 def test_suspicious_row_gets_a_warning() -> None:
-    text = "key,value\n4006381333931.0,tea\n1.0,4.00638E+12\n1.0,5.0\n1E5,#1\n"
+    text = "key,value\n4006381333931.0,tea\n1.0,5.0\n1E5,#1\n"
     assert ["".join(words for _, words in row.warnings) for row in rows_of(text.encode())] == [
         "key is '4006381333931.0'; if it was '4006381333931', read the file as text with pandas",
-        "value is '4.00638E+12'; a spreadsheet may have changed it",
         "",
         "",
     ]
@@ -120,11 +157,7 @@ def test_suspicious_row_gets_a_warning() -> None:
         ("key,value\ntea, green\n", "value ' green' starts with white space"),
         ("key,value,ttl_ms\ntea,3,75\n", "ttl_ms is 75, so the row expires in less than a second; if these are the"),
         ("key,value,ttl_ms\ntea,3,00\n", "the expiry is '00'; if these are the decimals"),
-        ("key,value,expire_time_ms\ntea,3,75\n", "has already expired; if these are the decimals"),
-        ("key,value,expire_time_ms\ntea,3,2000000000\n", "in milliseconds since 1970, not seconds"),
         ('{"key": "tea", "value": "3", "ttl_ms": 999}', "expires in less than a second"),
-        ('{"key": "tea", "value": "3", "expire_time_ms": 2000000000}', "not seconds"),
-        ('{"key": "tea", "value": "3", "expire_time_ms": 2000000000000000}', "thousands of years away"),
     ],
 )
 def test_a_likely_mistake_gets_a_warning_and_is_read_unchanged(text: str, words: str) -> None:
@@ -195,7 +228,9 @@ def test_spaces_in_keys_and_values_are_preserved() -> None:
         ('{"key": "a", "value": "1", "value": "2"}', "the field 'value' appears twice"),
         ('{"key": "a", "value"', "line 1 is not a JSON object"),
         ('{"key": "a", "value": "1"}\n{"key": "b", "val\n', "^line 2 is not a JSON object: [^:]*, at character 14$"),
-        ('{"key": ' + "[" * 100_000, "line 1 is not a JSON object"),
+        ('{"key": ' + "[" * 60_000, "line 1 is not a JSON object"),
+        ('{"key": "a", "value": [' + "1," * 40_000 + "1]}", "line 1 has more than 65536 characters outside strings"),
+        ("key,value" + "," * 20_000, "line 1: the row has more than 16384 cells"),
         ('[{"key": "a", "value": "1"}]', "line 1 starts an array; write one object per line"),
     ],
 )
@@ -205,10 +240,12 @@ def test_bad_line_is_reported_with_number_and_field(text: str, words: str) -> No
 
 
 BYTES = st.binary(max_size=12) | st.text(max_size=12).map(lambda text: text.encode("utf-8", "replace"))
+BYTES |= st.sampled_from([b"# a", b"4.00638E+12"])
+EXPIRY_TIMES = st.just(0) | st.integers(LIKELY_EXPIRY_TIMES_MS.start, 1 << 45)
 
 
 @pytest.mark.parametrize("form", list(WRITERS))
-@given(rows=st.lists(st.tuples(BYTES.filter(bool), BYTES, st.integers(0, 1 << 45)), max_size=5))
+@given(rows=st.lists(st.tuples(BYTES.filter(bool), BYTES, EXPIRY_TIMES), max_size=5))
 def test_arbitrary_bytes_round_trip(form: str, rows: list[tuple[bytes, bytes, int]]) -> None:
     begin, line, unfinished = WRITERS[form]
     text = begin + "".join(line(Entry(key, value, 1, 0, 0, ends)) for key, value, ends in rows)

@@ -16,6 +16,7 @@ from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import read_rows
 from flotta.bulk.journal import Journal, UnusableJournal
 from flotta.bulk.loading import Loading
+from flotta.bulk.plan import OnConflict
 from flotta_proto.kvdb import gateway_pb2 as gw
 
 from tests.harness.client.fake_gateway import FakeGateway
@@ -61,7 +62,7 @@ class Desk:
         self.addresses = (gateway.address,)
         self.timeout_ms = 30_000
 
-    def load(self, text: str, answered: int = 1 << 30, *, if_absent: bool = False) -> Loading:
+    def load(self, text: str, answered: int = 1 << 30, *, on_conflict: OnConflict = OnConflict.REPLACE) -> Loading:
         """`answered`: so many batches have an answer before Ctrl-C."""
         with CutClient(self.gateway.address) as client:
             client.batches_left = answered
@@ -71,7 +72,7 @@ class Desk:
                 Journal(self.journal),
                 self.timeout_ms,
                 now_ms=lambda: self.now_ms,
-                if_absent=if_absent,
+                on_conflict=on_conflict,
             )
             loading.run(read_rows(io.BufferedReader(io.BytesIO(text.encode()))))
             return loading
@@ -132,7 +133,7 @@ def test_if_absent_keeps_existing_values_and_first_live_row(desk: Desk) -> None:
     with Client(desk.gateway.address) as client:
         client.put("a", "newer")
     rows = ["a,old,", f"b,expired,{NOW_MS - 1}", f"b,first,{NOW_MS + HOUR_MS}", "b,second,", "b,next batch,", "c,1,"]
-    done = desk.load("\n".join(["key,value,expire_time_ms", *rows, ""]), if_absent=True)
+    done = desk.load("\n".join(["key,value,expire_time_ms", *rows, ""]), on_conflict=OnConflict.SKIP)
     assert desk.values() == {"a": "newer", "b": "first", "c": "1"}
     assert (done.rows, done.expired, done.skipped) == (6, 1, 3)
 
@@ -142,13 +143,13 @@ def test_if_absent_holds_after_an_interruption(desk: Desk, hours: int) -> None:
     with Client(desk.gateway.address) as client:
         client.put("k05", "newer")
     with pytest.raises(KeyboardInterrupt):
-        desk.load(table(10), answered=1, if_absent=True)
+        desk.load(table(10), answered=1, on_conflict=OnConflict.SKIP)
     if hours:
         desk.gateway.outcomes.clear()
         desk.now_ms += hours * HOUR_MS
     with pytest.raises(UnusableJournal, match="started with --if-absent"):
         desk.load(table(10))
-    done = desk.load(table(10), if_absent=True)
+    done = desk.load(table(10), on_conflict=OnConflict.SKIP)
     assert (desk.values(), done.skipped) == (expected(10) | {"k05": "newer"}, 1)
 
 
@@ -175,21 +176,36 @@ def test_rows_in_doubt_are_written_if_shards_merge_during_the_load(desk: Desk, m
     monkeypatch.setattr(Loading, "_revisions", lambda _: next(revisions, {"shard-0": 60}))
     times = iter([NOW_MS, NOW_MS])
     with Client(gateway.address) as client:
-        loading = Loading(client, desk.addresses, Journal(None), 5_000, now_ms=lambda: next(times, NOW_MS + HOUR_MS))
+        loading = Loading(
+            client,
+            desk.addresses,
+            Journal(None),
+            5_000,
+            now_ms=lambda: next(times, NOW_MS + HOUR_MS),
+            on_conflict=OnConflict.REPLACE,
+        )
         loading.run(read_rows(io.BufferedReader(io.BytesIO(table(4).encode()))))
     assert desk.values() == expected(4)
 
 
-def test_load_stops_at_bad_line_and_resumes_once_fixed(desk: Desk) -> None:
-    bad = table(6) + "k06\n" + "k07,v7\n"
-    with pytest.raises(BadInput, match="line 8 has 1 cell,"):
-        desk.load(bad)
-    assert desk.values() == expected(6)
-    desk.now_ms += HOUR_MS
-    done = desk.load(bad.replace("k06\n", "k06,v6\n"))
-    assert (done.resumed_at, done.rows) == (6, 8)
-    assert desk.values() == expected(8)
-    assert desk.gateway.version == 8
+def test_different_value_is_kept_until_the_load_is_resumed_with_replace(desk: Desk) -> None:
+    desk.load("key,value\nk00,v0\nk05,other\n")
+    with pytest.raises(BadInput, match="line 7: its key has a different value in the table; --replace"):
+        desk.load(table(6), on_conflict=OnConflict.REFUSE)
+    assert desk.values() == expected(6) | {"k05": "other"}
+    assert desk.load(table(6)).resumed_at == 4
+    assert (desk.values(), desk.gateway.version) == (expected(6), 7)
+
+
+@pytest.mark.parametrize("hours", [0, 24])
+def test_interrupted_load_does_not_conflict_with_its_own_rows(desk: Desk, hours: int) -> None:
+    with pytest.raises(KeyboardInterrupt):
+        desk.load(table(10), answered=1, on_conflict=OnConflict.REFUSE)
+    if hours:
+        desk.gateway.outcomes.clear()
+        desk.now_ms += hours * HOUR_MS
+    desk.load(table(10), on_conflict=OnConflict.REFUSE)
+    assert (desk.values(), desk.gateway.version) == (expected(10), 10)
 
 
 def test_rejected_row_is_reported_with_its_line(desk: Desk) -> None:
@@ -200,16 +216,6 @@ def test_rejected_row_is_reported_with_its_line(desk: Desk) -> None:
     done = desk.load(table(6).replace("v1", "w1"))
     assert (done.rows, desk.values()) == (6, expected(6) | {"k01": "w1"})
     assert desk.gateway.version == 6
-
-
-def test_rejected_row_names_the_row_it_superseded(desk: Desk) -> None:
-    status = gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")
-    desk.gateway.script = [None, None, status]
-    with pytest.raises(BadInput, match=r"line 4: too long; line 3 has the same key as a rejected line"):
-        desk.load("key,value\na,1\nb,1\nb,2\n")
-    assert desk.values() == {"a": "1"}
-    desk.load("key,value\na,1\nb,1\nb,3\n")
-    assert desk.values() == {"a": "1", "b": "3"}
 
 
 def refuse_equal_values(gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch) -> None:

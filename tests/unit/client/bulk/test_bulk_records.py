@@ -75,7 +75,6 @@ FORMS = {
     "titles": "People by id\n\nSource: us\n" + PEOPLE_CSV,
     "title-in-brackets": "[People]\n" + PEOPLE_CSV,
     "padded": "People,,,\nid,,,\n,,,\nid,name,kg,\n1,Zoë,61.5,\n,,,\n2,Bo,\n",
-    "joined": "id,name,kg\n1,Zoë,61.5\n\ufeffid,name,kg\n2,Bo,\n",
     "gzip": gzip.compress(PEOPLE_CSV.encode(), mtime=0),
     "mac-zip": zipped({"d/": "", "d/p.csv": PEOPLE_CSV, "__MACOSX/d/._p.csv": "x", "d/.DS_Store": "x"}),
     "json-lines": "\n".join(map(json.dumps, PEOPLE.values())),
@@ -113,7 +112,11 @@ def test_skipped_lines_are_reported() -> None:
         (["12.0", "-0.0", "NaN"], "int", ["12", "0", "null"]),
         (["1", "1.50", ".5", "1e-05", "nan"], "float", ["1", "1.50", "0.5", "1e-05", "null"]),
         (["1012.3", "1e3"], "float", ["1012.3", "1e3"]),
-        (["1.234", "2.500"], "float", ["1.234", "2.500"]),
+        (["1.234", "0.500"], "float", ["1.234", "0.500"]),
+        (["12.50", "3.1", "12.0", "12"], "float", ["12.50", "3.1", "12.0", "12"]),
+        (["1e+12", "6.02e-23", "1.5E+03"], "float", ["1e+12", "6.02e-23", "1.5E+03"]),
+        (["2026-03-01 09:00:00+00"], "datetime", ['"2026-03-01 09:00:00+00:00"']),
+        (["2026-03-01T09:00:00.5-0330"], "datetime", ['"2026-03-01T09:00:00.5-03:30"']),
         (["1.000000000000000056e-01"], "float", ["1.000000000000000056e-01"]),
         (["True", "FALSE", "NA"], "bool", ["true", "false", "null"]),
         (["2026-01-31", "NA"], "date", ['"2026-01-31"', "null"]),
@@ -154,7 +157,10 @@ def test_one_late_cell_keeps_a_column_text(cell: str, monkeypatch: pytest.Monkey
     assert f"line 5 has {cell!r}" in note
 
 
-@pytest.mark.parametrize(("cell", "separator"), [("1,234", ","), ("1,234", ";"), ("1.234", ";"), ("1.000", ";")])
+@pytest.mark.parametrize(
+    ("cell", "separator"),
+    [("1,234", ","), ("1,234", ";"), ("1.234", ";"), ("1.234", ","), ("1.234", "\t"), ("1.000", ";")],
+)
 def test_ambiguous_numbers_need_a_decimal_mark(cell: str, separator: str) -> None:
     with pytest.raises(BadInput, match=f"column 'x': line 3 has '{cell}'.*--decimal"):
         column(["5", cell], separator)
@@ -173,8 +179,66 @@ def test_amounts_and_other_dates_stay_text_with_a_note(cell: str, note: str) -> 
     assert note in printed
 
 
-def test_total_row_and_empty_file_get_a_warning() -> None:
-    assert "line 3: 'Total' looks like a total" in read("id,n\n1,5\nTotal,5\n")[1].warnings[0]
+@pytest.mark.parametrize(
+    ("cells", "problem"),
+    [
+        (["3.1", "3.9", "3.10"], "line 2 has '3.1' and line 4 has '3.10', the same number"),
+        (["5", "4.00638E+12"], "line 3 has '4.00638E+12', which may be an id that was rounded"),
+        (["1234567", "1234e56"], "line 3 has '1234e56', which may be a code"),
+    ],
+)
+def test_column_with_two_readings_needs_a_type(cells: list[str], problem: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(csv_rows, "CHUNK_RECORDS", 2)
+    with pytest.raises(BadInput, match=f"{re.escape(problem)}; pass --type x=float .* --type x=str"):
+        column(cells)
+    assert column(cells, types=parse_types(["x=float"]))[1] == cells
+    assert column(cells, types=parse_types(["x=str"]))[1] == list(map(json.dumps, cells))
+
+
+def test_total_between_records_needs_as_is() -> None:
+    content = "id,n\n1,5\nSubtotal,5\n2,6\n"
+    with pytest.raises(BadInput, match=r"line 3: 'Subtotal' looks like a total.*--as-is"):
+        load(content)
+    assert len(load(content, as_is=True)) == 3
+    assert len(load("id,fr\nsum,somme\ntea,thé\n")) == 2
+
+
+def test_comment_lines_are_omitted_on_request() -> None:
+    content = 'id,text\n# by us, "in May\n#1,"a\n# b"\n'
+    with pytest.raises(BadInput, match="line 2 looks like a comment; pass --comment '#'"):
+        load(content)
+    assert load(f"# a, b, c\n{content}", comment="# ") == {b"#1": {"id": "#1", "text": "a\n# b"}}
+    zones = "# zones\n#\nAD\tEurope/Andorra\n#@AQ\nAE\tAsia/Dubai\n"
+    assert [*load(zones, columns=("id", "zone"), comment="#")] == [b"AD", b"AE"]
+
+
+@pytest.mark.parametrize(
+    ("begin", "item", "number", "message"),
+    [
+        ('{"id": 1}\n{"id": 2, "a": [', "1.5,", 5_000_000, "line 2, record 2: it has more than 16777216 bytes"),
+        ('[{"id": 1, "a": [\n', '{"b": "}\\""},\n', 1_500_000, "line 1, record 1: it has more than 16777216 bytes"),
+        ("id", ",", 1_000_000, "line 1: the row has more than 16384 cells"),
+        ("id,a\n1,2\n", ",", 1_000_000, "line 3: the row has more than 16384 cells"),
+        ("id,a\n1,", "x", 17_000_000, "line 2: the row has more than 16777216 characters"),
+    ],
+)
+def test_record_past_a_limit_is_not_parsed(begin: str, item: str, number: int, message: str) -> None:
+    content = (begin + item * number).encode()
+    tracemalloc.start()
+    try:
+        with pytest.raises(BadInput, match=message):
+            load(content)
+        assert tracemalloc.get_traced_memory()[1] < 60 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_separators_in_a_quoted_cell_are_not_columns() -> None:
+    assert load('id,a\n1,"' + "," * 20_000 + '"\n')[b"1"]["a"] == "," * 20_000
+    assert load("id\ta\n1\t" + "," * 20_000 + "\n")[b"1"]["a"] == "," * 20_000
+
+
+def test_empty_file_gets_a_warning() -> None:
     assert read("")[1].warnings == ["the file is empty"]
 
 
@@ -235,25 +299,30 @@ def test_file_without_a_header(content: str, first: list[Any]) -> None:
         assert (len(loaded), list(loaded[key(1)].values())) == (2, first)
 
 
-def test_single_column_keeps_text_that_equals_its_header() -> None:
-    assert [*load("word\na\nword\n\ufeffword\nb\n", "word")] == [b"a", b"word", b"b"]
-    assert [*load("id\n1\nid\n2\n")] == [b"1", b"2"]
+def test_repeated_header_needs_a_decision() -> None:
+    joined = "id,name,kg\n1,Zoë,61.5\n\ufeffid,name,kg\n2,Bo,\n"
+    with pytest.raises(BadInput, match=r"line 3 repeats the header; pass --skip-headers .* --keep-headers"):
+        load(joined)
+    assert load(joined, skip_headers=True) == PEOPLE
+    assert [*load("word\na\nword\nb\n", "word", keep_headers=True)] == [b"a", b"word", b"b"]
 
 
 @pytest.mark.parametrize("footer", ["Total,11\n,\nSource: us,\n", "Source: us,\n\n", "* estimated,\n", "Summe:,11"])
-def test_footer_warning_names_the_lines_to_skip(footer: str) -> None:
+def test_footer_error_names_the_lines_to_skip(footer: str) -> None:
     content = f"id,n\nNorth,5\nTotal War,6\nSouth,\n{footer}"
     lines = len(footer.splitlines())
-    assert re.fullmatch(f"line 5: .* --skip-last {lines} omits it", read(content)[1].warnings[-1])
+    with pytest.raises(BadInput, match=f"line 5: .* --skip-last {lines} to omit it"):
+        read(content)
     values, records = read(content, skip_last=lines)
     assert ([*values], records.warnings) == ([b"North", b"Total War", b"South"], [])
 
 
 def test_lists_and_addresses_are_not_numbers() -> None:
     content = "id\ta\tb\n1\t7.5\t12,16\n"
-    assert load(content)[b"1"]["b"] == "12,16"
+    with pytest.raises(BadInput, match="may be a list of two numbers; pass --type b=float"):
+        load(content)
     assert load(content, types=parse_types(["b=float"]))[b"1"]["b"] == 12.16
-    assert "read with a decimal comma" in column(["12,16"], "\t")[2]
+    assert "read with a decimal comma" in column(["12,16"], ";")[2]
     assert column(["192.168.100.200"], decimal_mark=",")[1] == ['"192.168.100.200"']
     assert column(["1.200.100.200", "5.900"], decimal_mark=",")[1] == ["1200100200", "5900"]
 
@@ -307,10 +376,11 @@ def test_any_corrupt_byte_of_a_zip_archive_is_harmless_or_reported(method: int) 
     assert reported > len(PEOPLE_CSV)
 
 
-def test_other_columns_show_the_decimal_mark() -> None:
-    assert load("id;a;b\n1;1,234;0,5\n")[b"1"] == {"id": 1, "a": 1.234, "b": 0.5}
-    with pytest.raises(BadInput, match="column 'a'"):
-        load("id\ta\tb\n1\t1.234\t0,5\n")
+@pytest.mark.parametrize("other", ["0,5", "0.5", "1,5%"])
+@pytest.mark.parametrize("cell", ["1,234", "1.234"])
+def test_other_columns_do_not_decide_the_decimal_mark(cell: str, other: str) -> None:
+    with pytest.raises(BadInput, match=r"column 'a'.*--decimal"):
+        load(f"id;a;b\n1;{cell};{other}\n")
 
 
 def test_declared_types_and_nulls() -> None:
@@ -393,7 +463,7 @@ def test_json_may_be_cut_anywhere(read_chars: int, monkeypatch: pytest.MonkeyPat
         ("Ids;a\n1;2\n", "there is no column 'id'; did you mean 'Ids'? the header in line 1 has 'Ids', 'a'"),
         ("name,state\nAnn,WA\nBo,ID\nCy,OR\n", "there is no column 'id'; the header in line 1 has 'name'"),
         ("# by, for, and of us\nid,a\n1,2\n", "'and of us'; if that is not the header, pass --header-line"),
-        ("id,a\n1.1,x\n1.10,y\n", "if 1.1 and 1.10 are different keys, pass --type COLUMN=str"),
+        ("id,a\n1.1,x\n1.10,y\n", "or --type id=str to keep the text"),
         ('{"id": {"$oid": "5f1"}}', "name a field in it, as in id.FIELD"),
         ("id,a,id\n1,2,3\n", "line 1: columns 1 and 3 are both called 'id'"),
         ("id,a;id\n1,2;3\n", "line 1: the separator may be ',' or ';'; pass --separator"),
@@ -458,9 +528,28 @@ def export(values: list[bytes], form: str) -> tuple[bytes, list[str]]:
     return output.getvalue(), summary.warnings
 
 
-TRICKY_TEXT = st.sampled_from(["007", "12", "1.0", "1,5", "1,234", "NA", "true", " 1", "2026-01-31", "a;b", '"', "\r"])
+TRICKY_TEXT = st.sampled_from(
+    [
+        "007",
+        "12",
+        "1.0",
+        "1,5",
+        "1,234",
+        "NA",
+        "true",
+        " 1",
+        "2026-01-31",
+        "a;b",
+        "1.234",
+        "3.10",
+        "2026-01-31 09:00+01",
+        "# a",
+        '"',
+        "\r",
+    ]
+)
 TEXT = TRICKY_TEXT | st.text("'=-1 \t", min_size=1) | st.text(min_size=1)
-NUMBERS = st.integers() | st.floats(allow_nan=False, allow_infinity=False)
+NUMBERS = st.sampled_from([1.234, 1.5e16]) | st.integers() | st.floats(allow_nan=False, allow_infinity=False)
 COLUMNS = st.sampled_from([TEXT, TRICKY_TEXT, NUMBERS, st.booleans(), TEXT | NUMBERS, st.lists(TEXT | NUMBERS)])
 RECORDS = st.tuples(COLUMNS, COLUMNS).flatmap(
     lambda columns: st.lists(st.fixed_dictionaries({"a": columns[0] | st.none(), "b": columns[1]}), max_size=4)
@@ -530,6 +619,8 @@ def advised_options(warnings: list[str]) -> dict[str, Any]:
         "types": parse_types([value for flag, value in pairwise(words) if flag == "--type"]),
         "separator": values.get("--separator", ""),
         "header_line": int(values.get("--header-line", 0)),
+        "decimal_mark": values.get("--decimal", ""),
+        "as_is": "--as-is" in words,
         "unescape": "--unescape" in words,
         "keep_empty": "--keep-empty" in words,
         "keep_headers": "--keep-headers" in words,

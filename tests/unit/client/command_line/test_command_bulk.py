@@ -71,6 +71,47 @@ def test_if_absent_brings_back_only_missing_keys(shell: Shell, gateway: FakeGate
     assert json.loads(shell.run("load", "-", "--if-absent", "--json", stdin=exported).stdout)["skipped"] == 5
 
 
+def test_old_export_replaces_newer_values_only_on_request(shell: Shell, gateway: FakeGateway) -> None:
+    exported = shell.run("export").stdout.encode()
+    assert (shell.run("load", "-", stdin=exported).stdout, gateway.version) == ("5 rows\n", 5)
+    del gateway.rows[b"user:1"]
+    gateway.rows[b"user:2"].value = b"newer"
+    for words in ([], ["--check"]):
+        refused = shell.run("load", "-", *words, stdin=exported, code=2).stderr
+        assert "a different value for 1 key, as for 'user:2' in line 3; pass --replace" in refused
+    shell.run("load", "-", "--replace", "--if-absent", stdin=exported, code=2)
+    assert gateway.version == 5
+    shell.run("load", "-", "--replace", stdin=exported)
+    assert {key: row.value for key, row in gateway.rows.items()} == ROWS
+
+
+def test_last_row_of_a_key_wins_across_batches(
+    shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(plan, "LOAD_BATCH_ROWS_MAX", 2)
+    gateway.rows.clear()
+    joined = b"key,value,expire_time_ms\na,1,\nb,1,\nc,1,\na,2,1500000000000\nb,2,\n"
+    for _ in range(2):
+        assert shell.run("load", "-", stdin=joined).stdout == "3 rows; 1 skipped as already expired\n"
+        assert {key: row.value for key, row in gateway.rows.items()} == {b"b": b"2", b"c": b"1"}
+
+
+@pytest.mark.parametrize(
+    ("key", "printed"),
+    [
+        (b"a\\nb", r"a\nb"),
+        (b"a\nb", r"$'a\nb'"),
+        (b"\xff'\\", r"$'\xff\'\\'"),
+        (b"$'a'", r"$'$\'a\''"),
+        (b"a\0b", r"b'a\x00b'"),
+    ],
+)
+def test_scan_tells_all_keys_apart(shell: Shell, gateway: FakeGateway, key: bytes, printed: str) -> None:
+    gateway.rows.clear()
+    gateway.rows[key] = gw.KeyValue(key=key, version=1)
+    assert shell.run("scan", "--keys-only").stdout == f"{printed}\n"
+
+
 def test_partial_export_does_not_look_complete(shell: Shell, gateway: FakeGateway) -> None:
     (shell.folder / "rows.jsonl").write_text("yesterday's")
     gateway.script = [None, gw.Status(code=gw.Status.INVALID_ARGUMENT, message="no")]
@@ -153,16 +194,17 @@ def test_lost_snapshot_fails_the_export(shell: Shell, gateway: FakeGateway) -> N
     assert '{"incomplete' in shell.run("export", "--table", "missing", code=1).stdout
 
 
-def test_bad_line_error_reports_what_was_loaded(shell: Shell, gateway: FakeGateway) -> None:
+def test_file_with_a_bad_line_writes_nothing(shell: Shell, gateway: FakeGateway) -> None:
     path = shell.folder / "rows.csv"
     path.write_text("key,value\na,1\nb\n")
     output = shell.run("load", "--check", "rows.csv", code=2).stderr
     assert "line 3 has 1 cell," in output and "nothing was written" in output
     assert not gateway.seen
     output = shell.run("load", "rows.csv", code=2).stderr
-    assert "line 3 has 1 cell," in output and "the rows before it are loaded" in output
+    assert "line 3 has 1 cell," in output and "nothing was written" in output
+    assert not gateway.seen
     path.write_text("key,value\na,1\nb,2\n")
-    assert shell.run("load", "rows.csv").stdout == "2 rows, 1 of them loaded earlier\n"
+    assert shell.run("load", "rows.csv").stdout == "2 rows\n"
 
 
 def test_progress_is_reported_however_the_load_fails(
@@ -172,7 +214,7 @@ def test_progress_is_reported_however_the_load_fails(
     (shell.folder / "rows.csv").write_text("key,value\na,1\nb,2\nc,3\n")
     busy = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=60_000)
     gateway.script = [None, None, None, None, *[busy] * 100]
-    said = shell.run("load", "rows.csv", "--timeout", "1s", code=4).stderr
+    said = shell.run("load", "rows.csv", "--replace", "--timeout", "1s", code=4).stderr
     assert "2 rows are loaded" in said and "try again later" in said and "nothing was done" not in said
     gateway.script = []
     assert shell.run("load", "rows.csv").stdout == "3 rows, 2 of them loaded earlier\n"
@@ -208,24 +250,16 @@ def test_as_is_accepts_keys_that_look_rounded(shell: Shell, gateway: FakeGateway
     assert (ended.stdout, ended.stderr) == ("2 rows\n", "")
 
 
-def test_rows_in_doubt_are_reported(shell: Shell) -> None:
-    (shell.folder / "rows.csv").write_text("key,value\na,1.5E+12\nb,2.5E+12\nc,3\n")
-    text = "flotta: warning: line 2: value is '1.5E+12'; a spreadsheet may have changed it (and 1 more like it)\n"
-    for words, rows in ((["--check"], "3 rows, 1 warning\n"), ([], "3 rows\n")):
-        ended = shell.run("load", "rows.csv", *words)
-        assert (ended.stdout, ended.stderr) == (rows, text)
-
-
 def test_each_kind_of_warning_is_printed_once(shell: Shell, gateway: FakeGateway) -> None:
-    rows = "".join(f"k{number} ,1,\ns{number},1,2000000000\n" for number in range(50))
+    rows = "".join(f"k{number} ,1,\ns{number}, 1,1500000000000\n" for number in range(50))
     (shell.folder / "rows.csv").write_text(f"key,value,expire_time_ms\n{rows}")
     checked, loaded = shell.run("load", "rows.csv", "--check"), shell.run("load", "rows.csv")
     assert checked.stdout == "100 rows, 2 warnings, 50 already expired and would be skipped\n"
     assert loaded.stdout == "100 rows; 50 skipped as already expired\n"
     assert checked.stderr == loaded.stderr
-    spaces, seconds = loaded.stderr.splitlines()
+    spaces, values = loaded.stderr.splitlines()
     assert spaces.startswith("flotta: warning: line 2: key 'k0 '") and spaces.endswith("(and 49 more like it)")
-    assert seconds.startswith("flotta: warning: line 3: expire_time_ms")
+    assert values.startswith("flotta: warning: line 3: value ' 1'")
     assert b"k49 " in gateway.rows
     report = json.loads(shell.run("load", "rows.csv", "--check", "--json").stdout)
     assert (report["rows"], report["expired"], len(report["warnings"])) == (100, 50, 2)
@@ -234,11 +268,6 @@ def test_each_kind_of_warning_is_printed_once(shell: Shell, gateway: FakeGateway
 def test_check_counts_rows_that_have_expired_since_the_export(shell: Shell) -> None:
     ended = shell.run("load", "-", "--check", stdin=b"key,value,expire_time_ms\na,1,1500000000000\n")
     assert (ended.stdout, ended.stderr) == ("1 row, 1 already expired and would be skipped\n", "")
-
-
-def test_warnings_about_loaded_rows_survive_a_bad_line(shell: Shell) -> None:
-    warning, error, _ = shell.run("load", "-", stdin=b"key,value\na ,1\nb\n", code=2).stderr.splitlines()
-    assert "warning: line 2" in warning and "line 3 has 1 cell" in error
 
 
 @pytest.mark.parametrize("text", ["key,value,Notes\na,1,x\n", "key,value\na\n", "{}\n"])

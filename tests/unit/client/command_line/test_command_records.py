@@ -66,7 +66,7 @@ def test_load_prints_the_types_and_creates_the_table(shell: Shell, gateway: Fake
     assert result.stderr == "flotta: created the table cities\n"
     assert stored(gateway, "cities")[key("NA", 2)] == b'{"id":2,"country":"NA","zip":"9000","people":null}'
     again = shell.run("load", "-", "--table", "cities", "--key", "country,id", "--json", stdin=CITIES.encode())
-    assert again.stderr == "flotta: warning: the load will replace 3 rows of the table\n"
+    assert again.stderr == ""
     assert json.loads(again.stdout)["columns"][3] == {"name": "people", "type": "int", "nulls": 1, "note": ""}
 
 
@@ -94,8 +94,11 @@ def test_second_numbered_file_can_be_appended(shell: Shell, gateway: FakeGateway
     load = ("load", "cities.csv", "--table", "t", "--key", "$row")
     shell.run(*load)
     assert "will skip 3 records" in shell.run(*load, "--if-absent").stderr
-    warning = shell.run(*load, "--check").stderr
-    assert "will replace 3 rows" in warning and warning.endswith("--first-row 4\n")
+    before = stored(gateway, "t")
+    Path("cities.csv").write_text(CITIES.replace("NO", "SE"))
+    refused = shell.run(*load, code=2).stderr
+    assert "a different value for 2 keys" in refused and "--first-row 4;" in refused
+    assert stored(gateway, "t") == before
     assert shell.run(*load, "--first-row", "4").stderr == ""
     assert sorted(stored(gateway, "t")) == [key(number) for number in range(1, 7)]
 

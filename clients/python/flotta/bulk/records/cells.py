@@ -25,6 +25,8 @@ MISSING: Final = frozenset(("", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan"
 WHOLE_DIGITS_MAX: Final = 15
 """Longer numbers are ids, which spreadsheets and JavaScript would round."""
 FLOAT_DIGITS: Final = 17
+ID_EXPONENTS: Final = range(11, 30)
+"""Spreadsheets round an id of 12 digits or more, and write it with an exponent."""
 TYPED_CELL_CHARS_MAX: Final = 64
 """A longer cell is text."""
 
@@ -44,6 +46,8 @@ _GROUP_SEPARATOR = {".": re.compile(r"[^\d.+-]"), ",": re.compile(r"[^\d,+-]")}
 _ISO_TIME = re.compile(
     r"\d{4}-\d\d-\d\d(?P<time>[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?P<zone>Z|[+-]\d\d(?::?[0-5]\d)?)?)?", re.ASCII
 )
+SHORT_OFFSET: Final = re.compile(r"(:[\d.]+[+-]\d\d)(\d\d)?\Z", re.ASCII)
+"""A zone without a colon, such as PostgreSQL's `+01`. RFC 3339 does not allow it, and most parsers refuse it."""
 _OTHER_DATES = (
     r"\d{1,4}([./-])\d{1,2}\1\d{2,4}",  # 31/01/2026
     r"\d{1,2}[ -][A-Z][a-z]{2,8}[ -]\d{2,4}",  # 31 Jan 2026
@@ -72,6 +76,8 @@ class Notation(enum.Enum):
     THOUSANDS = enum.auto()  # 1,234.5
     GROUPED = enum.auto()  # 1,234.5, and the decimal mark is known
     GROUPED_OR_ADDRESS = enum.auto()  # 192.168.100.200, and the decimal mark is a comma
+    EXPONENT_OR_CODE = enum.auto()  # 1234e56
+    EXPONENT_OR_ROUNDED = enum.auto()  # 4.00638E+12
 
 
 class Shape(NamedTuple):
@@ -101,7 +107,7 @@ def shape_of(cell: str, decimal_mark: str = "") -> Shape:
         notation = _grouping(text, decimal_mark) if decimal_mark else _notation(number)
         if not _is_lossless(number):
             return Shape("str", notation)  # which matters if the column is declared to have numbers
-        return Shape("int" if _is_whole(number) else "float", notation)
+        return Shape("int" if _is_whole(number) else "float", _exponent_notation(number) or notation)
     if not decimal_mark and any(pattern.fullmatch(text) for pattern in _GROUPED.values()):
         return Shape("float", Notation.THOUSANDS)
     if _AMOUNT.fullmatch(text):
@@ -174,6 +180,19 @@ def _is_whole(number: re.Match[str]) -> bool:
     return not number["exponent"] and not (number["fraction"] or "").strip("0")
 
 
+def _exponent_notation(number: re.Match[str]) -> Notation | None:
+    """For a number whose exponent gives it a second reading."""
+    exponent = number["exponent"]
+    if not exponent or exponent[1] == "-":
+        return None
+    if exponent[1] != "+":
+        return None if number["mark"] else Notation.EXPONENT_OR_CODE
+    power = int(exponent[1:])
+    decimals = len(number["fraction"] or "")
+    is_exact = decimals >= power or (not decimals and exponent[0] == "e")  # R writes 10**12 as 1e+12
+    return Notation.EXPONENT_OR_ROUNDED if power in ID_EXPONENTS and not is_exact else None
+
+
 def _grouping(text: str, decimal_mark: str) -> Notation:
     if not _GROUPED[decimal_mark].fullmatch(text):
         return Notation.PLAIN
@@ -243,6 +262,8 @@ def _time_json(column_type: ColumnType, cell: str) -> str:
         raise ZoneError("has a time zone; use the type datetime")
     elif time_type != column_type.name:
         raise ValueError("not in ISO 8601")
+    elif offset := SHORT_OFFSET.search(text):
+        text = f"{text[: offset.end(1)]}:{offset[2] or '00'}"
     return f'"{text}"'
 
 

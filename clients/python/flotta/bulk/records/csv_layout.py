@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import csv
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 from flotta_cluster.text_format import count
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formulas import unescape
 from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
-
-if TYPE_CHECKING:
-    from _csv import Reader
+from flotta.bulk.splitting import BadCsv, CsvSplitter, Dialect
 
 SEPARATORS = ",;\t|"
 _SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\r?\n?')  # Excel's own first line
@@ -35,18 +31,11 @@ class CsvHeader:
     separator: str
     is_spaced: bool
     """Whether a space follows each separator, which is then not part of the next cell."""
-    no_quotes: bool
 
     @property
     def width(self) -> int:
         """The number of cells that are not empty."""
         return sum(bool(cell.strip()) for cell in self.cells)
-
-
-def csv_reader(lines: Iterable[str], separator: str, *, is_spaced: bool, no_quotes: bool, strict: bool) -> Reader:
-    if no_quotes:
-        return csv.reader(lines, delimiter=separator, skipinitialspace=is_spaced, quoting=csv.QUOTE_NONE)
-    return csv.reader(lines, delimiter=separator, skipinitialspace=is_spaced, strict=strict)
 
 
 def find_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
@@ -82,7 +71,7 @@ def _given_header(sample: Sequence[str], tables: Sequence[Sequence[CsvHeader]], 
     names = list(options.columns)
     skipped = _skipped_lines(sample, options)
     if not tables:
-        return CsvHeader(skipped + 1, skipped, names, options.separator or ",", False, options.no_quotes)
+        return CsvHeader(skipped + 1, skipped, names, options.separator or ",", False)
     candidates = [(_regularity(rows, rows[0]), rows[0]) for rows in tables if len(rows[0].cells) == len(names)]
     widest = max((rows[0] for rows in tables), key=lambda row: len(row.cells))
     if not candidates or len(names) == 1 < len(widest.cells):
@@ -103,9 +92,10 @@ def _most_regular(candidates: Sequence[tuple[float, CsvHeader]]) -> CsvHeader:
     return headers[0]
 
 
-def titles_above(header: CsvHeader, sample: Sequence[str]) -> list[int]:
+def titles_above(header: CsvHeader, sample: Sequence[str], comment: str) -> list[int]:
     """The numbers of the lines above the header that have content."""
-    lines = enumerate(sample[: header.line - 1], start=1)
+    above = enumerate(sample[: header.line - 1], start=1)
+    lines = [(number, line) for number, line in above if not (comment and line.startswith(comment))]
     return [number for number, line in lines if line.strip(f"{SEPARATORS} \r\n") and not is_separator_line(line)]
 
 
@@ -154,21 +144,19 @@ def _split(sample: Sequence[str], separator: str, options: RecordOptions) -> lis
     """The rows of the sample that have content, each as a possible header."""
     skipped = _skipped_lines(sample, options)
     may_be_spaced = separator != " "
-    reader = csv_reader(sample[skipped:], separator, is_spaced=may_be_spaced, no_quotes=options.no_quotes, strict=False)
+    dialect = Dialect(separator, may_be_spaced, options.no_quotes, options.comment)
     rows = []
-    line = skipped + 1
     try:
-        for cells in reader:
-            last_line = skipped + reader.line_num
+        for line, last_line, cells in CsvSplitter(sample[skipped:], skipped + 1, dialect, strict=False):
             unquoted = _QUOTED.sub("_", "".join(sample[line - 1 : last_line]))
             is_spaced = may_be_spaced and f"{separator} " in unquoted
             names = list(map(unescape, cells)) if options.unescape else cells
-            row = CsvHeader(line, last_line, names, separator, is_spaced, options.no_quotes)
+            row = CsvHeader(line, last_line, names, separator, is_spaced)
             if row.width:
                 rows.append(row)
-            line = last_line + 1
-    except csv.Error as error:
-        raise BadInput(f"line {line}: {error}") from error
+    except BadCsv:
+        if not rows:  # a later row is checked once the separator is known
+            raise
     return rows
 
 

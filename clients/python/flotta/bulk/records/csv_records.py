@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import difflib
 import json
 import re
@@ -14,16 +13,17 @@ from json.encoder import encode_basestring
 from typing import NamedTuple
 
 from flotta.bulk.fields import BadInput
-from flotta.bulk.formats import CELL_CHARS_MAX, Lines
+from flotta.bulk.formats import Lines
 from flotta.bulk.mangled_cells import is_mangled
 from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, ZoneError, json_encoder
 from flotta.bulk.records.chunks import Chunk, ScannedFile
+from flotta.bulk.records.csv_doubts import warn_about_escapes, warn_about_header
 from flotta.bulk.records.csv_layout import CsvHeader, field_name, field_names, find_header, titles_above
 from flotta.bulk.records.csv_rows import CsvRowReader, without_last
-from flotta.bulk.records.csv_warnings import warn_about_escapes, warn_about_header
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
 from flotta.bulk.records.key_fields import NAMES_SHOWN, KeyField, encode_cells
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, RecordOptions
+from flotta.bulk.records.spellings import reject_twins
 from flotta.bulk.records.spool import ChunkSpool
 from flotta.bulk.row_warnings import WarningSummary
 
@@ -74,7 +74,7 @@ def scan_csv(
 
     warnings = WarningSummary()
     if not options.first_line:
-        for line in titles_above(header, sample):
+        for line in titles_above(header, sample, options.comment):
             text = f"skipped, because the header is line {header.line}; --header-line overrides that"
             warnings.add(line, ("title", text))
     reader = CsvRowReader(sample, lines, header, options, warnings)
@@ -97,6 +97,9 @@ def scan_csv(
         warn_about_header(header, profiles, options, warnings)
 
     columns = infer_columns(profiles, header.separator, options)
+    for position, column in enumerate(columns):
+        if column.type.name == "float" and not column.is_declared and profiles[position].may_have_twins:
+            reject_twins(column.name, ((places, cells[position]) for places, cells, _ in spool))
     stored = _stored_columns(columns, profiles, header, key_positions)
     key_columns = [columns[part.position] if part.field is None else part.field.column(options) for part in key_parts]
     return ScannedFile(
@@ -145,7 +148,6 @@ def take_sample(lines: Lines, header_line: int) -> list[str]:
 
 def find_csv_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
     """BadInput if the layout is ambiguous, or the file is JSON."""
-    csv.field_size_limit(CELL_CHARS_MAX)
     header = find_header(sample, options)
     if not options.header_line:
         _reject_json(header, sample, options.skip_first)
@@ -178,6 +180,8 @@ def _position(name: str, header: CsvHeader, names: Sequence[str]) -> int:
     if header.last_line < header.line:
         raise BadInput(f"there is no column {name!r}{guess} --columns has {listed}")
     advice = "" if similar else "; if that is not the header, pass --header-line, or --columns if there is none"
+    if header.cells[0].startswith("#"):
+        advice += "; --comment '#' omits comments"
     raise BadInput(f"there is no column {name!r}{guess} the header in line {header.line} has {listed}{advice}")
 
 

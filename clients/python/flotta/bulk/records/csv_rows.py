@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import re
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -11,14 +10,14 @@ from itertools import chain, islice
 from flotta_cluster.text_format import count
 
 from flotta.bulk.fields import BadInput
-from flotta.bulk.formats import Lines, explain_csv_error
+from flotta.bulk.formats import Lines
 from flotta.bulk.formulas import unescape
-from flotta.bulk.records.cells import MISSING, TEXT, shape_of
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS
-from flotta.bulk.records.csv_layout import CsvHeader, csv_reader
-from flotta.bulk.records.csv_warnings import FOOTER_ROWS, CsvRow, footer_start, warn_about_footer, warn_about_totals
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_total
+from flotta.bulk.records.csv_layout import CsvHeader
 from flotta.bulk.records.options import RecordOptions
 from flotta.bulk.row_warnings import WarningSummary
+from flotta.bulk.splitting import BadCsv, CsvSplitter, Dialect
 
 _LINE_BREAK = re.compile(r"[\r\n]+")
 _QUOTES_ADVICE = "if quotes are ordinary characters in this file, pass --no-quotes"
@@ -41,63 +40,60 @@ class CsvRowReader:
     def __init__(
         self, sample: Sequence[str], rest: Lines, header: CsvHeader, options: RecordOptions, warnings: WarningSummary
     ) -> None:
-        first_lines = sample[header.last_line :]
-        self._body = chain(first_lines, (text for _, text in rest))
+        body = chain(sample[header.last_line :], (text for _, text in rest))
+        dialect = Dialect(header.separator, header.is_spaced, options.no_quotes, options.comment)
+        self._splitter = CsvSplitter(body, header.last_line + 1, dialect)
         self._header = header
         self._warnings = warnings
         self._options = options
-        self._is_list_of_text = len(header.cells) == 1 and _has_text(first_lines, header.cells[0])
         self._named_width = max(position for position, cell in enumerate(header.cells, start=1) if cell.strip())
-        self._chunk_chars = 0
-        self._last_line = header.last_line
         self._empty_line = 0  # the first row of empty cells since the last record
 
     def chunks(self) -> Iterator[tuple[list[int], list[list[str]]]]:
         """Rows, and the line where each starts."""
-        tail = deque[CsvRow](maxlen=FOOTER_ROWS)
-        for places, rows in self._read_chunks():
-            warn_about_totals([cells[0] for cells in rows], places, self._warnings)
-            tail.extend(map(CsvRow, places[-FOOTER_ROWS:], rows[-FOOTER_ROWS:]))
-            yield places, rows
-        if start := footer_start(tail):
-            warn_about_footer(start, self._last_line + self._options.skip_last, self._warnings)
-
-    def _read_chunks(self) -> Iterator[tuple[list[int], list[list[str]]]]:
-        header = self._header
-        lines = self._counted_lines()
-        reader = csv_reader(
-            lines, header.separator, is_spaced=header.is_spaced, no_quotes=header.no_quotes, strict=True
-        )
-        width = len(header.cells)
+        tail = deque[tuple[int, int, list[str]]](maxlen=FOOTER_ROWS)
+        total: CsvRow | None = None
         places: list[int] = []
         rows: list[list[str]] = []
-        line = header.last_line + 1
-        try:
-            for cells in reader:
-                if self._options.unescape:
-                    cells[:] = map(unescape, cells)
-                if self._is_record(cells, line):
-                    places.append(line)
-                    rows.append(cells if len(cells) == width else self._fitted(cells, line))
-                last_line = header.last_line + reader.line_num
-                if last_line > line:
-                    self._warn_about_stray_quotes(cells, line, last_line)
-                line = last_line + 1
-                if len(rows) >= CHUNK_RECORDS or (rows and self._chunk_chars > CHUNK_CHARS):
-                    yield places, rows
-                    places = []
-                    rows = []
-                    self._chunk_chars = 0
-        except csv.Error as error:
-            raise BadInput(f"line {line}: {explain_csv_error(error)} ({_QUOTES_ADVICE})") from error
-        self._last_line = line - 1
+        chunk_start = 0
+        for line, last_line, cells in self._records():
+            places.append(line)
+            rows.append(cells)
+            tail.append((line, last_line, cells))
+            if total is None and is_total(cells):
+                total = CsvRow(line, last_line, cells)
+            if len(rows) >= CHUNK_RECORDS or self._splitter.chars - chunk_start > CHUNK_CHARS:
+                yield places, rows
+                places = []
+                rows = []
+                chunk_start = self._splitter.chars
+        if not self._options.as_is:
+            self._reject_summary(total, footer_start([CsvRow(*row) for row in tail]))
         if rows:
             yield places, rows
 
-    def _counted_lines(self) -> Iterator[str]:
-        for text in self._body:
-            self._chunk_chars += len(text)
-            yield text
+    def _records(self) -> Iterator[tuple[int, int, list[str]]]:
+        width = len(self._header.cells)
+        try:
+            for line, last_line, cells in self._splitter:
+                if self._options.unescape:
+                    cells[:] = map(unescape, cells)
+                if last_line > line:
+                    self._warn_about_stray_quotes(cells, line, last_line)
+                if self._is_record(cells, line):
+                    yield line, last_line, cells if len(cells) == width else self._fitted(cells, line)
+        except BadCsv as error:
+            raise BadInput(f"{error} ({_QUOTES_ADVICE})") from error
+
+    def _reject_summary(self, total: CsvRow | None, footer: CsvRow | None) -> None:
+        if total is not None and (footer is None or total.line < footer.line):
+            problem = f"line {total.line}: {total.cells[0][:40]!r} looks like a total"
+            raise BadInput(f"{problem}; remove the line, or add --as-is if it is a record")
+        if footer is not None:
+            label = next(cell.strip() for cell in footer.cells if cell.strip())
+            lines = self._splitter.last_line + self._options.skip_last - footer.line + 1
+            problem = f"line {footer.line}: {label[:40]!r} looks like a total or a footnote"
+            raise BadInput(f"{problem}; pass --skip-last {lines} to omit it, or --as-is if it is a record")
 
     def _is_record(self, cells: list[str], line: int) -> bool:
         if not any(map(str.strip, cells)):
@@ -107,14 +103,16 @@ class CsvRowReader:
             self._warnings.add(self._empty_line, ("empty", text))
             self._empty_line = 0
         names = self._header.cells
+        mark = comment_mark(cells)
+        if mark and (len(cells) != len(names) or not self._options.as_is):
+            advice = " or --as-is if it is a record" if len(cells) == len(names) else ""
+            raise BadInput(f"line {line} looks like a comment; pass --comment '{mark}' to omit such lines{advice}")
         if self._options.keep_headers or not repeats_header(cells, names):
             return True
-        if self._is_list_of_text and cells == names:
-            self._warnings.add(line, ("like-header", "read as a record, although it equals the header"))
-            return True
-        text = "skipped, because it repeats the header; --keep-headers stores it"  # as in files that were joined
-        self._warnings.add(line, ("header", text))
-        return False
+        if self._options.skip_headers:
+            return False
+        advice = "pass --skip-headers if files were joined, or --keep-headers if it is a record"
+        raise BadInput(f"line {line} repeats the header; {advice}")
 
     def _is_empty_record(self, cells: list[str], line: int) -> bool:
         if max(len(cells), 1) != len(self._header.cells):
@@ -138,6 +136,8 @@ class CsvRowReader:
         width = len(self._header.cells)
         names = "--columns" if self._options.columns else f"the header in line {self._header.line}"
         problem = f"line {line} has {count(len(cells), 'cell')}, but {names} has {width}"
+        if cells and cells[0].startswith("#"):
+            problem += "; if it is a comment, pass --comment '#'"
         if any(map(str.strip, cells[width:])):
             advice = f"quote any cell that contains {self._header.separator!r}, or pass the right --header-line"
             raise BadInput(f"{problem}; {advice}")
@@ -145,9 +145,3 @@ class CsvRowReader:
             advice = "if it is a record whose last cells are empty, add --as-is; --skip-last omits a footer"
             raise BadInput(f"{problem}; {advice}")
         return cells[:width] + [""] * (width - len(cells))
-
-
-def _has_text(lines: Sequence[str], name: str) -> bool:
-    """Whether a single column has text besides its name."""
-    cells = {line.strip('\ufeff" \r\n') for line in lines} - MISSING - {name}
-    return not cells or TEXT in map(shape_of, cells)

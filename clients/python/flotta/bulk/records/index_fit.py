@@ -40,7 +40,7 @@ class _IndexCheck:
     def __init__(self, index: IndexInfo, unit: str) -> None:
         self._index = index
         self._unit = unit
-        self._fields = list(WantedIndex(index.name, index.fields, index.unique, index.strict, None).definition().fields)
+        self._fields = list(WantedIndex(index.name, index.fields, index.unique, None, None).definition().fields)
         self._unseen = {field.path for field in index.fields if field.default is None and field.path[0] != "$"}
         self._misfits = WarningSummary(unit)
         self._unique_values = KeySpool()

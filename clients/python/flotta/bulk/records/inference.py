@@ -1,12 +1,13 @@
 """Chooses the type of each CSV column from all of its cells. Pure.
 
 Invariant: every cell of a column fits the type that is inferred for it. Where the cells allow two readings with
-different values, there is an error, or a note that names the choice.
+different values, there is an error. Other columns decide nothing.
 """
 
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -34,6 +35,7 @@ _POINTS = {Notation.POINT, Notation.POINT_OR_THOUSANDS}
 _COMMAS = {Notation.COMMA, Notation.COMMA_OR_THOUSANDS}
 _DATE_NAME = re.compile(r"(?:date|day|time|timestamp|(?:\b|_)at)\Z|\Adate", re.IGNORECASE)
 _DAY_NUMBER = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")  # days since 1900, for the years 1954 to 2064
+_DECIMALS = re.compile(r"[.,](\d*[1-9])(0*)(?![\deE])")
 _DECIMAL_ADVICE = "pass --decimal . or --decimal , to name the decimal mark"
 
 
@@ -72,6 +74,8 @@ class ColumnProfile:
         self._decimal_mark = options.decimal_mark
         self._is_declared = name in options.types
         self._is_text = False
+        self._decimals: set[int] = set()  # how many the cells have
+        self._has_final_zero = False
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
         self.cells += len(cells)
@@ -90,6 +94,10 @@ class ColumnProfile:
                 self.examples[shape] = Example(lines[cells.index(cell)], cell[:40])
             if shape.type == "str":
                 self.text_cells += counts[cell]
+        if "float" in self.types and not self.text_cells:
+            for digits, zeros in set(_DECIMALS.findall(" ".join(counts))):
+                self._decimals.add(len(digits) + len(zeros))
+                self._has_final_zero |= bool(zeros)
         if not self._is_declared:
             self._is_text = self.text_cells >= TEXT_CELLS_DECISIVE and self.is_mostly_text
 
@@ -100,6 +108,15 @@ class ColumnProfile:
         if Shape("int") in self.examples:
             return filterfalse(PLAIN_INT.fullmatch, cells)
         return cells
+
+    @property
+    def has_decimals(self) -> bool:
+        return bool(self._decimals)
+
+    @property
+    def may_have_twins(self) -> bool:
+        """Whether two cells may differ only in zeros at their end."""
+        return self._has_final_zero and len(self._decimals) > 1
 
     @property
     def is_mostly_text(self) -> bool:
@@ -122,10 +139,6 @@ def infer_columns(profiles: Sequence[ColumnProfile], separator: str, options: Re
 
     `options.types` has the names of the profiles. BadInput if a column of numbers is ambiguous.
     """
-    file_notations: set[Notation] = set()
-    for profile in profiles:
-        if profile.types <= NUMBER_TYPES and profile.name not in options.types:
-            file_notations |= profile.notations
     columns = []
     for profile in profiles:
         declared = options.types.get(profile.name)
@@ -134,19 +147,18 @@ def infer_columns(profiles: Sequence[ColumnProfile], separator: str, options: Re
         elif options.zone is not None and profile.types - {"datetime"} == {"naive_datetime"}:
             column = Column(profile.name, ColumnType("datetime", zone=options.zone))
         else:
-            column = _infer(profile, separator, file_notations)
+            column = _infer(profile, separator)
         if column.type.name in NUMBER_TYPES:
-            if doubt := _number_doubt(profile, separator, file_notations):
-                raise BadInput(f"column {profile.name!r}: {doubt}; {_DECIMAL_ADVICE}, or use --type to keep the text")
+            _reject_ambiguous(profile, separator, options)
             column = replace(column, type=replace(column.type, decimal_mark=options.decimal_mark))
         columns.append(_with_nulls(column, profile, options))
     return columns
 
 
-def _infer(profile: ColumnProfile, separator: str, file_notations: set[Notation]) -> Column:
+def _infer(profile: ColumnProfile, separator: str) -> Column:
     types = profile.types
     if types and types <= NUMBER_TYPES:
-        return _infer_number(profile, separator, file_notations)
+        return _infer_number(profile, separator)
     if not types or profile.is_mostly_text:
         return _text_column(profile, "")
     if OTHER_TIME in profile.examples:
@@ -159,17 +171,14 @@ def _infer(profile: ColumnProfile, separator: str, file_notations: set[Notation]
     return _text_column(profile, _mixture(profile))
 
 
-def _infer_number(profile: ColumnProfile, separator: str, file_notations: set[Notation]) -> Column:
+def _infer_number(profile: ColumnProfile, separator: str) -> Column:
     """For a column whose cells all look like numbers."""
     notations = profile.notations
-    doubt = _number_doubt(profile, separator, file_notations)
+    doubt = _number_doubt(profile, separator)
     if doubt and _may_be_text(profile, separator):
         return _text_column(profile, f"{doubt}; for numbers, {_DECIMAL_ADVICE}")
     if notations == {Notation.GROUPED_OR_ADDRESS}:
         return _text_column(profile, f"{profile.example_of(notations)}, like an IP address; for numbers, use --type")
-    if Notation.COMMA in notations and Notation.POINT in file_notations and separator != ";":
-        reason = f"{profile.example_of(_COMMAS)}, with a comma, but other columns have decimal points"
-        return _text_column(profile, f"{reason}; for numbers, use --type")
     note = ""
     if notations & _COMMAS:
         note = f"{profile.example_of(_COMMAS)}, read with a decimal comma; for text, use --type"
@@ -202,7 +211,7 @@ def _may_be_text(profile: ColumnProfile, separator: str) -> bool:
     return Notation.COMMA in notations and (separator == "," or bool(notations & _POINTS))
 
 
-def _number_doubt(profile: ColumnProfile, separator: str, file_notations: set[Notation]) -> str:
+def _number_doubt(profile: ColumnProfile, separator: str) -> str:
     """Why the numbers of a column cannot be read without --decimal. Empty if they can."""
     notations = profile.notations
     if Notation.THOUSANDS in notations:
@@ -211,17 +220,37 @@ def _number_doubt(profile: ColumnProfile, separator: str, file_notations: set[No
         return f"{profile.example_of(_POINTS)}, but {profile.example_of(_COMMAS)}"
     if notations & _COMMAS and separator == ",":
         return f"{profile.example_of(_COMMAS)}, whose comma may be a decimal mark"
-    if Notation.POINT in notations or Notation.COMMA in notations:
-        return ""
-    has_points = Notation.POINT in file_notations
-    has_commas = Notation.COMMA in file_notations and separator != ","
-    if Notation.COMMA_OR_THOUSANDS in notations and (has_points or not has_commas):
+    if Notation.COMMA_OR_THOUSANDS in notations and Notation.COMMA not in notations:
         return f"{profile.example_of(_COMMAS)}, whose comma may mark decimals or thousands"
-    # Semicolons are the separator of the countries that write decimal commas.
-    may_use_commas = has_commas or (separator == ";" and not has_points)
-    if Notation.POINT_OR_THOUSANDS in notations and may_use_commas:
+    if Notation.POINT_OR_THOUSANDS in notations and Notation.POINT not in notations:
         return f"{profile.example_of(_POINTS)}, whose point may mark decimals or thousands"
     return ""
+
+
+def _reject_ambiguous(profile: ColumnProfile, separator: str, options: RecordOptions) -> None:
+    """For a column of numbers."""
+    name = profile.name
+    notations = profile.notations
+    if doubt := _number_doubt(profile, separator):
+        raise BadInput(f"column {name!r}: {doubt}; {_DECIMAL_ADVICE}, or {_type_flag(name, 'str')} to keep the text")
+    if name in options.types:
+        return
+    if Notation.COMMA in notations and separator != ";":  # the separator of the countries that write decimal commas
+        doubt = f"{profile.example_of(_COMMAS)}, which may be a list of two numbers"
+    elif Notation.EXPONENT_OR_ROUNDED in notations and not options.as_is:
+        doubt = f"{profile.example_of({Notation.EXPONENT_OR_ROUNDED})}, which may be an id that was rounded"
+    elif Notation.EXPONENT_OR_CODE in notations and not profile.has_decimals:
+        doubt = f"{profile.example_of({Notation.EXPONENT_OR_CODE})}, which may be a code"
+    if doubt:
+        raise BadInput(f"column {name!r}: {doubt}; {type_advice(name)}")
+
+
+def type_advice(name: str) -> str:
+    return f"pass {_type_flag(name, 'float')} for numbers, or {_type_flag(name, 'str')} to keep the text"
+
+
+def _type_flag(name: str, type_name: str) -> str:
+    return shlex.join(["--type", f"{name}={type_name}"])
 
 
 def _with_nulls(column: Column, profile: ColumnProfile, options: RecordOptions) -> Column:

@@ -8,14 +8,15 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any, NamedTuple, NoReturn
 
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_runtime import library_errors
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.json_text import syntax_hint, unique_members
+from flotta.bulk.splitting import JsonExtent
 from flotta.bulk.text_lines import TextSource
 
 READ_CHARS = 1 << 18
-RECORD_CHARS_MAX = 64 << 20  # enough for an indented value of 16 MiB
 _SPACE = re.compile(r"[ \t\r\n\ufeff]*")  # joined files may have further byte order marks
 _STRING_OR_NAN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|NaN')
 
@@ -78,16 +79,33 @@ class JsonStream:
                 return self._buffer[self._position : self._position + 1]
 
     def _read_more(self) -> bool:
-        """At least doubles the unread text, so that a long record takes linear time. False at the end."""
-        unread = self._buffer[self._position :]
-        more = self._source.read(max(READ_CHARS, len(unread)))
-        self._buffer = unread + more
+        """For a buffer that has been read to its end. False at the end of the file."""
+        self._buffer = self._source.read(READ_CHARS)
         self._position = 0
-        return bool(more)
+        return bool(self._buffer)
+
+    def _read_record(self) -> bool:
+        """Extend the buffer to the end of the current record, without parsing it. False if there is nothing to add."""
+        extent = JsonExtent()
+        parts = [self._buffer[self._position :]]
+        size = len(parts[0].encode())
+        while not extent.ends_in(parts[-1]):
+            if size >= VALUE_BYTES_MAX:
+                self._fail(f"it has more than {VALUE_BYTES_MAX} bytes, the limit")
+            part = self._source.read(min(READ_CHARS, VALUE_BYTES_MAX - size))
+            if not part:
+                break
+            parts.append(part)
+            size += len(part.encode())
+        self._buffer = "".join(parts)
+        self._position = 0
+        return len(parts) > 1
 
     def _record(self) -> JsonRecord:
         if self._peek() != "{":
             excerpt = self._buffer[self._position : self._position + 20].partition("\n")[0]
+            if excerpt.startswith(("#", "//", "/*")):
+                self._fail("JSON does not allow comments; remove them")
             self._fail(
                 f"expected a JSON object, but found {excerpt!r}" if excerpt else "the file ends; is it complete?"
             )
@@ -122,9 +140,7 @@ class JsonStream:
         lines_before = self._buffer.count("\n", self._position, error.pos)
         problem = library_errors.json_problem(error.msg) + syntax_hint(error)
         if self._buffer.find("\n", error.pos) < 0:
-            if len(self._buffer) - self._position >= RECORD_CHARS_MAX:
-                self._fail(f"it is invalid, or has more than {RECORD_CHARS_MAX} characters, the limit: {problem}")
-            if self._read_more():
+            if self._read_record():
                 return
             problem += "; is the file complete?"
         self._line += lines_before

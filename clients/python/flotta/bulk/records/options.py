@@ -43,7 +43,7 @@ class RecordOptions:
     header_line: int = 0
     encoding: str = "utf-8"
     as_is: bool = False
-    """Accept short rows, and keys that a spreadsheet seems to have changed."""
+    """Accept short rows, and what looks like a total, a comment, or a cell that a spreadsheet has changed."""
     no_quotes: bool = False
     """A quote is an ordinary character, as in many files with tabs."""
     columns: tuple[str, ...] = ()
@@ -56,6 +56,10 @@ class RecordOptions:
     """A row of empty cells is a record."""
     keep_headers: bool = False
     """A row that repeats the header is a record."""
+    skip_headers: bool = False
+    """A row that repeats the header is omitted."""
+    comment: str = ""
+    """The start of the lines that are omitted."""
     unescape: bool = False
     first_row: int = 1
 
@@ -79,6 +83,8 @@ class RecordOptions:
             "--zone": self.zone,
             "--keep-empty": self.keep_empty,
             "--keep-headers": self.keep_headers,
+            "--skip-headers": self.skip_headers,
+            "--comment": self.comment,
             "--unescape": self.unescape,
         }
         return [flag for flag, value in values.items() if value]

@@ -1,4 +1,4 @@
-"""Turns a file of records into rows. The whole file is checked before the first row is returned."""
+"""Turns a file of records, or of keys and values, into rows. It is checked whole before the first row is returned."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, VALUE_BYTES_MA
 from flotta_cluster.text_format import count
 
 from flotta.bulk.fields import BadInput
+from flotta.bulk.formats import read_rows
+from flotta.bulk.plan import batches
 from flotta.bulk.records.chunks import ScannedFile
 from flotta.bulk.records.csv_records import scan_csv
 from flotta.bulk.records.inference import Column
@@ -28,7 +30,7 @@ _JSON_START = re.compile(r'[\s\ufeff]*(?:\{|\[\s*(?:[{\["\]]|\Z))')  # a title s
 
 @dataclass(frozen=True, slots=True)
 class Records:
-    """The checked rows of a file of records, with its columns and warnings."""
+    """The checked rows of a file, with its columns and warnings."""
 
     rows: RowSpool
     columns: Sequence[Column]
@@ -51,6 +53,26 @@ def read_records(
             warnings = _spool_rows(scanned, options, rows, lambda: on_progress(f"{rows.count} records checked"))
             _reject_repeated_keys(rows, scanned)
         yield Records(rows, scanned.columns, scanned.key_columns, [*scanned.warnings, *warnings], scanned.unit)
+
+
+@contextmanager
+def read_keys_and_values(
+    file: io.BufferedReader, options: RecordOptions, on_progress: Callable[[str], None]
+) -> Iterator[Records]:
+    """Like `read_records`, for a file without columns of its own. A key may be repeated."""
+    warnings = WarningSummary()
+    with temporary_space():
+        rows = RowSpool()
+    with closing(rows):
+        with temporary_space():
+            for batch in batches(read_rows(file, options.encoding, as_is=options.as_is)):
+                fields = [(row.line, row.key, row.value, row.ttl_ms, row.expire_time_ms) for row in batch]
+                rows.extend(*map(list, zip(*fields, strict=True)))
+                for row in batch:
+                    for warning in row.warnings:
+                        warnings.add(row.line, warning)
+                on_progress(f"{rows.count} rows read")
+        yield Records(rows, [], [], warnings.lines(), "line")
 
 
 def _scan(
@@ -107,6 +129,4 @@ def _reject_repeated_keys(rows: RowSpool, scanned: ScannedFile) -> None:
     if repeated.repeated_keys > 1:
         others = f" ({count(repeated.repeated_keys, 'key')} are repeated)"
     advice = "add a column to --key; '$row', the record's number, is unique only within one file"
-    if any(column.type.name == "float" for column in scanned.key_columns):
-        advice += "; if 1.1 and 1.10 are different keys, pass --type COLUMN=str"
     raise BadInput(f"{places} have the same key {repeated.key.decode()[:200]!r}{others}; {advice}")

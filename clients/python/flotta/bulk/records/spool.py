@@ -81,27 +81,39 @@ class KeySpool:
         places = self._keys.execute("SELECT place FROM keys WHERE key = ? ORDER BY place LIMIT 2", [key]).fetchall()
         return RepeatedKey(key, places[0][0], places[1][0], number)
 
+    def last_places(self) -> Iterator[int]:
+        """The last place of each key, in ascending order."""
+        with temporary_space():
+            for (place,) in self._keys.execute("SELECT max(place) FROM keys GROUP BY key ORDER BY 1"):
+                yield place
+
     def close(self) -> None:
         self._keys.close()
 
 
 class RowSpool:
-    """A temporary file of rows. The rows of a load. Only one iteration can be under way at a time."""
+    """The rows of a load, in a temporary file. Only one iteration can be under way at a time."""
 
     def __init__(self) -> None:
         self.count = 0
         self._chunks = ChunkSpool()
         self.keys = KeySpool()
 
-    def extend(self, places: Iterable[int], keys: list[bytes], values: list[bytes]) -> None:
+    def extend(self, places: Iterable[int], keys: list[bytes], values: list[bytes], *expiries: list[int]) -> None:
+        """The arguments are the fields of the rows, in the order of `Row`."""
         places = list(places)
-        self._chunks.append((places, keys, values))
+        self._chunks.append((places, keys, values, *expiries))
         self.keys.extend(places, keys)
         self.count += len(keys)
 
     def __iter__(self) -> Iterator[Row]:
-        for places, keys, values in self._chunks:
-            yield from map(Row, places, keys, values)
+        for fields in self._chunks:
+            yield from map(Row, *fields)
+
+    def last_of_each_key(self) -> Iterator[Row]:
+        rows = iter(self)
+        for place in self.keys.last_places():
+            yield next(row for row in rows if row.line == place)
 
     def close(self) -> None:
         self.keys.close()

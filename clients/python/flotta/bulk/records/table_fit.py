@@ -9,6 +9,7 @@ loaded without coordinators or the permission to read.
 from __future__ import annotations
 
 import shlex
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TypeVar
@@ -17,10 +18,12 @@ from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.text_format import count
 
 from flotta._core.messages import scan_request
+from flotta._core.plain_text import shown
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.tables import Table, calls_of_table
 from flotta.bulk.fields import BadInput
-from flotta.bulk.plan import LOAD_BATCH_ROWS_MAX
+from flotta.bulk.loading import read_entries
+from flotta.bulk.plan import LOAD_BATCH_ROWS_MAX, OnConflict, batches, wanted
 from flotta.bulk.records.field_fit import field_warnings
 from flotta.bulk.records.index_fit import index_warnings
 from flotta.bulk.records.key_shapes import KeyShape, convert_key, key_shape
@@ -51,15 +54,16 @@ class TableComparison:
         self._table = table
         self._records = records
         self._options = options
+        self._batch_timeout_ms = timeout_ms
         self._timeout_ms = min(timeout_ms, TIMEOUT_MS)
         self._on_progress = on_progress
 
-    def warnings(self, *, if_absent: bool) -> Iterator[str]:
-        """BadInput if an inferred type would give records of the table a second row."""
+    def warnings(self, on_conflict: OnConflict) -> Iterator[str]:
+        """BadInput if the load would replace a value that it may not, or store a record a second time."""
         if not self._records.rows.count:
             return
         try:
-            yield from self._compare_rows(if_absent)
+            yield from self._compare_rows(on_conflict)
         except NoTableError:
             return
         except (InvalidArgumentError, PermissionDeniedError) as error:
@@ -67,7 +71,8 @@ class TableComparison:
         except FlottaError as error:
             yield f"the records were not compared with the table: {error}"
             return
-        yield from self._compare_indexes()
+        if self._options.key:
+            yield from self._compare_indexes()
 
     def _compare_indexes(self) -> list[str]:
         try:
@@ -79,7 +84,9 @@ class TableComparison:
         self._on_progress("comparing the records with the indexes")
         return index_warnings(self._records, indexes)
 
-    def _compare_rows(self, if_absent: bool) -> Iterator[str]:
+    def _compare_rows(self, on_conflict: OnConflict) -> Iterator[str]:
+        if not self._options.key and on_conflict is not OnConflict.REFUSE:
+            return
         records = _sample(self._records.rows)
         # In a table with several kinds of rows, the neighbours of a key are most likely of its kind.
         first_key = records[0].key
@@ -90,17 +97,39 @@ class TableComparison:
         neighbours = _sample(after) + _sample(before)
         if not neighbours:
             return
-        if rows := [row for row in neighbours if not row.key.startswith(QUEUE_PREFIX)]:
+        rows = [row for row in neighbours if not row.key.startswith(QUEUE_PREFIX)]
+        if rows and self._options.key:
             yield from self._compare_keys(key_shape(first_key), [key_shape(row.key) for row in rows])
             yield from field_warnings((record.value for record in records), (row.value for row in rows))
-        is_numbered = ROW_NUMBER in self._options.key_columns
-        if if_absent and not is_numbered:
+        if on_conflict is OnConflict.REFUSE:
+            self._reject_conflicts()
+        elif on_conflict is OnConflict.SKIP and ROW_NUMBER in self._options.key_columns:
+            skipped = self._count_existing(row.key for row in self._records.rows)
+            if skipped:
+                yield f"the load will skip {count(skipped, 'record')}; {self._numbering_advice()}"
+
+    def _reject_conflicts(self) -> None:
+        rows = self._records.rows
+        now_ms = time.time_ns() // 1_000_000
+        first: Row | None = None
+        conflicts = 0
+        compared = 0
+        for batch in batches(rows if self._options.key else rows.last_of_each_key()):
+            live = wanted(batch, now_ms)
+            entries = read_entries(self._table, live, self._batch_timeout_ms) if live else []
+            for row, entry in zip(live, entries, strict=True):
+                if entry is not None and entry.value != row.value:
+                    first = first or row
+                    conflicts += 1
+            compared += len(batch)
+            self._on_progress(f"{compared} keys compared with the table")
+        if first is None:
             return
-        if existing := self._count_existing(row.key for row in self._records.rows):
-            effect = f"the load will replace {count(existing, 'row')} of the table"
-            if if_absent:
-                effect = f"the load will skip {count(existing, 'record')}"
-            yield f"{effect}; {self._numbering_advice()}" if is_numbered else effect
+        example = f"as for {shown(first.key)[:200]!r} in {self._records.unit} {first.line}"
+        advice = "pass --replace to overwrite, or --if-absent to keep what the table has"
+        if ROW_NUMBER in self._options.key_columns:
+            advice = f"{self._numbering_advice()}; --replace overwrites the table's rows"
+        raise BadInput(f"the table has a different value for {count(conflicts, 'key')}, {example}; {advice}")
 
     def _compare_keys(self, shape: KeyShape, stored_shapes: Sequence[KeyShape]) -> Iterator[str]:
         if shape in stored_shapes:

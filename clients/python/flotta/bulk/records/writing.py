@@ -11,7 +11,7 @@ import json
 import operator
 import re
 import shlex
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -23,17 +23,18 @@ from flotta_cluster.text_format import count
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formulas import escape
 from flotta.bulk.json_text import NumberText, parse_strictly
-from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, json_encoder
+from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, SHORT_OFFSET, Notation, json_encoder
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_total
 from flotta.bulk.records.csv_layout import SEPARATORS, field_name, is_separator_line
 from flotta.bulk.records.csv_records import SAMPLE_CHARS, find_csv_header, take_sample
 from flotta.bulk.records.csv_rows import repeats_header
 from flotta.bulk.records.inference import ColumnProfile, infer_columns
 from flotta.bulk.records.key_shapes import KeyFields
-from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, ColumnType, RecordOptions
+from flotta.bulk.records.options import NUMBER_TYPES, ROW_NUMBER, TIME_TYPES, ColumnType, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool, temporary_space
+from flotta.bulk.splitting import COLUMNS_MAX
 from flotta.models import Entry
 
-COLUMNS_MAX = 16_384  # as in Excel
 KEYS_SAMPLED = 100
 _KEY_COLUMNS_TRIED = 8
 _SEPARATOR_LINE = "sep=,\r\n"  # Excel's own first line
@@ -157,6 +158,8 @@ class _CsvWriter:
         self._rows_like_header = 0
         self._escaped_cells = 0
         self._empty_rows = 0
+        self._has_doubtful_row = False
+        self._tail = deque[CsvRow](maxlen=FOOTER_ROWS)
 
     def write_header(self, names: list[str]) -> None:
         if not any(map(str.strip, names)):  # a load skips an empty line, and gives such columns these names
@@ -177,6 +180,8 @@ class _CsvWriter:
             cells = self._escaped(row)
             self._empty_rows += not any(map(str.strip, row))
             self._rows_like_header += repeats_header(row, self._header)
+            self._has_doubtful_row |= is_total(row) or bool(comment_mark(row))
+            self._tail.append(CsvRow(0, 0, row))
             writer = quoted if len(cells) == 1 and _may_mislead(cells) else plain
             writer.writerow(cells)
         self._write_text(text.getvalue())
@@ -204,6 +209,8 @@ class _CsvWriter:
         if self._rows_like_header:
             records = count(self._rows_like_header, "record")
             warnings.append(f"to load the {records} whose cells equal the header, add --keep-headers")
+        if self._has_doubtful_row or footer_start(self._tail):
+            warnings.append("to load the records that look like totals or comments, add --as-is")
         if self._header and not self._is_layout_found():
             line = 2 if self._sample.startswith(_SEPARATOR_LINE) else 1
             warnings.append(f"to load this file with the same columns, add --separator , --header-line {line}")
@@ -235,7 +242,7 @@ class _CsvColumn:
         self.type = "json" if len(types) > 1 else next(iter(types), "str")
         self.profile = ColumnProfile(name, _NO_OPTIONS)
         self.become_null = 0
-        self._has_padding = False  # a load strips every cell that is not text
+        self._is_respelled = False  # a load strips every cell that is not text, and completes the zones of times
 
     def cells_of(self, records: Sequence[dict[str, Any]]) -> list[str]:
         cells = []
@@ -252,26 +259,35 @@ class _CsvColumn:
             cells.append(cell)
         self.profile.add(cells, range(len(cells)))
         if self.type == "str":
-            self._has_padding |= cells != list(map(str.strip, cells))
+            self._is_respelled |= cells != list(map(str.strip, cells)) or any(map(SHORT_OFFSET.search, cells))
         elif self.type == "number" and not all(map(_fits_float_column, cells)):
             self.type = "json"  # which has the same cells for numbers
         return cells
 
-    def type_to_declare(self) -> str:
+    @property
+    def needs_decimal_mark(self) -> bool:
+        notations = self.profile.notations
+        return self.type == "number" and Notation.POINT_OR_THOUSANDS in notations and Notation.POINT not in notations
+
+    def type_to_declare(self, *, has_decimal_mark: bool) -> str:
         """The `--type` that a load needs to restore this field. Empty if it needs none."""
         if self.type == "json":
             return "json"
+        if self.type == "number" and self.profile.may_have_twins:
+            return "float"
+        if self.type == "str" and has_decimal_mark and self.profile.types & NUMBER_TYPES:
+            return "str"
         try:
             (column,) = infer_columns([self.profile], ",", _NO_OPTIONS)
-        except BadInput:  # text such as "1,234"
-            return "str"
+        except BadInput:  # cells such as 1.234
+            return "float" if self.type == "number" else "str"
         inferred = column.type.name
         if self.type == "number":
             return "" if inferred in ("int", "float") else "float"
         if self.type == "bool" or inferred == "str":
             return ""
         has_null_words = bool(self.profile.missing.keys() & (MISSING - {""}))
-        return "" if inferred in TIME_TYPES and not has_null_words and not self._has_padding else "str"
+        return "" if inferred in TIME_TYPES and not has_null_words and not self._is_respelled else "str"
 
 
 def _fits_float_column(cell: str) -> bool:
@@ -302,8 +318,11 @@ def _type_warnings(declared: dict[str, str]) -> list[str]:
 
 
 def _round_trip_warnings(columns: Sequence[_CsvColumn], key_fields: KeyFields) -> list[str]:
-    declared = {column.name: column.type_to_declare() for column in columns}
+    has_decimal_mark = any(column.needs_decimal_mark for column in columns)
+    declared = {column.name: column.type_to_declare(has_decimal_mark=has_decimal_mark) for column in columns}
     warnings = _type_warnings(declared | key_fields.types_to_declare())
+    if has_decimal_mark:
+        warnings.append("to load numbers such as 1.234, add --decimal .")
     become_null = Counter({column.name: column.become_null for column in columns})
     if become_null.total():
         name, _ = become_null.most_common(1)[0]

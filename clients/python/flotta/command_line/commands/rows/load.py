@@ -19,15 +19,14 @@ from typer import Argument, Option
 from flotta._core.plain_text import printable
 from flotta._sync.client import Client
 from flotta.bulk.fields import BadInput, UnknownColumns
-from flotta.bulk.formats import read_rows
 from flotta.bulk.journal import Journal, UnusableJournal
-from flotta.bulk.loading import Loading
+from flotta.bulk.loading import Loading, RefusedRow
+from flotta.bulk.plan import OnConflict
 from flotta.bulk.progress import ProgressLine
 from flotta.bulk.records.options import RecordOptions
-from flotta.bulk.records.reading import Records, read_records
+from flotta.bulk.records.reading import Records, read_keys_and_values, read_records
 from flotta.bulk.records.spool import NoTemporarySpace
 from flotta.bulk.records.table_fit import TableComparison
-from flotta.bulk.row_warnings import WarningSummary
 from flotta.bulk.rows import Row
 from flotta.bulk.unpacking import unpacked
 from flotta.command_line import record_flags
@@ -58,6 +57,8 @@ def load(
     zone: record_flags.Zone = "",
     keep_empty: record_flags.KeepEmpty = False,
     keep_headers: record_flags.KeepHeaders = False,
+    skip_headers: record_flags.SkipHeaders = False,
+    comment: record_flags.Comment = "",
     unescape: record_flags.Unescape = False,
     first_row: record_flags.FirstRow = 1,
     encoding: Annotated[
@@ -73,11 +74,10 @@ def load(
     ] = False,
     as_is: Annotated[
         bool,
-        Option(
-            "--as-is", help="Accept CSV keys such as 1.5E+12 and short records; skip warnings about keys and values."
-        ),
+        Option("--as-is", help="Accept short records, and what looks like a total, a comment or a changed cell."),
     ] = False,
     if_absent: Annotated[bool, Option("--if-absent", help="Skip rows whose keys already exist.")] = False,
+    replace: Annotated[bool, Option("--replace", help="Overwrite keys that have a different value.")] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
@@ -86,17 +86,16 @@ def load(
     """Import rows or records from a CSV or JSON file.
 
     With --key, the file has records: CSV with any columns, JSON Lines, or a JSON array. Each record is stored
-    as a JSON object. The whole file is checked and compared with the table first, and the column types are printed.
-    A missing table is created.
+    as a JSON object. The column types are printed, and a missing table is created.
 
     Without --key, the file is JSON Lines or CSV, as `flotta export` writes it. Each row needs key and value, or
     key_base64 and value_base64 for binary data. ttl_ms or expire_time_ms is optional.
 
-    Existing keys are overwritten, even if their values are newer than the file. Use --if-absent to add only the missing
-    keys.
+    The whole file is checked and compared with the table first. If a key has a different value there, nothing is
+    written, unless you pass --replace or --if-absent.
 
-    Suspicious rows, such as a key with surrounding spaces or an expiry time in seconds, produce one warning per kind of
-    problem. Warnings do not change what is stored, or the exit code. Use --check to see them first.
+    Suspicious rows, such as a key with surrounding spaces, produce one warning per kind of problem. Warnings do not
+    change what is stored, or the exit code. Use --check to see them first.
 
     To resume an interrupted load, run the same command again. Standard input and other pipes need --state to be
     resumable.
@@ -123,6 +122,8 @@ def load(
         zone=record_flags.parse_zone(zone),
         keep_empty=keep_empty,
         keep_headers=keep_headers,
+        skip_headers=skip_headers,
+        comment=comment,
         unescape=unescape,
         first_row=first_row,
     )
@@ -135,10 +136,18 @@ def load(
         gateway=gateway,
         timeout=timeout,
         check=check,
-        if_absent=if_absent,
+        on_conflict=_on_conflict(if_absent=if_absent, replace=replace),
         json=json_,
     )
     _Load(request).run()
+
+
+def _on_conflict(*, if_absent: bool, replace: bool) -> OnConflict:
+    if if_absent and replace:
+        fail("--replace cannot be combined with --if-absent", Exit.USAGE, "omit one of them")
+    if if_absent:
+        return OnConflict.SKIP
+    return OnConflict.REPLACE if replace else OnConflict.REFUSE
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +161,7 @@ class _LoadRequest:
     gateway: str | None
     timeout: str
     check: bool
-    if_absent: bool
+    on_conflict: OnConflict
     json: bool
 
     def is_regular_file(self) -> bool:
@@ -184,7 +193,6 @@ class _Load:
         self._timeout_ms = duration_ms(request.timeout, "--timeout")
         self._journal = Journal(request.journal_path())
         self._progress = ProgressLine(sys.stderr)
-        self._warnings = WarningSummary()
         self._report: dict[str, Any] = {}
 
     def run(self) -> None:
@@ -195,40 +203,36 @@ class _Load:
             client = stack.enter_context(client_of(self._where, request.timeout))
             in_doubt = "some of the following rows may have been loaded too"
             stack.enter_context(explained(gateway_hint(self._where), in_doubt, in_parts=True))
-            with _before_loading(self._progress):
-                content = stack.enter_context(unpacked(file))
-            records: Records | None = None
-            if options.key:
-                records = self._prepare_records(client, content, stack)
-                rows: Iterable[Row] = records.rows
-            else:
-                rows = _collect_warnings(read_rows(content, options.encoding, as_is=options.as_is), self._warnings)
-            loading = self._new_loading(client, file, records)
-            with _with_advice(loading, self._journal, self._progress, self._warnings, request.command()):
-                if request.check:
-                    _check(rows, self._warnings, self._report, request.json)
-                    return
+            has_tags = bool(options.tag)
+            may_create = bool(options.key) and not request.check
+            needs_table = may_create and _needs_table(client, request.table, tags=has_tags)
+            records = self._read(file, stack)
+            warnings = [*record_flags.time_format_warnings(options), *records.warnings]
+            if request.check or not (needs_table or _is_resumed(self._journal)):
+                warnings += self._compare_with_table(client, records)
+            _print_warnings(warnings)
+            if_absent = request.on_conflict is OnConflict.SKIP
+            rows = records.rows if options.key or if_absent else records.rows.last_of_each_key()
+            if request.check:
+                _check(rows, warnings, self._report, request.json)
+                return
+            if needs_table:
+                client.create_table(request.table, tags=has_tags, exist_ok=True)
+                print(f"flotta: created the table {printable(request.table)}", file=sys.stderr)
+            loading = self._new_loading(client, records)
+            with _with_advice(loading, self._journal, self._progress):
                 loading.run(rows)
-        _print_result(loading, self._report, request.if_absent, request.json)
+        _print_result(loading, self._report, if_absent, request.json)
 
-    def _prepare_records(self, client: Client, content: io.BufferedReader, stack: contextlib.ExitStack) -> Records:
-        """Read and check the whole file, and create a missing table. `stack` closes the records."""
-        request = self._request
-        has_tags = bool(request.options.tag)
-        needs_table = not request.check and _needs_table(client, request.table, tags=has_tags)
-        with _before_loading(self._progress):
-            records = stack.enter_context(read_records(content, request.options, self._progress.update))
-        self._report_columns(records)
-        findings = [*record_flags.time_format_warnings(request.options), *records.warnings]
-        if request.check or not (needs_table or _is_resumed(self._journal)):
-            findings += self._compare_with_table(client, records)
-        if request.check:
-            self._warnings.extend(findings)
-        else:
-            _print_warnings(findings)
-        if needs_table:
-            client.create_table(request.table, tags=has_tags, exist_ok=True)
-            print(f"flotta: created the table {printable(request.table)}", file=sys.stderr)
+    def _read(self, file: io.BufferedReader, stack: contextlib.ExitStack) -> Records:
+        """Read and check the whole file. `stack` closes the records."""
+        options = self._request.options
+        read = read_records if options.key else read_keys_and_values
+        with _before_loading(self._progress, self._request.command()):
+            content = stack.enter_context(unpacked(file))
+            records = stack.enter_context(read(content, options, self._progress.update))
+        if options.key:
+            self._report_columns(records)
         return records
 
     def _report_columns(self, records: Records) -> None:
@@ -241,19 +245,14 @@ class _Load:
         request = self._request
         table = client.table(request.table)
         comparison = TableComparison(table, records, request.options, self._timeout_ms, self._progress.update)
-        with _before_loading(self._progress):
-            return list(comparison.warnings(if_absent=request.if_absent))
+        with _before_loading(self._progress, request.command()):
+            return list(comparison.warnings(request.on_conflict))
 
-    def _new_loading(self, client: Client, file: io.BufferedReader, records: Records | None) -> Loading:
+    def _new_loading(self, client: Client, records: Records) -> Loading:
         request = self._request
-        size = request.source.stat().st_size if request.is_regular_file() else 0
 
         def show_progress() -> None:
-            text = f"{loading.rows} rows"
-            if records is not None:
-                text += f" of {records.rows.count}"
-            elif size:
-                text += f", {100 * file.tell() // size} %"
+            text = f"{loading.rows} rows of {records.rows.count}"
             if loading.waits_for:
                 text += f"; waiting: {loading.waits_for}"
             self._progress.update(text)
@@ -264,8 +263,8 @@ class _Load:
             self._journal,
             self._timeout_ms,
             show_progress,
-            if_absent=request.if_absent,
-            unit="line" if records is None else records.unit,
+            on_conflict=request.on_conflict,
+            unit=records.unit,
         )
         return loading
 
@@ -306,23 +305,16 @@ def _print_result(loading: Loading, report: dict[str, Any], if_absent: bool, jso
     print(f"{count(loading.rows, 'row')}{before}{expired}{skipped}")
 
 
-def _collect_warnings(rows: Iterator[Row], warnings: WarningSummary) -> Iterator[Row]:
-    for row in rows:
-        for warning in row.warnings:
-            warnings.add(row.line, warning)
-        yield row
-
-
-def _check(rows: Iterable[Row], warnings: WarningSummary, report: dict[str, Any], json_: bool) -> None:
+def _check(rows: Iterable[Row], warnings: Sequence[str], report: dict[str, Any], json_: bool) -> None:
     now_ms = time.time_ns() // 1_000_000
     total = expired = 0
     for row in rows:
         total += 1
         expired += 0 < row.expire_time_ms <= now_ms
     if json_:
-        print(json.dumps({"rows": total, "expired": expired, "warnings": warnings.lines()} | report))
+        print(json.dumps({"rows": total, "expired": expired, "warnings": warnings} | report))
         return
-    notes = [count(len(warnings.lines()), "warning")] if warnings.lines() else []
+    notes = [count(len(warnings), "warning")] if warnings else []
     notes += [f"{expired} already expired and would be skipped"] if expired else []
     print(f"{count(total, 'row')}, {', '.join(notes) or 'no problems found'}")
 
@@ -348,12 +340,14 @@ def _opened(source: Path, encoding: str) -> Iterator[io.BufferedReader]:
 
 
 @contextlib.contextmanager
-def _before_loading(progress: ProgressLine) -> Iterator[None]:
+def _before_loading(progress: ProgressLine, command: Sequence[str]) -> Iterator[None]:
     try:
         try:
             yield
         finally:
             progress.end()
+    except UnknownColumns as error:
+        fail(f"{error}; nothing was written", Exit.USAGE, record_flags.suggest_key(command, error.columns))
     except BadInput as error:
         fail(str(error), Exit.USAGE, "nothing was written")
     except NoTemporarySpace as error:
@@ -363,25 +357,21 @@ def _before_loading(progress: ProgressLine) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _with_advice(
-    loading: Loading, journal: Journal, progress: ProgressLine, warnings: WarningSummary, command: Sequence[str]
-) -> Iterator[None]:
-    """Print the warnings at the end. If the load stops early, also say how much is done and what to do next."""
+def _with_advice(loading: Loading, journal: Journal, progress: ProgressLine) -> Iterator[None]:
+    """If the load stops early, say how much is done and what to do next."""
     resume = "rerun the same command to resume" if journal.path else "use --state FILE to make a load resumable"
     try:
         try:
             yield
         finally:
             progress.end()
-            _print_warnings(warnings.lines())
     except UnusableJournal as error:
         done = f"{loading.rows} rows are loaded; once the file is writable, {resume}"
         fail(str(error), Exit.USAGE, done if loading.rows > loading.resumed_at else "nothing was written in this run")
-    except BadInput as error:
-        if isinstance(error, UnknownColumns) and not loading.has_started:
-            fail(f"{error}; nothing was written", Exit.USAGE, record_flags.suggest_key(command, error.columns))
-        done = f"the rows before it are loaded; correct the file, and {resume}"
-        fail(str(error), Exit.USAGE, done if loading.has_started else "nothing was written")
+    except RefusedRow as error:
+        fail(str(error), Exit.USAGE, f"the rows before it are loaded; correct the file, and {resume}")
+    except NoTemporarySpace as error:
+        fail(str(error), Exit.FAILED, f"{loading.rows} rows are loaded; {resume}")
     except KeyboardInterrupt:
         fail("interrupted", Exit.UNKNOWN, f"{loading.rows} rows are loaded; {resume}")
     except FlottaError:

@@ -9,7 +9,7 @@ from typing import Annotated
 from flotta_cluster.hashing import DEFAULT_TABLE
 from typer import Option
 
-from flotta._core.plain_text import single_line
+from flotta._core.plain_text import shell_key, single_line
 from flotta._sync.scans import Scan
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
@@ -121,7 +121,7 @@ def print_rows(rows: Scan[bytes], reached: bytes, keys_only: bool, json_: bool) 
 
 def _line(entry: Entry, keys_only: bool, json_: bool) -> str:
     if not json_:
-        key = single_line(entry.key)
+        key = shell_key(entry.key)
         return key if keys_only else f"{key}\t{single_line(entry.value)}"
     facts = {"version": entry.version, "update_time_ms": entry.update_time_ms, "expire_time_ms": entry.expire_time_ms}
     value = {} if keys_only else as_json("value", entry.value)

@@ -1,4 +1,4 @@
-"""Finds the lines of a CSV file that may not be what they are read as: headers, totals and footnotes. Pure."""
+"""Finds the lines of a CSV file that may not be records: headers, totals, comments and footnotes. Pure."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from flotta.bulk.records.csv_layout import CsvHeader
 from flotta.bulk.records.inference import ColumnProfile
 from flotta.bulk.records.options import NUMBER_TYPES, RecordOptions
 from flotta.bulk.row_warnings import WarningSummary
+from flotta.bulk.splitting import COMMENT
 
 FOOTER_ROWS: Final = 20
 _TOTAL = re.compile(r"\s*(?:(?:grand |sub-?)?total[set]?|sum(?:me|ma)?|(?:ins)?gesamt)\s*(?:[:(*].*)?", re.IGNORECASE)
 _FOOTNOTE = re.compile(r"[#*©(\[]|[\w ]{1,30}:(?:\s|\Z)|(?:\S+\s+){3}\S")
+_DIGIT = re.compile(r"\d")
 _COLUMNS_ADVICE = "if the file has no header, name its columns with --columns"
 
 
@@ -24,6 +26,7 @@ class CsvRow(NamedTuple):
     """The cells of one CSV row, and its line number."""
 
     line: int
+    last_line: int
     cells: Sequence[str]
 
 
@@ -47,13 +50,15 @@ def warn_about_header(
         warnings.add(header.line, ("no-header", f"{problem}; {_COLUMNS_ADVICE}"))
 
 
-def warn_about_totals(first_cells: Sequence[str], places: Sequence[int], warnings: WarningSummary) -> None:
-    labels = set(filter(_TOTAL.fullmatch, first_cells))
-    if not labels:
-        return
-    for line, cell in zip(places, first_cells, strict=True):
-        if cell in labels:
-            warnings.add(line, ("total", f"{cell[:40]!r} looks like a total, but is read as a record"))
+def is_total(cells: Sequence[str]) -> bool:
+    """Whether the row has a label such as "Total" and a number. A list of words may contain that word."""
+    return bool(_TOTAL.fullmatch(cells[0])) and any(_DIGIT.search(cell) for cell in cells[1:])
+
+
+def comment_mark(cells: Sequence[str]) -> str:
+    """Empty unless the row looks like a comment."""
+    match = COMMENT.match(cells[0])
+    return match[1] if match else ""
 
 
 def footer_start(rows: Sequence[CsvRow]) -> CsvRow | None:
@@ -63,21 +68,19 @@ def footer_start(rows: Sequence[CsvRow]) -> CsvRow | None:
         filled = [cell.strip() for cell in row.cells if cell.strip()]
         if not filled:
             continue
+        is_set_apart = row.line > previous.last_line + 1
+        is_footnote = bool(_FOOTNOTE.match(filled[0]))
         if _TOTAL.fullmatch(filled[0]):
             start = row
         elif len(filled) > 1:
             break
-        elif row.line > previous.line + 1 or (len(row.cells) > 1 and _FOOTNOTE.match(filled[0])):
+        elif is_footnote and (is_set_apart or len(row.cells) > 1):
             start = row
         elif len(row.cells) == 1:
             break
+        elif is_set_apart and " " in filled[0]:
+            start = row
     return start
-
-
-def warn_about_footer(start: CsvRow, last_line: int, warnings: WarningSummary) -> None:
-    label = next(cell.strip() for cell in start.cells if cell.strip())
-    problem = f"{label[:40]!r} seems to start a footer, which is read as records"
-    warnings.add(start.line, ("footer", f"{problem}; --skip-last {last_line - start.line + 1} omits it"))
 
 
 def warn_about_escapes(cells: Sequence[str], places: Sequence[int], warnings: WarningSummary) -> None:
