@@ -29,7 +29,7 @@ from flotta.bulk.splitting import COMMENT, CsvSplitter, Dialect, Unquoted
 from flotta.bulk.text_lines import text_source
 from flotta.models import Entry, Page
 
-CSV_ROW_CHARS_MAX = 33 << 20  # enough for the largest value with every byte a doubled quote
+CSV_ROW_CHARS_MAX = 22_400_000  # enough for the largest value and key in base64
 UNQUOTED_CHARS_MAX = 1 << 16  # of a row in JSON, which has a few strings and numbers
 PREAMBLE_LINES_MAX = 20
 _JSON_ROW = re.compile(r'\s*\{\s*"')

@@ -290,10 +290,13 @@ def read_entries(table: Table, rows: Sequence[Row], timeout_ms: int, *, head_onl
     """What the table has under the key of each row."""
     gets = [Get(row.key, head_only=head_only) for row in rows]
     entries: list[Entry | None] = []
-    for result in table.batch(gets, return_errors=True, timeout_ms=timeout_ms):
-        if isinstance(result, errors.FlottaError):
+    for row, result in zip(rows, table.batch(gets, return_errors=True, timeout_ms=timeout_ms), strict=True):
+        if isinstance(result, errors.InvalidArgumentError):  # the values do not fit into one response
+            entries.append(table.get(row.key, head_only=head_only, timeout_ms=timeout_ms))
+        elif isinstance(result, errors.FlottaError):
             raise result
-        entries.append(result if isinstance(result, Entry) else None)
+        else:
+            entries.append(result if isinstance(result, Entry) else None)
     return entries
 
 

@@ -96,7 +96,7 @@ class CsvSplitter:
         self._row_line = 0  # where the current row starts; 0 between rows
 
     def __iter__(self) -> Iterator[tuple[int, int, list[str]]]:
-        csv.field_size_limit(max(csv.field_size_limit(), self._chars_max))
+        csv.field_size_limit(max(csv.field_size_limit(), 2 * self._chars_max))  # so that `_check` refuses first
         reader = csv.reader(
             self._checked_lines(),
             delimiter=self._dialect.separator,
@@ -113,35 +113,50 @@ class CsvSplitter:
 
     def _checked_lines(self) -> Iterator[str]:
         comment = self._dialect.comment
-        uncounted: list[str] = []
-        unquoted: Unquoted | None = None
-        row_chars = 0
-        cells = 1
+        parts: list[str] = []
+        unmeasured = 0
+        size: _RowSize | None = None
         for text in self._lines:
             self.last_line += 1
             if not self._row_line:
                 if comment and text.startswith(comment):
                     continue
                 self._row_line = self.last_line
-                uncounted = []
-                unquoted = None
-                row_chars = 0
-                cells = 1
+                parts.clear()
+                unmeasured = 0
+                size = None
             self.chars += len(text)
-            row_chars += len(text)
-            uncounted.append(text)
-            if row_chars > self._chars_max:
-                problem = f"the row has more than {self._chars_max} characters, the limit"
-                raise BadCsv(f"line {self._row_line}: {problem}; is a closing quote missing?")
-            if row_chars >= COLUMNS_MAX:  # a shorter row cannot have too many cells
-                unquoted = unquoted or Unquoted(has_escapes=False)
-                part = "".join(uncounted)
-                uncounted = []
-                blocks = [part] if self._dialect.no_quotes else unquoted.blocks(part)
-                cells += sum(block.count(self._dialect.separator) for block in blocks)
-                if cells > COLUMNS_MAX:
-                    raise BadCsv(f"line {self._row_line}: the row has more than {COLUMNS_MAX} cells, the limit")
+            unmeasured += len(text)
+            parts.append(text)
+            if unmeasured >= COLUMNS_MAX:  # a shorter row cannot exceed a limit
+                size = size or _RowSize(self._dialect)
+                size.add("".join(parts))
+                self._check(size)
+                parts.clear()
+                unmeasured = 0
             yield text
+
+    def _check(self, size: _RowSize) -> None:
+        if size.chars > self._chars_max:
+            problem = f"the row has more than {self._chars_max} characters, the limit"
+            raise BadCsv(f"line {self._row_line}: {problem}; is a closing quote missing?")
+        if size.cells > COLUMNS_MAX:
+            raise BadCsv(f"line {self._row_line}: the row has more than {COLUMNS_MAX} cells, the limit")
+
+
+class _RowSize:
+    """Counts the cells and characters of a long row. A doubled quote is one character."""
+
+    def __init__(self, dialect: Dialect) -> None:
+        self.cells = 1
+        self.chars = 0
+        self._dialect = dialect
+        self._unquoted = Unquoted(has_escapes=False)
+
+    def add(self, text: str) -> None:
+        self.chars += len(text) - text.count('""')
+        blocks = [text] if self._dialect.no_quotes else self._unquoted.blocks(text)
+        self.cells += sum(block.count(self._dialect.separator) for block in blocks)
 
 
 def _explain(error: csv.Error) -> str:

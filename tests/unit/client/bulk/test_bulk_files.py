@@ -51,6 +51,13 @@ def test_line_may_be_cut_anywhere(line_end: str, block_chars: int, monkeypatch: 
     assert rows_of(text.encode()) == [Row(2, b"a", "ä".encode()), Row(4, b"b", b"22")]
 
 
+@pytest.mark.parametrize("byte", [b'"', b"\xff"])
+def test_largest_row_fits_into_csv(byte: bytes) -> None:
+    begin, line, _ = WRITERS["csv"]
+    entry = Entry(byte * 1024, byte * (16 << 20), 1, 0, 0, 0)
+    assert pairs((begin + line(entry)).encode()) == [(entry.key, entry.value)]
+
+
 def test_escapes_do_not_count_towards_the_limit_of_a_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(text_lines, "LINE_BYTES_MAX", 100_000)
     assert pairs(json.dumps({"key": "a", "value": "\0" * 90_000}).encode()) == [(b"a", bytes(90_000))]

@@ -208,6 +208,13 @@ def test_interrupted_load_does_not_conflict_with_its_own_rows(desk: Desk, hours:
     assert (desk.values(), desk.gateway.version) == (expected(10), 10)
 
 
+def test_value_that_does_not_fit_into_the_response_is_compared_alone(desk: Desk) -> None:
+    desk.load(table(1))
+    desk.gateway.script = [None, None, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="the values do not fit")]
+    assert desk.load(table(1), on_conflict=OnConflict.REFUSE).rows == 1
+    assert not desk.gateway.script
+
+
 def test_rejected_row_is_reported_with_its_line(desk: Desk) -> None:
     status = gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="value is 17 bytes long; the limit is 16")
     desk.gateway.script = [None, None, status]

@@ -49,7 +49,7 @@ async def test_a_line_for_each_row_in_order(scan: Run) -> None:
     ended = await scan("--start", "user:2", "--end", "user:5", "--reverse", "--keys-only")
     assert ended.stdout.splitlines() == ["user:4", "user:3", "user:2"]
     ended = await scan("--end", "p")
-    assert ended.stdout == "odd\\t\\xff\ttwo\\nlines\n"
+    assert ended.stdout == "$'odd\\t\\xff'\ttwo\\nlines\n"
     assert (await scan("--prefix", "nothing")).exit_code == 0
     assert (await scan("--count")).stdout == "8\n"
     assert json.loads((await scan("--count", "--json", "--prefix", "user:")).stdout) == {"count": 7}

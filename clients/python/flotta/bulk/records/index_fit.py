@@ -49,7 +49,9 @@ class _IndexCheck:
         try:
             fields = self._parts(row.key, document)
         except InvalidArgument as error:
-            effect = "the cluster will reject it" if self._index.strict else "queries can miss it"
+            effect = "queries will skip it" if self._index.skips_invalid else "queries of the index will fail"
+            if self._index.strict:
+                effect = "the cluster will reject it"
             text = f"the record does not fit index {self._index.name}, so {effect}: {error.message}"
             self._misfits.add(row.line, ("misfit", text))
             return
