@@ -32,7 +32,7 @@ FOR_DISPLAY: dict[str, str] = {
     "decisions.steps_of": "a full-text search of decisions for the name of a node, shard or table",
     "error_info.without_field": "removes the name of the error's own field",
     "exit_reasons._without_quotation": "cuts off a quoted error, which may have secrets",
-    "formats.explain_csv_error": "escapes tabs",
+    "splitting._explain": "escapes tabs",
     "key_display.sentence": "adds a capital letter and a full stop",
     "messages._with_argument_names": "renames fields",
     "mirror_reports.is_known": "omits a notice that quotes a problem which is shown anyway",

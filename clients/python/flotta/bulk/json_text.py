@@ -8,6 +8,8 @@ from collections import Counter
 from decimal import Decimal
 from typing import Any, Final
 
+_TOKEN = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"]+|"')
+
 
 class NumberText(str):
     """A JSON number, as it is written."""
@@ -24,6 +26,11 @@ def parsed(text: str) -> Any:
     """The content of a JSON text. ValueError or RecursionError if it is invalid, or has a field twice. Many programs
     write whole numbers as 5.0; these become int."""
     return _DECODER.decode(text)
+
+
+def is_same_record(first: bytes, second: bytes) -> bool:
+    """Whether two JSON objects differ at most in white space outside strings."""
+    return first == second or b"".join(_TOKEN.findall(first)) == b"".join(_TOKEN.findall(second))
 
 
 def syntax_hint(error: json.JSONDecodeError) -> str:

@@ -14,6 +14,7 @@ lists them, so that the next run sends only the refused and the corrected rows.
 
 from __future__ import annotations
 
+import operator
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -80,6 +81,7 @@ class Loading:
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         *,
         on_conflict: OnConflict = OnConflict.REFUSE,
+        is_same: Callable[[bytes, bytes], bool] = operator.eq,
         unit: str = "line",
     ) -> None:
         self.rows = 0
@@ -90,6 +92,7 @@ class Loading:
         self._table = table
         self._on_conflict = on_conflict
         self._if_absent = on_conflict is OnConflict.SKIP
+        self._is_same = is_same
         self._unit = unit
         self._gateways = tuple(gateways)
         self._journal = journal
@@ -237,7 +240,7 @@ class Loading:
         elif self._on_conflict is OnConflict.REFUSE and rows:
             entries = self._retried(lambda: read_entries(self._table, rows, self._attempt_ms))
             for row, entry in zip(rows, entries, strict=True):
-                if entry is None or entry.value != row.value:
+                if entry is None or not self._is_same(entry.value, row.value):
                     outcome.refused.append((row, "its key has a different value in the table; --replace overwrites it"))
 
     def _pending_writes(self, rows: Sequence[Row], reached: LoadCheckpoint) -> list[tuple[Row, Put]]:

@@ -103,6 +103,12 @@ def test_second_numbered_file_can_be_appended(shell: Shell, gateway: FakeGateway
     assert sorted(stored(gateway, "t")) == [key(number) for number in range(1, 7)]
 
 
+def test_only_white_space_between_tokens_leaves_a_record_equal(shell: Shell) -> None:
+    shell.run("put", "1", '{"id": 1, "name": "a b"}')
+    shell.run("load", "-", "--key", "id", stdin=b"id,name\n1,a b\n")
+    assert "--replace" in shell.run("load", "-", "--key", "id", stdin=b"id,name\n1,ab\n", code=2).stderr
+
+
 def test_inferred_key_type_does_not_double_rows(shell: Shell, gateway: FakeGateway) -> None:
     load = ("load", "-", "--table", "t", "--key", "store,sku")
     shell.run(*load, stdin=b"store,sku\n1,100\n1,30B\n")

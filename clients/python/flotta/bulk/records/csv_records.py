@@ -204,7 +204,7 @@ def _reject_mangled_keys(name: str, cells: Sequence[str], places: Sequence[int])
 def _convert(
     spool: ChunkSpool, columns: dict[int, Column], key: Sequence[tuple[int, Column]], nulls: frozenset[str]
 ) -> Iterator[Chunk]:
-    """`key` has the position and the type of each part of the key."""
+    """Convert the spooled cells to JSON. `key` has the position and the type of each part of the key."""
     members = [encode_basestring(column.name).replace("%", "%%") + ":%s" for column in columns.values()]
     template = "{" + ",".join(members) + "}"
     for places, cells, nested in spool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import operator
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -13,6 +14,7 @@ from flotta_cluster.text_format import count
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import read_rows
+from flotta.bulk.json_text import is_same_record
 from flotta.bulk.plan import batches
 from flotta.bulk.records.chunks import ScannedFile
 from flotta.bulk.records.csv_records import scan_csv
@@ -38,6 +40,8 @@ class Records:
     warnings: Sequence[str]
     unit: str
     """What the `line` of a row counts."""
+    is_same: Callable[[bytes, bytes], bool] = is_same_record
+    """Whether a value in the table equals that of a row."""
 
 
 @contextmanager
@@ -72,7 +76,7 @@ def read_keys_and_values(
                     for warning in row.warnings:
                         warnings.add(row.line, warning)
                 on_progress(f"{rows.count} rows read")
-        yield Records(rows, [], [], warnings.lines(), "line")
+        yield Records(rows, [], [], warnings.lines(), "line", operator.eq)
 
 
 def _scan(

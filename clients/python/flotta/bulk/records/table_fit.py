@@ -118,7 +118,7 @@ class TableComparison:
             live = wanted(batch, now_ms)
             entries = read_entries(self._table, live, self._batch_timeout_ms) if live else []
             for row, entry in zip(live, entries, strict=True):
-                if entry is not None and entry.value != row.value:
+                if entry is not None and not self._records.is_same(entry.value, row.value):
                     first = first or row
                     conflicts += 1
             compared += len(batch)

@@ -264,6 +264,7 @@ class _Load:
             self._timeout_ms,
             show_progress,
             on_conflict=request.on_conflict,
+            is_same=records.is_same,
             unit=records.unit,
         )
         return loading
