@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
@@ -13,7 +13,7 @@ from flotta_cluster.indexes.definitions import TAG
 from flotta_cluster.tables.namespaces import any_table_name_fault, is_of_namespace
 from flotta_cluster.tables.table_options import OPTIONS, OptionValues
 from flotta_cluster.text_format import name_some
-from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, TableOptions
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState, IndexDefinition, TableOptions
 from google.protobuf.json_format import ParseDict, ParseError
 
 from flotta_backup.format.manifest import Manifest, SavedTable
@@ -25,8 +25,8 @@ _SAVED_TYPES: Final = {name: option.kind for name, option in OPTIONS.items()} | 
 @dataclass(frozen=True, slots=True)
 class RestoreSpec:
     """An operator's order. `tables` None: all tables of the backup; without `names`, only those that an interrupted
-    restore has left unfinished, if there are any. A number 0: as in the backup, or as an unfinished
-    table has it."""
+    restore has left unfinished, if there are any. A number 0: as in the backup (but see
+    `with_default_replicas`), or as an unfinished table has it."""
 
     tables: Sequence[str] | None = None
     names: Mapping[str, str] = field(default_factory=dict)  # new names, by the names in the backup
@@ -35,6 +35,7 @@ class RestoreSpec:
     credentials: bool = False  # restore them too
     credentials_only: bool = False  # restore them, and no table
     partial: bool = False  # of an archive: restore what is there, also if something is missing
+    extend_ttls_ms: int = 0  # added to the expiry times of rows (`expired_rows.py`)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,19 @@ def targets(manifest: Manifest, spec: RestoreSpec) -> list[Target]:
         )
         for old, new in zip(chosen, named, strict=True)
     ]
+
+
+def with_default_replicas(wanted: Sequence[Target], state: ClusterState, default_factor: int) -> list[Target]:
+    """Raises the factors of new tables to this cluster's default. A backup from another cluster has the factors that
+    suited that one, such as the 1 of `flotta dev`."""
+
+    def raised(target: Target) -> Target:
+        factor = default_factor
+        if target.name == DEFAULT_TABLE and not state.auto_grow:
+            factor = min(factor, len(state.nodes))  # only `default` is unhealthy with a factor above that
+        return replace(target, replication_factor=max(factor, target.replication_factor))
+
+    return [target if target.resumes else raised(target) for target in wanted]
 
 
 def _check_options(table: SavedTable) -> None:

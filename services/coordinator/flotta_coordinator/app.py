@@ -274,7 +274,7 @@ class CoordinatorApp:
         servicers = (
             service.CoordinatorService(member),
             cluster_service.ClusterService(member, self._address_probe, self._starts),
-            operator_service.OperatorService(member, settings.recover_after_ms),
+            operator_service.OperatorService(member, settings.recover_after_ms, settings.table_replicas),
             tables_service.TablesService(member, settings.table_replicas),
             staged_tables_service.StagedTablesService(member, settings.table_replicas),
             namespaces_service.NamespacesService(member, settings.table_replicas),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from unittest import mock
 
 import pytest
 from flotta import IndexField
@@ -12,6 +13,7 @@ from flotta.bulk import undoing
 from flotta.models import Put
 from flotta_admin.backups.restoring import restored_tables
 from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
+from flotta_backup.expired_rows import ExpiredRows
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.features import Feature
 from typer.testing import CliRunner
@@ -137,7 +139,7 @@ async def test_unique_conflicts_are_retried_and_listed(cluster, monkeypatch):
     assert await values(table) == {b"ann": {"email": "a"}, b"eve": {"email": "b"}}
 
 
-async def test_each_index_whose_order_changes_is_named(cluster):
+async def test_new_order_in_an_index_needs_consent_and_deletions_are_undone_alone(cluster):
     table = cluster.client.table("default", dict)
     for name, field in {"by_creation": "$created", "by_change": "$updated", "by_n": IndexField("n", int)}.items():
         await table.create_index(name, [field])
@@ -147,13 +149,33 @@ async def test_each_index_whose_order_changes_is_named(cluster):
     await table.delete_range("deleted")
     await copy(cluster, "default", "after")
 
-    async def named_indexes(*flags):
-        return sorted(re.findall(r"index (\w+) lists", (await undo(cluster, "default", *flags)).stderr))
+    damaged = await values(cluster.client)
+    refusal = (await undo(cluster, "default", code=2)).stderr
+    assert "index by_creation" in refusal and "add --new-times" in refusal
+    assert await values(cluster.client) == damaged
 
-    assert await named_indexes("--dry-run", "--prefix", "inserted") == []
-    assert await named_indexes("--dry-run", "--prefix", "changed") == ["by_change"]
-    assert await named_indexes() == ["by_change", "by_creation"]
-    assert await named_indexes() == []
+    await undo(cluster, "default", "--only-deletions", "--new-times")
+    expected = {"changed": {"n": 2}, "inserted": {"n": 2}, "deleted-1": {"n": 1}, "deleted-2": {"n": 1}}
+    assert {key.decode(): json.loads(value) for key, value in (await values(cluster.client)).items()} == expected
+    assert (await undo(cluster, "default")).stdout == "2 rows reverted, 2 already reverted, 0 skipped\n"
+
+
+async def test_restore_counts_expired_rows_and_extends_their_ttls(cluster):
+    await cluster.client.put("lasting", "1")
+    await cluster.client.put("short", "1", ttl_ms=DAY_MS)
+    saved = await cluster.client.get("short")
+    await flotta(cluster, "backup", "b", "--wait")
+
+    async def restore(name, *flags):
+        return (await flotta(cluster, "restore", "b", "--table", "default", "--as", name, *flags, "--wait"))["outcome"]
+
+    extend = ExpiredRows.extend
+    with mock.patch.object(
+        ExpiredRows, "extend", lambda self, table, rows, now_ms: extend(self, table, rows, now_ms + DAY_MS)
+    ):
+        assert re.match(r"1 keys .*; 1 other key expired", await restore("plain"))
+        assert (await restore("extended", "--extend-ttls", "7d")).startswith("2 keys ")
+    assert (await cluster.client.table("extended").get("short")).expire_time_ms == saved.expire_time_ms + 7 * DAY_MS
 
 
 async def test_writes_to_the_earlier_copy_do_not_reach_the_live_table(cluster):

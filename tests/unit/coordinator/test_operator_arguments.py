@@ -18,6 +18,6 @@ class Leaderless:
 
 def test_replication_factor_requires_a_table_even_without_a_leader() -> None:
     member: Any = Leaderless()
-    service = OperatorService(member, 0)
+    service = OperatorService(member, 0, 3)
     with pytest.raises(InvalidArgument, match="table must not be empty"):
         asyncio.run(service.SetTableReplicationFactor(SetTableReplicationFactorRequest(replication_factor=3), None))

@@ -39,7 +39,6 @@ class Verdict(enum.StrEnum):
 
 
 WRITES: Final = (Verdict.UPDATE, Verdict.INSERT, Verdict.DELETE)
-_RESET_TIMES: Final = {Verdict.INSERT: ("$created", "$updated"), Verdict.UPDATE: ("$updated",)}
 
 
 class KeyRows(NamedTuple):
@@ -138,9 +137,17 @@ def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:
     return Put(key, target.value, ttl_ms, if_version)
 
 
-def reset_times(verdict: Verdict, indexed_paths: Iterable[str]) -> list[str]:
-    """The fields of an index in which a row with this verdict gets the time of the undo, and so another place."""
-    return [path for path in indexed_paths if path in _RESET_TIMES.get(verdict, ())]
+def was_deleted(rows: KeyRows) -> bool:
+    """Whether the row was deleted between the copies, or expired early."""
+    return rows.before is not None and rows.after is None
+
+
+def loses_creation_time(rows: KeyRows, ignored: tuple[bytes, ...]) -> bool:
+    """Whether the undo would write a row that then has another creation time than before. A put cannot set that."""
+    decision = decide(rows, ignored)
+    if not isinstance(decision, Revert) or decision.target is None:
+        return False
+    return rows.live is None or rows.live.create_time_ms != decision.target.create_time_ms
 
 
 def _is_same_write(left: Entry | None, right: Entry | None) -> bool:

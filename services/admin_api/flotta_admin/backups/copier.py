@@ -24,7 +24,7 @@ from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.pitr.reading import ArchiveReader, OnCorruption
 from flotta_backup.pitr.restore_points import RestorePoint
-from flotta_backup.restore_plan import RestoreSpec, Target, targets
+from flotta_backup.restore_plan import RestoreSpec, Target, targets, with_default_replicas
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
@@ -251,9 +251,11 @@ class Copier:
             wanted = targets(manifest, spec)
             earlier_coordinators.check_possible(wanted, state)
             request.beside = all(target.name != DEFAULT_TABLE for target in wanted)
-            return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, remembered=False))
+            return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, spec, remembered=False))
         backup = "" if chosen.wanted is not None else await asyncio.to_thread(files.fingerprint, path)
         wanted = wanted_tables(manifest, spec, backup, unfinished.tables, state)
+        if not spec.replication_factor and manifest.cluster_id != state.cluster_id:
+            wanted = with_default_replicas(wanted, state, unfinished.table_replicas)
         earlier_coordinators.check_options(wanted, unfinished)
         if spec.credentials:
             restored_credentials.saved_ids(manifest, wanted, state)
@@ -261,9 +263,7 @@ class Copier:
             await self._check_unwritten(state)
         check_names(wanted, state)
         is_shared = bool(set(begun.get(path.name, ())) - {target.name for target in wanted})
-        copy = await asyncio.to_thread(
-            self._restore, chosen, wanted, remembered=True, is_shared=is_shared, credentials=spec.credentials
-        )
+        copy = await asyncio.to_thread(self._restore, chosen, wanted, spec, remembered=True, is_shared=is_shared)
         return PlannedRestore(chosen, wanted, request, copy)
 
     async def archived_tables(self, directory: str, at: RestorePoint | None) -> ArchivedTables:
@@ -281,10 +281,10 @@ class Copier:
         self,
         chosen: ChosenBackup,
         wanted: Sequence[Target],
+        spec: RestoreSpec,
         *,
         remembered: bool,
         is_shared: bool = False,
-        credentials: bool = False,
     ) -> Copy:
         """Make the restore of a backup, or of an archive at a point in time.
 
@@ -296,7 +296,15 @@ class Copier:
         def restore(about: str = "", is_fresh: bool = False, is_partial: bool = False) -> Restore:
             source = RestoreSource(files.fingerprint(path), self._named(path), is_partial) if remembered else None
             return Restore(
-                self._coordinators, self._clock, path, wanted, source, about, is_fresh=is_fresh, credentials=credentials
+                self._coordinators,
+                self._clock,
+                path,
+                wanted,
+                source,
+                about,
+                is_fresh=is_fresh,
+                credentials=spec.credentials,
+                extend_ttls_ms=spec.extend_ttls_ms,
             )
 
         if not chosen.is_made:

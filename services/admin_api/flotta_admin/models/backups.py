@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from flotta_cluster.cluster_limits import REPLICATION_FACTOR_MAX, SHARDS_MAX
+from flotta_cluster.requests.request_limits import TTL_MS_MAX
 from pydantic import Field, StrictBool, StrictInt, StrictStr
 
 from flotta_admin.models.base import Answer, Request
@@ -83,7 +84,15 @@ class RestoreRequest(Request):
         default=None,
         ge=1,
         le=REPLICATION_FACTOR_MAX,
-        description="Replicas per shard; if null, as in the backup, or in the interrupted restore.",
+        description="Replicas per shard; if null, as in the backup, or in the interrupted restore. Tables from another "
+        "cluster then get at least this cluster's default.",
+    )
+    extend_ttls_ms: StrictInt | None = Field(
+        default=None,
+        ge=1,
+        le=TTL_MS_MAX,
+        description="Add this to the expiry times of rows, in ms, which brings back rows that have expired since the "
+        "backup. Queues and locks keep their times.",
     )
     credentials: StrictBool = Field(
         default=False,

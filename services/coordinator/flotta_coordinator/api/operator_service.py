@@ -74,11 +74,12 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     """The gRPC service for operators' commands and their operations.
 
     `recover_after_ms`: how long a node must be DEAD to count as lost. A shard may be recovered from one replica once
-    its nodes that are not lost are no quorum.
+    its nodes that are not lost are no quorum. `table_replicas`: the default replication factor.
     """
 
-    def __init__(self, member: CoordinatorMember, recover_after_ms: int) -> None:
+    def __init__(self, member: CoordinatorMember, recover_after_ms: int, table_replicas: int) -> None:
         self._member = member
+        self._table_replicas = table_replicas
         self._recover_after_ms = recover_after_ms
 
     RemoveNode = _submits("RemoveNode", node_commands.RemoveNode)
@@ -256,7 +257,12 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         level = self._member.level()
         available = level >= Feature.RESTORES.level
         return pb.ListUnfinishedResponse(
-            tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True, level=level
+            tables=wire.unfinished(state),
+            available=available,
+            keeps_grow=True,
+            keeps_leader_zone=True,
+            level=level,
+            table_replicas=self._table_replicas,
         )
 
     @at_leader()

@@ -184,7 +184,8 @@ class CoordinatorNode(ClusterNode):
         cluster = cluster_service.ClusterService(member, address_probe, starts)
         cluster_pb2_grpc.add_ClusterServicer_to_server(cluster, self.server)
         operator_pb2_grpc.add_OperatorServicer_to_server(
-            operator_service.OperatorService(member, self.settings.recover_after_ms), self.server
+            operator_service.OperatorService(member, self.settings.recover_after_ms, self.settings.table_replicas),
+            self.server,
         )
         tables_pb2_grpc.add_TablesServicer_to_server(tables_service.TablesService(member, replicas), self.server)
         staging = staged_tables_service.StagedTablesService(member, replicas)

@@ -9,16 +9,18 @@ import pytest
 from flotta_admin.backups.restoring.restored_permissions import describe_access
 from flotta_admin.backups.restoring.restored_versions import revision_base
 from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
+from flotta_backup.expired_rows import ExpiredRows
 from flotta_backup.format import armada_manifest
 from flotta_backup.format.armada_manifest import SavedFile
 from flotta_backup.format.manifest import decode, encode
 from flotta_backup.format.saved_permissions import permissions_of, saved_grants
-from flotta_backup.restore_plan import RestoreSpec, Target, targets
+from flotta_backup.restore_plan import RestoreSpec, Target, targets, with_default_replicas
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed, ServiceError
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
 from flotta_proto.kvdb import coordinator_pb2 as kvdb
+from flotta_runtime.saved_rows import SavedRow
 
 from tests.harness.refusals import has_reason
 from tests.unit.admin.saved_manifests import manifest, saved
@@ -31,6 +33,41 @@ def state_of(*names: str) -> kvdb.ClusterState:
         for number, name in enumerate(names, start=10_001)
     ]
     return kvdb.ClusterState(cluster_id="here", tables=records)
+
+
+@pytest.mark.parametrize(
+    ("name", "saved_factor", "auto_grow", "resumes", "factor"),
+    [
+        ("orders", 1, False, False, 3),
+        ("orders", 5, False, False, 5),
+        ("orders", 1, False, True, 1),
+        ("default", 1, True, False, 3),
+        ("default", 1, False, False, 2),
+    ],
+)
+def test_new_tables_get_at_least_the_default_factor(name, saved_factor, auto_grow, resumes, factor) -> None:
+    state = kvdb.ClusterState(auto_grow=auto_grow, nodes={"a": {}, "b": {}})
+    (target,) = with_default_replicas([Target(saved("a", "t10001"), name, 1, saved_factor, resumes)], state, 3)
+    assert target.replication_factor == factor
+
+
+@pytest.mark.parametrize(
+    ("name", "extension_ms", "times", "total", "recoverable"),
+    [
+        ("orders", 0, [0, 90, 150, 300, 150], 3, 1),
+        ("orders", 20, [0, 90, 170, 320, 150], 3, 1),
+        ("orders", 100, [0, 90, 250, 400, 150], 2, 0),
+        ("ns/flotta-locks", 100, [0, 90, 150, 300, 150], 3, 0),
+    ],
+)
+def test_ttls_of_the_applications_live_rows_are_extended(name, extension_ms, times, total, recoverable) -> None:
+    expiry_times = {b"lasting": 0, b"gone before": 90, b"gone since": 150, b"alive": 300, b"!q{mail}": 150}
+    rows = [SavedRow(key, b"", 1, 1, 1, expire_ms) for key, expire_ms in expiry_times.items()]
+    expired = ExpiredRows(100, extension_ms)
+    loaded = expired.extend(Target(saved("a", "g10001"), name, 1, 1), rows, 200)
+    assert [row.expire_ms for row in loaded] == times
+    assert (expired.total, expired.recoverable) == (total, recoverable)
+    assert bool(expired.describe()) == bool(recoverable)
 
 
 def test_repeated_restores_never_reuse_a_version() -> None:

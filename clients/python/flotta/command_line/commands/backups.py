@@ -98,7 +98,13 @@ def restore(
         ),
     ] = None,
     replicas: Annotated[
-        int | None, Option("--replicas", min=1, metavar="N", help="Replicas per shard. Default: as in the backup.")
+        int | None,
+        Option(
+            "--replicas",
+            min=1,
+            metavar="N",
+            help="Replicas per shard. Default: as in the backup; from another cluster, at least this one's default.",
+        ),
     ] = None,
     abandon: Annotated[bool, Option("--abandon", help="Discard the data of an unfinished restore.")] = False,
     wait: Wait = False,
@@ -112,6 +118,10 @@ def restore(
         bool,
         Option("--partial", help="Restore what is available from an incomplete archive."),
     ] = False,
+    extend_ttls: Annotated[
+        str | None,
+        Option("--extend-ttls", metavar="TIME", help="Add this to all TTLs, e.g. 7d, to bring back expired rows."),
+    ] = None,
 ) -> None:
     """Restore a backup, or an archive to a point in time.
 
@@ -125,10 +135,19 @@ def restore(
     """
     if name is not None and len(tables or ()) != 1:
         fail("--as needs exactly one table", Exit.USAGE, "specify it with --table")
-    if credentials_only and (tables or shards or replicas):
+    if credentials_only and (tables or shards or replicas or extend_ttls is not None):
         fail("--credentials-only restores no table", Exit.USAGE, "use --credentials to restore both")
     if abandon:
-        if tables or shards or replicas or until or credentials or credentials_only or partial:
+        if (
+            tables
+            or shards
+            or replicas
+            or until
+            or credentials
+            or credentials_only
+            or partial
+            or extend_ttls is not None
+        ):
             fail("--abandon applies to the whole restore", Exit.USAGE, "specify only the backup directory")
         report_started(service, service.ask("post", "restores", body={"directory": directory, "abandon": True}), wait)
         return
@@ -142,6 +161,8 @@ def restore(
         body["credentials_only" if credentials_only else "credentials"] = True
     if partial:
         body["partial"] = True
+    if extend_ttls is not None:
+        body["extend_ttls_ms"] = duration_ms(extend_ttls, "--extend-ttls")
     report_started(service, service.ask("post", "restores", body=body), wait)
 
 

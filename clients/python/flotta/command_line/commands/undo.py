@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Annotated
 
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.tables.namespaces import is_of_namespace
-from flotta_cluster.text_format import count
+from flotta_cluster.text_format import count, name_some
 from flotta_proto.flotta import tables_pb2
 from typer import Argument, Option
 
@@ -21,7 +21,7 @@ from flotta._sync.client import Client
 from flotta._sync.tables import calls_of_table
 from flotta._sync.transactions.kept_ttls import shard_time_ms
 from flotta.bulk.progress import ProgressLine
-from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, join, reset_times
+from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, join, loses_creation_time, was_deleted
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
@@ -53,6 +53,12 @@ def undo(
     trust_copies: Annotated[
         bool, Option("--trust-copies", help="Accept copies that may be modified, or not from TABLE.")
     ] = False,
+    only_deletions: Annotated[
+        bool, Option("--only-deletions", help="Only bring back deleted rows; keep updates and new rows.")
+    ] = False,
+    new_times: Annotated[
+        bool, Option("--new-times", help="Accept that an index on $created lists returning rows as the newest.")
+    ] = False,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
     json_: Json = False,
@@ -63,7 +69,8 @@ def undo(
     That includes good writes between the two times. Your application can keep writing: a row that has changed since
     the second copy is skipped. Queues and locks are left alone.
 
-    Reverted rows get new times. The command warns of each index on `$created` or `$updated` in which that moves them.
+    Reverted rows get a new `$updated`, and those that come back a new `$created`. If that would change their order in
+    an index on `$created`, the command needs --new-times.
 
     Both copies must have been restored from TABLE, and --before from an earlier time than --after.
 
@@ -83,12 +90,19 @@ def undo(
         calls = calls_of_table(client)
         live, earlier, later = (table_admin.described(calls, name, None) for name in (table, before, after))
         _check_tables(live, earlier, later, trust_copies=trust_copies)
-        display = _Display(live, dry_run, json_)
+        display = _Display(dry_run, json_)
         before_ms = None if trust_copies else earlier.options.origin.saved_ms
-        scans = [client.table(name).scan(**key_range(prefix)) for name in (before, after, table)]
+
+        def compare() -> Iterator[KeyRows]:
+            scans = [client.table(name).scan(**key_range(prefix)) for name in (before, after, table)]
+            keys = display.with_progress(join(*scans))
+            return filter(was_deleted, keys) if only_deletions else keys
+
         run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
         try:
-            run.run(display.with_progress(join(*scans)), dry_run=dry_run, before_ms=before_ms)
+            if not new_times:
+                _check_creation_times(live, compare)
+            run.run(compare(), dry_run=dry_run, before_ms=before_ms)
         except BaseException as error:
             display.show_interruption()
             if isinstance(error, KeyboardInterrupt):
@@ -122,6 +136,15 @@ def _check_tables(
             fail(doubt, Exit.USAGE, f"{hint}, add --trust-copies, and begin with --dry-run")
         print_warning(f"{doubt}; continuing because of --trust-copies")
     _check_order(before, after)
+
+
+def _check_creation_times(live: tables_pb2.Table, compare: Callable[[], Iterable[KeyRows]]) -> None:
+    """Refuses an undo that would reorder an index. Only a table with such an index pays for this second comparison."""
+    names = [index.name for index in live.options.indexes if any(field.path == "$created" for field in index.fields)]
+    ignored = ignored_prefixes(live.table_id)
+    if names and any(loses_creation_time(rows, ignored) for rows in compare()):
+        text = f"rows that come back get a new $created, which changes their order in the index {name_some(names)}"
+        fail(text, Exit.USAGE, "nothing was done; add --new-times to accept that")
 
 
 def _check_order(before: tables_pb2.Table, after: tables_pb2.Table) -> None:
@@ -174,8 +197,7 @@ class _LiveTable:
 class _Display:
     """Prints the progress and the result of `flotta table undo`."""
 
-    def __init__(self, live: tables_pb2.Table, dry_run: bool, json_: bool) -> None:
-        self._indexes_in_order = {index.name: [field.path for field in index.fields] for index in live.options.indexes}
+    def __init__(self, dry_run: bool, json_: bool) -> None:
         self._dry_run = dry_run
         self._json = json_
         self._counts = Counter[Verdict]()
@@ -197,8 +219,6 @@ class _Display:
     def show_row(self, result: RowResult) -> None:
         key, verdict, detail = result
         self._counts[verdict] += 1
-        if self._counts[verdict] == 1:  # not at the end, which an interrupted run does not reach
-            self._warn_of_new_times(verdict)
         if verdict in _LEFT_ROWS:
             label, reason = _LEFT_ROWS[verdict]
             text = f"{label} {single_line(key)}: {printable(detail or reason)}"
@@ -208,16 +228,6 @@ class _Display:
             return
         self._line.end()
         print(json.dumps(as_json("key", key) | {"verdict": verdict, "detail": detail or None}) if self._json else text)
-
-    def _warn_of_new_times(self, verdict: Verdict) -> None:
-        for name, paths in list(self._indexes_in_order.items()):
-            if times := reset_times(verdict, paths):
-                del self._indexes_in_order[name]
-                self._line.end()
-                print_warning(
-                    f"reverted rows get the time of the undo as {' and '.join(times)}, so index {name} lists them as "
-                    "the newest, and not in their earlier order; to keep an order, index a time that is in the value"
-                )
 
     def show_interruption(self) -> None:
         self._line.end()

@@ -75,13 +75,15 @@ def router(context: Context) -> APIRouter:
             if body.model_fields_set - {"directory", "abandon"}:
                 raise InvalidArgument("abandon: applies to the whole restore; send only directory with it")
             return convert.order(await context.copier.abandon(body.directory))
-        if body.credentials_only and (body.tables or body.names or body.num_shards or body.replication_factor):
+        table_fields = (body.tables, body.names, body.num_shards, body.replication_factor, body.extend_ttls_ms)
+        if body.credentials_only and any(table_fields):
             raise InvalidArgument("credentials_only: restores no tables; send only directory and until with it")
         spec = RestoreSpec(
             *(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0),
             credentials=body.credentials,
             credentials_only=body.credentials_only,
             partial=body.partial,
+            extend_ttls_ms=body.extend_ttls_ms or 0,
         )
         until = None if body.until is None else parse_restore_point(body.until)
         return convert.order(await context.copier.begin_restore(body.directory, spec, until))

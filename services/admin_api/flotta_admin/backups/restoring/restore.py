@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from flotta_backup.expired_rows import ExpiredRows
 from flotta_backup.format import armada, files
 from flotta_backup.format.manifest import Manifest, ShardFile
 from flotta_backup.restore_plan import Target
@@ -107,6 +108,7 @@ class Restore:
         *,
         is_fresh: bool = False,
         credentials: bool = False,
+        extend_ttls_ms: int = 0,
     ) -> None:
         self._coordinators = coordinators
         self._clock = clock
@@ -116,6 +118,7 @@ class Restore:
         self._about = about
         self._is_fresh = is_fresh
         self._credentials = credentials
+        self._extend_ttls_ms = extend_ttls_ms
         self.has_begun = False
 
     async def run(self, client: ShardClient, operation: RunningOperation) -> str:
@@ -162,8 +165,10 @@ class Restore:
             shards = await _led_shards(self._coordinators, wanted)
             restored = f"; {await credentials.run(client, operation)}" if self._credentials else ""
             await operation.check()  # otherwise the tables could belong to a later restore
-            await self._load(client, operation, directory, wanted, shards)
-            said = outcome(manifest, wanted, self._clock.wall_ms()) + self._about + restored
+            expired = ExpiredRows(manifest.ended_ms, self._extend_ttls_ms)
+            await self._load(client, operation, directory, wanted, shards, expired)
+            said = outcome(manifest, wanted, self._clock.wall_ms(), expired.total)
+            said += self._about + expired.describe() + restored
             if self._source is None:
                 await earlier_coordinators.finish(self._coordinators, wanted)
             else:
@@ -183,10 +188,14 @@ class Restore:
         directory: Path,
         wanted: Sequence[Target],
         shards: dict[str, list[ShardRecord]],
+        expired: ExpiredRows,
     ) -> None:
         slots = asyncio.Semaphore(FILES_AT_ONCE)
 
-        async def load(shard: ShardFile, into: list[ShardRecord], group_time_ms: int) -> None:
+        async def load(table: Target, shard: ShardFile) -> None:
+            into = shards[table.name]
+            group_time_ms = table.saved.group_time_ms
+
             async def send(index: int, encoded: bytes) -> None:
                 target = into[index]
                 group_id = target.detail.group_id if self._source is not None else 0
@@ -196,7 +205,8 @@ class Restore:
                 batches = Batches(table_of(into[0].shard_id), len(into))
                 async with aclosing(_rows(directory, shard)) as pieces:
                     async for rows in pieces:
-                        for index, encoded in batches.add(rows):
+                        now_ms = max(self._clock.wall_ms(), group_time_ms)
+                        for index, encoded in batches.add(expired.extend(table, rows, now_ms)):
                             await send(index, encoded)
                 for index, encoded in batches.rest():
                     await send(index, encoded)
@@ -205,7 +215,7 @@ class Restore:
         async with asyncio.TaskGroup() as tasks:
             for wanted_table in wanted:
                 for shard in wanted_table.saved.shards:
-                    tasks.create_task(load(shard, shards[wanted_table.name], wanted_table.saved.group_time_ms))
+                    tasks.create_task(load(wanted_table, shard))
 
     def commit(self) -> None:
         """Nothing is left to do: every row is loaded."""
@@ -254,12 +264,12 @@ def _remains(source: RestoreSource | None, wanted: Sequence[Target]) -> str:
     return f"{names} may be incomplete and will reject writes: run the same restore again to resume it"
 
 
-def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int) -> str:
+def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int, expired_rows: int = 0) -> str:
     """The sentence for a successful restore. Rows whose times are ahead of this machine's clock lose nothing: group
     time runs on from there."""
     ahead_ms = max(target.saved.group_time_ms for target in wanted) - now_ms
     ahead = f"; its times are {ahead_ms // 1000} s ahead of this machine's clock" if ahead_ms > AHEAD_MS_MAX else ""
-    rows = sum(target.saved.rows for target in wanted)
+    rows = sum(target.saved.rows for target in wanted) - expired_rows
     shards = sum(len(target.saved.shards) for target in wanted)
     others = [target.name for target in wanted if target.name != DEFAULT_TABLE]
     tables = ""
