@@ -17,6 +17,7 @@ from typing import Final
 from flotta_runtime import path_checks
 
 from flotta_backup.format.files import fingerprint
+from flotta_backup.format.folder_modes import FILE_BITS
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 
 TRIED: Final = ".tried"  # ends the names of these files
@@ -51,8 +52,8 @@ def identity(directory: Path) -> str:
 
 
 def remember(directory: Path, trial: Trial) -> bool:
-    """Replaces what an earlier trial has found. Returns whether the file is as readable as the folder around it. That
-    folder belongs to the admin service's user or group, while trials are often run by root."""
+    """Replaces what an earlier trial has found. Returns whether the owner or group of its folder can read the file.
+    That is the admin service's, while trials are often run by root."""
     path = path_of(directory)
     growing = path.with_name(path.name + PARTIAL)
     growing.unlink(missing_ok=True)
@@ -64,16 +65,16 @@ def remember(directory: Path, trial: Trial) -> bool:
 
 
 def _share(descriptor: int, folder: os.stat_result) -> bool:
-    """Give a file the mode, group and owner of its folder, as far as this process may."""
+    """Give a file the owner and group of its folder, and their permissions, as far as this process may."""
     if sys.platform == "win32":
         return True  # files inherit the permissions of their folder
-    os.fchmod(descriptor, folder.st_mode & 0o664 | 0o600)
+    os.fchmod(descriptor, folder.st_mode & FILE_BITS | 0o600)
     for owner in (-1, folder.st_uid):
         with suppress(OSError):  # the result is checked below
             os.fchown(descriptor, owner, folder.st_gid)
     file = os.fstat(descriptor)
     is_for_group = file.st_gid == folder.st_gid and bool(file.st_mode & stat.S_IRGRP)
-    return file.st_uid == folder.st_uid or is_for_group or bool(file.st_mode & stat.S_IROTH)
+    return file.st_uid == folder.st_uid or is_for_group
 
 
 def last_trial(directory: Path) -> Trial | None:

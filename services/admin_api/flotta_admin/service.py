@@ -13,7 +13,6 @@ from flotta_cluster.health.kinds import (
     ARCHIVE_FAILING,
     BACKUP_FAILED,
     BACKUP_INCOMPLETE,
-    BACKUPS_READABLE,
     CLOCK_OUT_OF_BOUNDS,
     CLUSTER_COPIED,
     DATA_ROLLED_BACK,
@@ -106,9 +105,7 @@ class AdminService:
             )
         on_corruption = None if self._archiver is None else self._archiver.note_corruption
         self._copier = Copier(self._coordinators, dial, SYSTEM_CLOCK, settings.backup_dir, settings, on_corruption)
-        backups = (
-            None if settings.backup_dir is None else BackupFolder(settings.backup_dir, SYSTEM_CLOCK, settings.archive)
-        )
+        backups = None if settings.backup_dir is None else BackupFolder(settings.backup_dir, SYSTEM_CLOCK)
         self._backup_times = BackupTimes(backups, self._archiver, SYSTEM_CLOCK, self.metrics)
         dial_without_token = dialer(None, self._tls, own)
         probe = NodeProbe(dial_without_token, settings.ping_timeout_ms)
@@ -237,8 +234,6 @@ class AdminService:
         noticed_ms = 0 if self._archiver is None else self._archiver.report.rolled_back_ms
         if notice := rollback_notice(max(self._rolled_back_ms, noticed_ms), SYSTEM_CLOCK.wall_ms()):
             notices[DATA_ROLLED_BACK] = notice
-        if self._backup_times.openness:
-            notices[BACKUPS_READABLE] = self._backup_times.openness
         if notice := self._backup_times.notice():
             notices[BACKUP_INCOMPLETE] = notice
         if self._copier.refusal:

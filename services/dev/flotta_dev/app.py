@@ -28,7 +28,7 @@ from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
-from flotta_runtime import system
+from flotta_runtime import path_checks, system
 from flotta_runtime.config.addresses import join_address
 from flotta_runtime.config.settings import TlsSettings
 from flotta_runtime.errors import StartupError
@@ -85,7 +85,7 @@ class DevCluster:
         """Returns when every shard of `default` has a leader. Raises StartupError if that fails."""
         directory = self._settings.data_dir
         try:
-            if (directory / SERVER_FILE).exists():
+            if path_checks.exists(directory / SERVER_FILE):
                 raise StartupError(f"{directory} belongs to `flotta server`: choose another directory with --data")
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             _keep_out_of_git(directory)

@@ -8,9 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from flotta.command_line.support import print_warning
-from flotta_backup.format.files import make_directory
-from flotta_backup.format.folder_modes import openness_warning
+from flotta_backup.format.folder_modes import make_directory
 from flotta_backup.stores.places import in_s3
 from flotta_runtime import path_checks
 
@@ -28,12 +26,8 @@ def archive_in_use(directory: DataDirectory) -> Archive | None:
 
 
 def prepare_archive(archive: Archive | None, in_use: Archive | None, *, is_chosen: bool) -> None:
-    """Creates a new archive's folder if `is_chosen` by this command's `--archive`, and warns if others can read it."""
-    if archive is None or archive == in_use or in_s3(archive.location):
+    """Creates a new archive's folder if `is_chosen` by this command's `--archive`."""
+    if not is_chosen or archive is None or archive == in_use or in_s3(archive.location):
         return
-    backup_dir = Path(archive.location)
-    if is_chosen:
-        with suppress(FileExistsError):
-            make_directory(backup_dir / ARCHIVE_FOLDER)
-    if warning := openness_warning(backup_dir, ARCHIVE_FOLDER):
-        print_warning(warning)
+    with suppress(FileExistsError):
+        make_directory(Path(archive.location) / ARCHIVE_FOLDER)

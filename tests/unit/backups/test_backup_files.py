@@ -71,10 +71,11 @@ def backup(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("folder", "made", "file"), [(0o700, 0o700, 0o600), (0o750, 0o750, 0o640), (0o1777, 0o775, 0o664)]
+    ("folder", "made", "file"),
+    [(0o700, 0o700, 0o600), (0o755, 0o750, 0o640), (0o1777, 0o770, 0o660), (0o2775, 0o2770, 0o660)],
 )
-def test_backup_inherits_the_read_permissions_of_its_folder(tmp_path: Path, folder: int, made: int, file: int) -> None:
-    """Whatever the umask is. But the right of everybody to write into the folder is not passed on."""
+def test_backup_inherits_the_permissions_of_owner_and_group(tmp_path: Path, folder: int, made: int, file: int) -> None:
+    """Whatever the umask is. Other users get none."""
     tmp_path.chmod(folder)
     for umask in (0o077, 0o000):
         before = os.umask(umask)

@@ -1,47 +1,51 @@
-"""The warning about backups that all users can read."""
+"""Backups and archives give nothing to other users."""
 
-import tempfile
+import os
+import stat
 from pathlib import Path
+from unittest import mock
 
-import pytest
-from flotta_backup.format.folder_modes import openness_warning
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
+from flotta_backup.format.folder_modes import make_directory
+from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_server.archive_folder import prepare_archive
 from flotta_server.records import Archive
 
-
-@pytest.fixture
-def mount():
-    """Not in pytest's own folder, which is private."""
-    with tempfile.TemporaryDirectory(dir="/tmp") as parent:
-        Path(parent).chmod(0o755)
-        (Path(parent) / "mount").mkdir()
-        yield Path(parent) / "mount"
+from tests.harness.backups.made_archive import MadeArchive, MadeTable
 
 
-@pytest.mark.parametrize(
-    ("parent", "backups", "archive", "is_open"),
-    [
-        (0o755, 0o755, 0o700, True),
-        (0o755, 0o711, 0o755, True),
-        (0o755, 0o711, 0o750, False),
-        (0o755, 0o750, 0o755, False),
-        (0o700, 0o755, 0o755, False),
-    ],
-)
-def test_warning_needs_a_readable_folder_that_others_reach(mount, parent, backups, archive, is_open):
-    (mount / "archive").mkdir()
-    for folder, mode in ((mount.parent, parent), (mount, backups), (mount / "archive", archive)):
-        folder.chmod(mode)
-    assert bool(openness_warning(mount, "archive")) == is_open
+def mode_of(path):
+    return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_setup_warns_and_only_a_new_choice_creates_the_folder(mount, capsys):
-    mount.chmod(0o755)
-    archive = Archive(location=str(mount))
+def test_setgid_folder_needs_no_chmod_and_the_umask_is_restored(tmp_path):
+    tmp_path.chmod(0o2750)
+    umask = os.umask(0o077)
+    try:
+        with mock.patch.object(Path, "chmod", side_effect=PermissionError):
+            make_directory(tmp_path / "daily" / "monday")
+    finally:
+        assert os.umask(umask) == 0o077
+    assert mode_of(tmp_path / "daily" / "monday") == 0o2750
+
+
+def test_only_a_new_choice_creates_the_folder_of_the_archive(tmp_path):
+    tmp_path.chmod(0o755)
+    archive = Archive(location=str(tmp_path))
     prepare_archive(archive, archive, is_chosen=True)
-    assert not capsys.readouterr().err
     prepare_archive(archive, None, is_chosen=False)
-    assert "o-rwx" in capsys.readouterr().err
-    assert not list(mount.iterdir())
+    assert not list(tmp_path.iterdir())
     prepare_archive(archive, None, is_chosen=True)
-    assert (mount / "archive").stat().st_mode & 0o777 == 0o755
+    assert mode_of(tmp_path / "archive") == 0o750
+
+
+def test_admin_service_closes_existing_backups_and_nothing_else(tmp_path):
+    archive = MadeArchive(tmp_path / "archive", [MadeTable("orders", "t10009")])
+    archive.save(1_000, 2_000).rename(tmp_path / "monday")
+    archive.save(3_000, 4_000)
+    (tmp_path / "notes").mkdir()
+    folders = [tmp_path / name for name in ("archive", "monday", "notes", ".")]
+    for folder in folders:
+        folder.chmod(0o755)
+    BackupFolder(tmp_path, SYSTEM_CLOCK).look()
+    assert [mode_of(folder) for folder in folders] == [0o750, 0o750, 0o755, 0o755]

@@ -23,6 +23,7 @@ from flotta_runtime.system import sync_file
 
 from flotta_backup.format import armada_manifest, files, manifest
 from flotta_backup.format.armada_manifest import SavedFile
+from flotta_backup.format.folder_modes import make_file
 from flotta_backup.format.manifest import Manifest, SavedTable
 
 STEP_BYTES: Final = 4 << 20
@@ -56,7 +57,7 @@ class Packing:
         piece_bytes = min(READ_BYTES, HELD_BYTES_MAX // len(table.shards))
         parts = [chain.from_iterable(files.read_rows(self._growing, shard, piece_bytes)) for shard in table.shards]
         step = 0
-        with files.make_file(self._growing / file_name) as file:
+        with make_file(self._growing / file_name) as file:
 
             def write(packed: bytes) -> None:
                 hashed.update(packed)
@@ -144,6 +145,6 @@ def unpack(directory: Path, growing: Path, names: Collection[str] | None, now_ms
         facts = {"revision": 1, "group_time_ms": saved_ms, "rows": count, "file_bytes": rows_file.file_bytes}
         tables.append(armada_manifest.table_of(saved_file, number, {**facts, "sha256": sha256}))
     made = armada_manifest.manifest_of(saved, tables, saved_ms)
-    with files.make_file(growing / manifest.MANIFEST_FILE) as file:
+    with make_file(growing / manifest.MANIFEST_FILE) as file:
         file.write(manifest.encode(made))
     yield

@@ -3,9 +3,6 @@
 A file begins with a line that names its format, followed by rows (`flotta_runtime.saved_rows`). A backup is written to
 a temporary sibling directory, which is renamed once everything is on disk. So a directory with the backup's name is
 complete, unless its removal was interrupted. Everything here blocks, and holds only a small chunk of a file in memory.
-
-The backup is as readable as the parent folder, whatever the umask of the process. But it has the group of that folder
-only if the folder has the setgid bit, and otherwise that of the process.
 """
 
 from __future__ import annotations
@@ -16,17 +13,17 @@ import shutil
 import zlib
 from collections.abc import Generator, Iterable
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 from flotta_cluster.error_info import NO_INFO, ErrorInfo, ErrorReason
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import hashed_parts, table_of
 from flotta_native import key_hashes
-from flotta_runtime import path_checks
 from flotta_runtime.saved_rows import RowReader, SavedRow
 from flotta_runtime.system import sync_directory, sync_file
 
 from flotta_backup.format import armada_manifest
+from flotta_backup.format.folder_modes import make_directory, make_file
 from flotta_backup.format.manifest import (
     MANIFEST_BYTES_MAX,
     MANIFEST_FILE,
@@ -227,18 +224,3 @@ def _check(shard: ShardFile, rows: list[SavedRow]) -> None:
         raise ValueError("it contains a key of another shard")
     if any(row.version > shard.revision or row.update_ms > shard.group_time_ms for row in rows):
         raise ValueError("it contains a row that is newer than its shard")
-
-
-def make_directory(path: Path) -> None:
-    """Make a directory, and its parents if they are missing. It gets its parent's mode without the right to write for
-    everybody, which /tmp has."""
-    if not path_checks.is_dir(path.parent):
-        make_directory(path.parent)
-    path.mkdir(mode=0o700)
-    path.chmod(path.parent.stat().st_mode & 0o2775)
-
-
-def make_file(path: Path) -> BinaryIO:
-    file = path.open("xb")
-    os.fchmod(file.fileno(), path.parent.stat().st_mode & 0o664)
-    return file

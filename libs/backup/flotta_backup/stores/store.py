@@ -20,7 +20,8 @@ from flotta_cluster.errors import ServiceError
 from flotta_runtime import path_checks
 from flotta_runtime.system import sync_directory, sync_file
 
-from flotta_backup.format.files import READ_BYTES, make_directory, make_file
+from flotta_backup.format.files import READ_BYTES
+from flotta_backup.format.folder_modes import make_directory, make_file
 from flotta_backup.format.manifest import PARTIAL
 
 

@@ -576,9 +576,6 @@ CLUSTER_COPIED: Final = _backups.problem(
 DATA_ROLLED_BACK: Final = _backups.note(
     "data-rolled-back", Subject.PROCESS, "Within the last day, the cluster continued from an older copy of its disks."
 )
-BACKUPS_READABLE: Final = _backups.note(
-    "backups-readable", Subject.PROCESS, "Every user of an admin service's machine can read its backups."
-)
 BACKUP_FAILED: Final = _backups.note(
     "backup-failed", Subject.OPERATION, "The newest backup failed. The alerts watch the age of backups."
 )

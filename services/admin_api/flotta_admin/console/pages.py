@@ -8,7 +8,6 @@ from hashlib import sha256
 from importlib import resources
 from typing import Any, Final
 
-from flotta_runtime import path_checks
 from flotta_runtime.clock import Clock
 from flotta_runtime.release import release
 from jinja2 import DictLoader, Environment, StrictUndefined
@@ -21,7 +20,7 @@ from flotta_admin.operations.seals import Seals
 
 _PACKAGE: Final = resources.files("flotta_admin.console")
 # Files are read once, so that no request waits for a disk.
-STATIC: Final = {file.name: file.read_bytes() for file in (_PACKAGE / "static").iterdir() if path_checks.is_file(file)}
+STATIC: Final = {file.name: file.read_bytes() for file in (_PACKAGE / "static").iterdir() if file.is_file()}
 _TEMPLATES: Final = {
     file.name: file.read_text("utf-8") for file in (_PACKAGE / "templates").iterdir() if file.name.endswith(".html")
 }

@@ -17,13 +17,14 @@ from typing import Final, NamedTuple
 
 from flotta_backup import trials
 from flotta_backup.format import armada_manifest, files
-from flotta_backup.format.folder_modes import openness_warning
+from flotta_backup.format.folder_modes import exclude_others
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.text_format import duration
 from flotta_runtime import path_checks
 from flotta_runtime.clock import Clock
+from flotta_runtime.logging import get_logger
 
 from flotta_admin.backups.inventory.saved_backups import LastRestoreTest, SavedBackup, newest_first
 
@@ -44,7 +45,6 @@ class BackupList:
     backups: list[SavedBackup]  # the newest first
     time_ms: int
     problem: str = ""
-    openness: str = ""  # the warning if everybody can read them
 
 
 ArchiveFile = ChangesName | FullBackupName | StateName
@@ -61,9 +61,8 @@ class _ReadManifest(NamedTuple):
 class BackupFolder:
     """The folder `backup_dir`, and the backups in it."""
 
-    def __init__(self, root: Path, clock: Clock, archive: str | None = None) -> None:
+    def __init__(self, root: Path, clock: Clock) -> None:
         self.root = root
-        self._archive_folder = archive
         self._clock = clock
         self._known: dict[Path, _ReadManifest] = {}  # by manifest
         self._seen = set[Path]()  # manifests of this look
@@ -71,6 +70,7 @@ class BackupFolder:
         self._fresh_until_ms = 0
         self._looking: asyncio.Task[BackupList] | None = None
         self._began_ms = 0
+        self._has_excluded_others = False
 
     async def found(self) -> BackupList:
         """The backups that there are now, or were before the disk fell silent. Unavailable if nothing is known yet."""
@@ -122,8 +122,21 @@ class BackupFolder:
         except OSError as error:
             problems.append(f"{self.root} cannot be read: {error.strerror}")
         self._known = {manifest: read for manifest, read in self._known.items() if manifest in self._seen}
-        openness = openness_warning(self.root, self._archive_folder)
-        return BackupList(backups, self._clock.wall_ms(), problems[0] if problems else "", openness)
+        if backups and not self._has_excluded_others:
+            self._exclude_others(backups)
+        return BackupList(backups, self._clock.wall_ms(), problems[0] if problems else "")
+
+    def _exclude_others(self, backups: Sequence[SavedBackup]) -> None:
+        """Once after the start, for the backups and archives that releases up to 0.10 left open to all users."""
+        self._has_excluded_others = True
+        for backup in backups:
+            folder = self.root / backup.directory
+            try:
+                exclude_others(folder)
+            except FileNotFoundError:
+                continue  # it is incomplete, or was removed meanwhile
+            except OSError as error:
+                get_logger("admin").warning("cannot make a backup private", path=str(folder), reason=error.strerror)
 
     def _silence(self) -> str:
         silent_ms = self._clock.monotonic_ms() - self._began_ms

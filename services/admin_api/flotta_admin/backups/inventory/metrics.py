@@ -37,7 +37,6 @@ class BackupTimes(Collector):
         self._folder = folder
         self._archiver = archiver
         self._clock = clock
-        self.openness = ""
         self.newest_ms = 0
         self.newest_tried_ms = 0
         self._backups: Sequence[SavedBackup] = ()
@@ -51,7 +50,6 @@ class BackupTimes(Collector):
                 with suppress(Unavailable):  # the disk does not answer
                     listed = await self._folder.found()
                     self.take(listed.backups)
-                    self.openness = listed.openness
             is_due = rounds or self._backups or self._archiver  # without backups, the start needs no shard map
             if is_due and (known := await known_map.latest()).confirmed_ms:
                 self.check_tables(known.state)
