@@ -80,6 +80,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     plant = f"{PYTHON} tests/simulation/run.py --planted --no-corpus --base {base} --sample {bugs}"
     scenarios = f"SIM_BASE={base} SIM_EMBEDDED_SEEDS={seeds} {PYTHON} -m pytest -q -n auto --max-worker-restart 0"
     scenarios += " tests/simulation/test_embedded_failover.py tests/simulation/test_embedded_transfers.py"
+    scenarios += " tests/simulation/test_embedded_members.py"
     fuzz_minutes = len(list(FUZZ_CORPUS.glob("*/"))) * options.fuzz_seconds / 60
     fuzz = f"FUZZ_KEEP=0 scripts/fuzz.sh {options.fuzz_seconds}"
     # In pytest's default directory, the next part would delete the logs and data of a failed cluster.

@@ -37,13 +37,13 @@ from flotta_runtime.launch.bootstrap import bootstrap, wait_until_reached
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.run import RunningService
 from flotta_runtime.rpc.server import channel
+from flotta_runtime.security.secret_files import read_or_make
 from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from flotta_runtime.threads import to_thread
 from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings
 from pydantic import SecretStr
 
-from flotta_dev.secrets_file import API_KEY_FILE, TOKEN_FILE, read_or_make
 from flotta_dev.settings import DevSettings
 
 HOST = "127.0.0.1"
@@ -59,6 +59,8 @@ EXPOSED = (
     "change and delete all data. There is only one replica, so do not use this in production."
 )
 BACKUPS = "backups"
+TOKEN_FILE = "internal-grpc-token"
+API_KEY_FILE = "admin-api-key"
 OUR_FILES = (TOKEN_FILE, API_KEY_FILE, ENDPOINT_FILE, COORDINATOR_ID, NODE_ID, BACKUPS)
 
 

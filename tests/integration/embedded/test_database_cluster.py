@@ -240,6 +240,17 @@ async def test_last_node_recovers_alone_and_others_join_it(three: Nodes) -> None
     await until(lambda: all(member.votes for member in survivor.members()), "the new node votes")
 
 
+async def test_node_cannot_continue_alone_beside_a_running_majority(three: Nodes) -> None:
+    await three.stop("a")
+    await three.running["b"].barrier()
+    three.options["unsafe_survivor"] = True
+    with pytest.raises(CannotStart, match="unsafe_survivor would split the database"):
+        await three.make("a", "abc").start()
+    for name, error in (("node 2", ValueError), (2, TypeError)):
+        with pytest.raises(error):
+            await three.running["b"].add_member(name, three.addresses["d"])
+
+
 async def test_node_that_diverges_from_the_majority_takes_itself_out(three: Nodes) -> None:
     """A row that its disk changed, and that the next write replaces."""
     await three.running["a"].put(b"row", b"right")
@@ -287,6 +298,9 @@ async def test_database_and_program_services_share_one_tls_port(tmp_path: Path) 
         authority.cert.read_bytes(), pair.key.read_bytes(), pair.cert.read_bytes()
     )
     async with grpc.aio.secure_channel(nodes.addresses["a"], credentials) as channel:
-        answer = await kvstore_pb2_grpc.KVServiceStub(channel).Ping(kvstore_pb2.PingRequest(), timeout=10)
+        ping = kvstore_pb2_grpc.KVServiceStub(channel).Ping
+        with pytest.raises(grpc.aio.AioRpcError, match="UNAUTHENTICATED"):
+            await ping(kvstore_pb2.PingRequest(), timeout=10)
+        answer = await ping(kvstore_pb2.PingRequest(), timeout=10, metadata=(("x-kvdb-internal-token", "a secret"),))
     assert answer.node_id == "mine"
     await nodes.close()

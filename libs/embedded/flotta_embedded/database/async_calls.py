@@ -89,6 +89,8 @@ class AsyncDatabaseCalls(ABC):
     async def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes, *, table: str = OMITTED) -> bool:
         """Replace the value if it equals `expected`; if `expected` is None, store it only if the key does not exist.
         Returns whether the value was written."""
+        if expected is not None:
+            checked_value(expected)
         return bool(
             await self.command(
                 "db.compare_and_swap", checked_table(table), checked_key(key), expected, checked_value(value)
@@ -97,6 +99,7 @@ class AsyncDatabaseCalls(ABC):
 
     async def compare_and_remove(self, key: bytes, expected: bytes, *, table: str = OMITTED) -> bool:
         """Delete a row if its value is `expected`. Returns whether it was deleted."""
+        checked_value(expected)
         return bool(await self.command("db.compare_and_remove", checked_table(table), checked_key(key), expected))
 
     async def remove(self, key: bytes, *, table: str = OMITTED) -> bool:
@@ -153,9 +156,9 @@ class AsyncDatabaseCalls(ABC):
         """Iterate over changes in revision order, without gaps: `async for change in db.watch(b"user:")`.
 
         The watch starts after revision `after`, such as a snapshot's revision or the last one that an earlier watch
-        delivered. By default it starts when iteration begins. Raises `Compacted` if the history does not go back that
-        far. Within the limits of `keep_history`, history is retained while any watch is being consumed, and for over a
-        minute afterwards.
+        delivered. By default it starts when iteration begins. Raises `Compacted` if the history does not have that
+        revision. Within the limits of `keep_history`, history is retained while any watch is being consumed, and for
+        over a minute afterwards.
 
         A timeout, a cancellation or Ctrl-C interrupts only the wait for the next change. You can keep iterating, and no
         change is lost or duplicated.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,12 +17,11 @@ from flotta_replica.node.group import Founders
 from flotta_replica.node.group_node import GroupNode, NodeOptions
 from flotta_replica.registry import Registry
 from flotta_runtime.clock import SYSTEM_CLOCK
-from flotta_runtime.config.addresses import check_address
+from flotta_runtime.config.addresses import check_address, check_id
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger, use_standard_logging
 from flotta_runtime.release import release
 from flotta_runtime.rpc.server import GrpcService, service_of
-from flotta_runtime.security.method_access import RULES, OpenService
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles
 
@@ -32,9 +31,11 @@ from flotta_embedded.database.commands.built_in_commands import built_in
 from flotta_embedded.database.commands.registered_commands import RegisteredCommands
 from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.layout import FOUNDERS_MAX, MEMBERS, encode_members
-from flotta_embedded.database.members import MemberList, checked_peers, default_token, founder_rows, port_to_bind
+from flotta_embedded.database.members import MemberList, checked_peers, founder_rows, port_to_bind
+from flotta_embedded.database.membership import Membership
 from flotta_embedded.database.node_tasks import NodeTasks, admission
 from flotta_embedded.database.peer_service import DatabaseService
+from flotta_embedded.database.port_security import PortSecurity, access_rules
 from flotta_embedded.database.reruns import Opening
 from flotta_embedded.database.round_applier import RoundApplier
 from flotta_embedded.errors import CannotStart, DatabaseClosed, Unavailable, WrongLoop
@@ -77,17 +78,20 @@ class AsyncDatabase(AsyncDatabaseCalls):
     - `registry`: the commands.
     - `listen`: the host:port to bind. Defaults to the port of this node's address on all interfaces, or on loopback
       only if that is a loopback address.
-    - `token`: a secret shared by all nodes. Required unless all nodes have loopback addresses.
-    - `tls`: certificates for the port and all connections.
+    - `token`: a secret shared by all nodes. Required beyond loopback. On loopback, the nodes of one user default to a
+      random token in the private file `flotta/embedded-token` under `$XDG_STATE_HOME` or `~/.local/state`.
+    - `tls`: certificates for the port and all connections. Required beyond loopback, unless `insecure` is True.
+    - `insecure`: send the token and the data in plaintext beyond loopback.
     - `services`: your own gRPC services to serve on the same port, each as (generated registration function, servicer,
-      "package.Service"). `token` does not protect them.
+      "package.Service"). Callers must send `token` in the metadata `x-kvdb-internal-token`.
+    - `open_services`: the names of those of your services that need no token.
     - `command_limit_ms`: while this node is the leader, a command that runs longer than this fails.
     - `start_timeout_ms`: `start` raises `Unavailable` after this time.
     - `election_timeout_ms`: the other nodes elect a new leader after the current one has been silent for between one
       and two times this long.
     - `unsafe_survivor`: continue alone with this node's data after a majority of the nodes is permanently lost.
       Acknowledged writes that only the lost nodes had are gone. Set it for one start only, and never start a node from
-      the lost nodes' directories again.
+      the lost nodes' directories again. Raises `CannotStart` while a majority answers.
     """
 
     def __init__(
@@ -100,7 +104,9 @@ class AsyncDatabase(AsyncDatabaseCalls):
         listen: str = "",
         token: str = "",
         tls: TlsFiles | None = None,
+        insecure: bool = False,
         services: Sequence[GrpcService] = (),
+        open_services: Collection[str] = (),
         command_limit_ms: int = COMMAND_LIMIT_MS,
         start_timeout_ms: int = START_TIMEOUT_MS,
         election_timeout_ms: int = ELECTION_TIMEOUT_MS,
@@ -109,12 +115,15 @@ class AsyncDatabase(AsyncDatabaseCalls):
         use_standard_logging()
         if path == "":
             raise ValueError('path is empty. Check the variable; pass "." for the working directory')
-        members = checked_peers(node, peers, token, listen)
+        members = checked_peers(node, peers, listen)
+        self._security = PortSecurity(token, tls is not None, insecure)
+        self._security.check([*members.values(), listen])
         if not isinstance(registry, Registry | None):
             raise TypeError(f"registry is of type {type(registry).__name__}; it must be a Registry")
         self._commands = RegisteredCommands(built_in, registry if registry is not None else Registry())
         self._listen = listen or port_to_bind(members.get(node, ""))
         self._services = tuple(services)
+        self._rules = access_rules(self._services, open_services)
         self._start_timeout_ms = start_timeout_ms
         self._is_survivor = unsafe_survivor
         self._command_limit_ms = command_limit_ms
@@ -128,7 +137,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
             data_dir=Path(path).expanduser().absolute(),  # the program may change its working directory
             space=SPACE,
             group=GROUP,
-            tokens=(token or default_token(members),),
+            tokens=(self._security.node_token(has_port=bool(self._listen)),),
             tls=self._tls,
             election_timeout_ms=election_timeout_ms,
             heartbeat_ms=min(HEARTBEAT_MS, max(50, election_timeout_ms // 4)),
@@ -142,13 +151,14 @@ class AsyncDatabase(AsyncDatabaseCalls):
         self._threads = FunctionThreads(THREADS_MAX, BLOCK_S_MAX)
         self._service = DatabaseService(self._members)
         self._tasks: NodeTasks | None = None
+        self._membership: Membership | None = None
         self._generation = forks.generation()
         self._opening = Opening(path)
         self._closed = "it was not started: use `async with`, or call `start`"
 
     async def start(self) -> None:
-        """Start this node and wait until it has joined and caught up. Raises `Unavailable` on timeout, for example
-        while a majority of the nodes is down, and `CannotStart` if the problem is with this node."""
+        """Start this node and wait until it has joined, caught up and has its vote. Raises `Unavailable` on timeout,
+        for example while a majority of the nodes is down, and `CannotStart` if the problem is with this node."""
         if self._node is not None:
             raise RuntimeError("this database is already running")
         self._generation = forks.begin_opening()
@@ -164,13 +174,16 @@ class AsyncDatabase(AsyncDatabaseCalls):
             "node", admission, lambda name: f"unless it is removed and added again: remove_member({name!r})"
         )
         node = self._node = GroupNode(self._founders, kind, self._options, SYSTEM_CLOCK, self._members)
+        self._membership = None
         try:
             async with asyncio.timeout(self._start_timeout_ms / 1000):
                 await self._start(node)
         except TimeoutError as late:
-            reason = node.trouble() or "most nodes did not answer"
-            await self.close()
-            raise Unavailable(f"{self._founders.node_id} could not start in time: {reason}{_HELP}") from late
+            try:
+                reason = await self._why_late(node)
+            finally:
+                await self.close()
+            raise Unavailable(f"{self._founders.node_id} could not start in time: {reason}") from late
         except StartupError as error:
             await self.close()
             raise CannotStart(str(error)) from error
@@ -178,14 +191,24 @@ class AsyncDatabase(AsyncDatabaseCalls):
             await self.close()
             raise
 
+    async def _why_late(self, node: GroupNode) -> str:
+        if self._membership is None or not await self._membership.others_have_leader():
+            return (node.trouble() or "most nodes did not answer") + _HELP
+        if node.role.leader_num:
+            return "it is still catching up with the leader; raise `start_timeout_ms`"
+        address = self._founders.address(self._founders.node_num)
+        return (
+            f"the other nodes have a leader, which does not reach this one at {address}. If that address is new, "
+            "restart the others with it in their `peers`, or remove this member and add it again"
+        )
+
     async def _start(self, node: GroupNode) -> None:
         node.open()
         tasks = self._tasks = NodeTasks(node, self._founders, self._members)
         tasks.check_directory()
         await node.start_tasks()
         if self._listen:
-            rules = {**RULES, **{name: OpenService() for _, _, name in self._services}}
-            await node.listen([service_of(self._service), *self._services], self._listen, rules=rules)
+            await node.listen([service_of(self._service), *self._services], self._listen, rules=self._rules)
         applier = RoundApplier()
         rows = [(MEMBERS, encode_members(founder_rows(self._founders), FOUNDERS_MAX))]
         machine = await node.join(applier.registry(), is_founder=lambda number: number <= FOUNDERS_MAX, rows=rows)
@@ -212,15 +235,18 @@ class AsyncDatabase(AsyncDatabaseCalls):
         await node.run(host)
         for name, task in core.tasks().items():
             node.tasks.spawn(name, task())
+        number = node.directory.identity.node_num
+        membership = self._membership = Membership(core, GROUP, number, self._members, node.dial)
         if self._is_survivor:
-            await tasks.recover_from_survivor(core, GROUP)
-        tasks.begin(core, GROUP, alone=not self._listen)
+            await tasks.recover_from_survivor(core, membership, GROUP)
+        tasks.begin(core, membership, alone=not self._listen)
         node.formed.set()
         self._closed = ""
         while not isinstance(await node.group.read_barrier(BARRIER_MS), ReadReady):
             if node.ended:
                 raise StartupError(node.ended)
             await asyncio.sleep(0.02)
+        await membership.until_voter()
 
     async def close(self) -> None:
         """Transfer leadership to another node, stop this node, and release its directory. Calls in progress may fail.
@@ -288,16 +314,28 @@ class AsyncDatabase(AsyncDatabaseCalls):
         ]
 
     async def add_member(self, name: str, address: str, *, timeout_ms: int = TIMEOUT_MS) -> None:
-        """Add a node. Then start it with an empty directory and with `peers` that include the new node itself. Does
-        nothing if the member already exists at the same address."""
+        """Add a node. Then start it with an empty directory and with `peers` that include the new node itself; it
+        has its vote when that start returns. Does nothing if the member already exists at the same address."""
+        if not all(isinstance(text, str) for text in (name, address)):
+            raise TypeError(f"a member's name and address must be str, as in ('b', 'host:7432'), not {(name, address)}")
+        check_id(name)
         check_address(address)
         if not self._listen:
             raise ValueError("this node has no port, so no other can join: start it with `peers` that name its address")
+        self._security.check([address])
         await self._open().client.command("db.add_member", (name, address), timeout_ms)
 
     async def remove_member(self, name: str, *, timeout_ms: int = TIMEOUT_MS) -> None:
-        """Remove a node, whether or not it is running. A running node rejects all calls once it notices."""
-        await self._open().client.command("db.remove_member", (name,), timeout_ms)
+        """Remove a node, whether or not it is running. Returns when the others do not need it any more, so you can
+        close it at once. If it runs on, it rejects all calls once it notices.
+
+        Raises `CommandError` with the code `NO_MAJORITY` if no majority of the remaining members is running. After
+        `OutcomeUnknown`, keep the node running, and call this again on a node that stays: the code `NOT_A_MEMBER` means
+        that the removal is complete.
+        """
+        self._open()
+        assert self._membership is not None
+        await self._membership.remove(name, timeout_ms)
 
     async def transfer_leadership(self, to: str) -> None:
         """Ask another node to take over as leader, without waiting for it to do so. Must be called on the leader.

@@ -12,7 +12,7 @@ import atexit
 import os
 import threading
 import weakref
-from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, Generic, Self, TypeVar
@@ -36,7 +36,7 @@ from flotta_embedded.database.commands.command_txn import checked_table
 from flotta_embedded.database.reruns import Opening
 from flotta_embedded.database.rounds import is_in_command
 from flotta_embedded.database.snapshots import Consistency, Snapshot
-from flotta_embedded.database.watches import KEEP_MS, Change, Watch
+from flotta_embedded.database.watches import KEEP_MS, Change, Watch, check_resumable
 from flotta_embedded.errors import DatabaseClosed
 
 END_S: Final = 1.0
@@ -56,7 +56,9 @@ class Database:
         listen: str = "",
         token: str = "",
         tls: TlsFiles | None = None,
+        insecure: bool = False,
         services: Sequence[GrpcService] = (),
+        open_services: Collection[str] = (),
         command_limit_ms: int = COMMAND_LIMIT_MS,
         start_timeout_ms: int = START_TIMEOUT_MS,
         election_timeout_ms: int = ELECTION_TIMEOUT_MS,
@@ -71,7 +73,9 @@ class Database:
             listen=listen,
             token=token,
             tls=tls,
+            insecure=insecure,
             services=services,
+            open_services=open_services,
             command_limit_ms=command_limit_ms,
             start_timeout_ms=start_timeout_ms,
             election_timeout_ms=election_timeout_ms,
@@ -166,6 +170,7 @@ class Database:
         prefix = checked_prefix(prefix)
         table = checked_table(table)
         since = self.keep_history()
+        check_resumable(after, since, self._database._open().applied)
         behind = max(since, self._database.revision) if after is None else after
         peek = self._database._watch(prefix, table, behind)
         return Watch(lambda received: self._run(peek(received)))

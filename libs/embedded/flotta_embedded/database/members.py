@@ -7,9 +7,7 @@ node has on record.
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Mapping
-from typing import Final
 
 from flotta_consensus.api import Members, node_of
 from flotta_replica.machine import Machine
@@ -85,12 +83,11 @@ class MemberList:
         return MemberTargets(going, coming)
 
 
-LOCAL_TOKEN: Final = "flotta-on-this-machine"
-
-
-def checked_peers(node: str, peers: Mapping[str, str] | None, token: str, listen: str) -> dict[str, str]:
+def checked_peers(node: str, peers: Mapping[str, str] | None, listen: str) -> dict[str, str]:
     """The `peers` of a program, if they are valid. ValueError says what is wrong with them."""
     check_id(node)
+    if listen:
+        check_address(listen, port_min=0)
     if peers is None:
         if listen:
             raise ValueError(f"listen: name this node's address in `peers` too, as in {{{node!r}: {listen!r}}}")
@@ -106,15 +103,7 @@ def checked_peers(node: str, peers: Mapping[str, str] | None, token: str, listen
         check_address(address)
     if len(set(peers.values())) < len(peers):
         raise ValueError("peers has the same address twice")
-    far = [address for address in peers.values() if not is_loopback(split_address(address)[0])]
-    if far and not token:
-        raise ValueError(f"token is missing: nodes on several machines ({far[0]}) need a shared secret")
     return dict(peers)
-
-
-def default_token(members: Mapping[str, str]) -> str:
-    """A fixed token for nodes that have addresses, all on this machine; a random one for a node without an address."""
-    return LOCAL_TOKEN if any(members.values()) else secrets.token_hex(16)
 
 
 def port_to_bind(address: str) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 import grpc.aio
-from flotta_consensus.api import Members, UnsafeRecovery, node_of, replica_id, sequence_of
+from flotta_consensus.api import UnsafeRecovery, node_of, replica_id, sequence_of
 from flotta_consensus.durable_files import replace_file
 from flotta_consensus.identity import Identity
 from flotta_proto.flotta import database_pb2 as pb
@@ -18,7 +18,6 @@ from flotta_replica.codec import encode_command
 from flotta_replica.node.formation import AdmissionDelayed, Admitted
 from flotta_replica.node.group import Founders
 from flotta_replica.node.group_node import GroupNode
-from flotta_replica.node.member_changes import MemberChanges, MemberTargets
 from flotta_replica.registry import TIME_COMMAND
 from flotta_runtime import path_checks
 from flotta_runtime.errors import StartupError
@@ -27,6 +26,8 @@ from flotta_runtime.threads import to_thread
 
 from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.members import MemberList
+from flotta_embedded.database.membership import Membership
+from flotta_embedded.database.peer_status import fetch_status, survey
 from flotta_embedded.errors import CommandError, DatabaseError
 
 ADMIT_TIMEOUT_S: Final = 5.0
@@ -56,26 +57,23 @@ class NodeTasks:
         if path_checks.exists(marker := self._node.directory.path / DIFFERS_FILE):
             raise StartupError(f"{marker.read_text()}; remove this node, and add it again with an empty directory")
 
-    def begin(self, core: DatabaseCore, group: int, *, alone: bool) -> None:
+    def begin(self, core: DatabaseCore, membership: Membership, *, alone: bool) -> None:
         """Start the tasks. `alone` means that this node has no port."""
         node = self._node
-
-        def wanted(members: Members) -> MemberTargets | None:
-            return self._members.wanted(members) if core.role.is_leader else None
-
-        changes = MemberChanges(core.groups, group, wanted, self._members, "node")
-        node.tasks.spawn("members", changes.run())
+        node.tasks.spawn("members", membership.run())
         node.tasks.spawn("removed", self._watch_removal(core))
         if not alone:
             node.tasks.spawn("announce", self._announce(core))
             node.tasks.spawn("agreement", self._compare(core))
 
-    async def recover_from_survivor(self, core: DatabaseCore, group: int) -> None:
+    async def recover_from_survivor(self, core: DatabaseCore, membership: Membership, group: int) -> None:
         """Unsafe recovery: continue without the other members, which are permanently lost. Resumes an interrupted
-        recovery."""
+        recovery. StartupError while a majority answers."""
         identity = self._node.directory.identity
         voters = core.machine.members().voters
         if {node_of(voter) for voter in voters} != {identity.node_num}:
+            if reason := await membership.why_not_alone():
+                raise StartupError(f"unsafe_survivor would split the database, so start without it; {reason}")
             status = await core.groups.status(group)
             if status is None:
                 raise StartupError(f"{identity.node_id} has no log to recover from")
@@ -96,7 +94,8 @@ class NodeTasks:
         node.waits_for = "waiting for another node to name the members"
         while True:
             for name, address in self._founders.members:
-                if name != self._founders.node_id and (status := await _fetch_status(node, address)).roster:
+                status = await fetch_status(node.dial, address) if name != self._founders.node_id else None
+                if status is not None and status.roster:
                     self._members.learn(status.roster)
                     return
             await asyncio.sleep(LOOK_S / 10)
@@ -118,7 +117,7 @@ class NodeTasks:
             await asyncio.sleep(COMPARE_S)
             voters = core.machine.members().voters
             numbers = [node_of(voter) for voter in voters if node_of(voter) != node.directory.identity.node_num]
-            looks = await asyncio.gather(*(_fetch_status(node, self._members.address(number)) for number in numbers))
+            looks = (await survey(node.dial, self._members, numbers)).values()
             others = [{mark.revision: mark.digest for mark in look.marks} for look in looks]
             self.disagreement, is_out = compare_digests(dict(core.applier.digests), others, len(voters))
             if is_out:
@@ -136,34 +135,14 @@ class NodeTasks:
             await asyncio.sleep(LOOK_S)
             if not self._members.is_on_record or any(row.number == number for row in self._members.rows().values()):
                 continue
-            members = core.machine.members()
-            if core.role.is_leader:
-                await node.leave()
-            elif number not in map(node_of, (*members.voters, *members.learners)) or await self._is_gone(number):
+            if number not in core.machine.members().nodes() or await self._is_gone(number):
                 node.refuse(StartupError(f"{self._founders.node_id} was removed from the database"))
                 return
 
     async def _is_gone(self, number: int) -> bool:
         """Whether another node says that this one was removed."""
-        for row in self._members.rows().values():
-            status = await _fetch_status(self._node, self._members.address(row.number))
-            if status.members and number not in status.members:
-                return True
-        return False
-
-
-async def _fetch_status(node: GroupNode, address: str | None) -> pb.LookReply:
-    """The status of another node; empty if it does not answer."""
-    if not address:
-        return pb.LookReply()
-    target = node.dial(address)
-    try:
-        stub = database_pb2_grpc.DatabaseStub(target.grpc)
-        return await stub.Look(pb.LookRequest(), timeout=LOOK_S, metadata=target.metadata)
-    except grpc.aio.AioRpcError:
-        return pb.LookReply()
-    finally:
-        await target.close()
+        statuses = await survey(self._node.dial, self._members, (row.number for row in self._members.rows().values()))
+        return any(status.members and number not in status.members for status in statuses.values())
 
 
 async def admission(target: Channel, mine: Identity) -> Admitted | AdmissionDelayed | None:

@@ -5,12 +5,34 @@ Equal values may have different bytes. Only `request_fingerprints.py` compares t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgpack
 
 RESULT_BYTES_MAX: Final = 1 << 20
 _KINDS: Final = "None, bool, int, float, str, bytes, lists and dicts"
+_CONTAINERS: Final = (dict, list, tuple)
+_INT_MIN: Final = -(1 << 63)
+_INT_MAX: Final = (1 << 64) - 1
+
+
+def is_plain(values: Sequence[Any]) -> bool:
+    """Whether a leader may take the values unpacked: the program cannot change them, and `pack` certainly accepts them,
+    as it must at the other nodes."""
+    for value in values:
+        kind = type(value)
+        if kind is bytes:
+            continue
+        if kind is str:
+            if not value.isascii():  # it may have a surrogate, which UTF-8 lacks
+                return False
+        elif kind is int:
+            if not _INT_MIN <= value <= _INT_MAX:
+                return False
+        elif value is not None and kind is not bool and kind is not float:
+            return False
+    return True
 
 
 def pack(value: Any) -> bytes:
@@ -25,10 +47,15 @@ def pack(value: Any) -> bytes:
 
 
 def pack_result(value: Any) -> bytes:
-    """Like `pack`, with a limit, because results are stored."""
+    """Like `pack`, with a limit, because results are stored. Refuses a result that the caller could not unpack."""
     packed = pack(value)
     if len(packed) > RESULT_BYTES_MAX:
         raise ValueError(f"its result has {len(packed)} bytes; the limit is {RESULT_BYTES_MAX}")
+    if isinstance(value, _CONTAINERS):
+        try:
+            unpack(packed)
+        except TypeError:
+            raise TypeError("a dict in its result has a tuple as a key; return a list of pairs instead") from None
     return packed
 
 

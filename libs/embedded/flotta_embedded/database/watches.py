@@ -120,6 +120,8 @@ class HistoryReader:
                 raise
             self._renew_ms = self._now_ms() + RENEW_AGAIN_MS  # there is time, and a missing row raises Compacted
         else:
+            if not self._next:
+                check_resumable(self._after, since, self._progress)
             self._renew_ms = self._now_ms() + RENEW_MS
             self._next = self._next or (max(since, revision) if self._after is None else self._after) + 1
 
@@ -184,6 +186,15 @@ class Watch:
 
     def close(self) -> None:
         self._is_closed = True
+
+
+def check_resumable(after: int | None, since: int, progress: AppliedRevision) -> None:
+    """Compacted if the database has not reached the revision `after`. Call it after `db.keep_history`, which returned
+    `since`: its answer tells this node the leader's revision."""
+    newest = max(progress.revision, progress.required)
+    if after is not None and after > newest:
+        text = f"revision {after} is not in the history, which ends at {newest}: the database was restored or replaced"
+        raise Compacted(since, text)
 
 
 def _change(revision: int, row: bytes, table_bytes: int, low: bytes, high: bytes) -> Change | None:

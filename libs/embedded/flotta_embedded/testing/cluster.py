@@ -66,6 +66,7 @@ class Cluster:
 
     weather = NetworkProfile(tick_us=US_PER_S)
     timers = RaftProfile(tick_ms=100, election_ticks=10, heartbeat_ticks=2)  # as those of `AsyncDatabase`
+    _node_type: type[DatabaseNode] = DatabaseNode
 
     def __init__(self, registry: Registry | None = None, *, nodes: int | Sequence[str] = 3, seed: int = 0) -> None:
         use_standard_logging()
@@ -79,7 +80,7 @@ class Cluster:
         self.dead_loops: list[SimLoop] = []
         failures = self._failures = Failures(registry)
         members = tuple((name, f"{name}:1") for name in names)
-        self._nodes = {name: DatabaseNode(self, Founders(members, name), failures.functions) for name in names}
+        self._nodes = {name: self._node_type(self, Founders(members, name), failures.functions) for name in names}
         self._databases = {name: NodeDatabase(node, failures) for name, node in self._nodes.items()}
         self._test = Outsider(scheduler, 0)
         self._test.loop.keeps_failed = True

@@ -1,7 +1,7 @@
 """A program with a database, in a simulated cluster: the parts of `AsyncDatabase` over a Raft host that is driven by
 hand.
 
-The formation of the cluster, the links between Raft hosts and TLS are missing. The members are given, and never change.
+The formation of the cluster, the links between Raft hosts and TLS are missing.
 The simulation's observer compares the states of the nodes.
 """
 
@@ -12,13 +12,14 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from flotta_consensus.api import Members, ReadReady
+from flotta_consensus.api import Members, ReadReady, replica_id
 from flotta_proto.flotta import database_pb2_grpc
 from flotta_replica.generations import current
 from flotta_replica.machine import Machine
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group import Founders, Role
 from flotta_replica.range_arguments import OMITTED, checked_prefix
+from flotta_runtime.process.tasks import Supervisor
 from flotta_sim.clock import US_PER_S
 from flotta_sim.cluster_node import ClusterContext, ClusterNode, supervised
 from flotta_sim.groups import SimGroups
@@ -33,6 +34,7 @@ from flotta_embedded.database.commands.registered_commands import RegisteredComm
 from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.layout import FOUNDERS_MAX, HEAD, MEMBERS, encode_members
 from flotta_embedded.database.members import MemberList, founder_rows
+from flotta_embedded.database.membership import Membership
 from flotta_embedded.database.peer_service import DatabaseService
 from flotta_embedded.database.round_applier import RoundApplier
 from flotta_embedded.database.watches import AsyncWatch, Change, HistoryReader
@@ -47,9 +49,13 @@ T = TypeVar("T")
 class DatabaseNode(ClusterNode):
     """A node of a simulated database cluster. `core` exists while the node takes part."""
 
-    def __init__(self, cluster: ClusterContext, founders: Founders, functions: RegisteredCommands) -> None:
-        super().__init__(cluster, founders.node_num, founders.node_id, cluster.world.observer)
+    def __init__(
+        self, cluster: ClusterContext, founders: Founders, functions: RegisteredCommands, number: int = 0
+    ) -> None:
+        """`number` is that of a node that is no founder."""
+        super().__init__(cluster, number or founders.node_num, founders.node_id, cluster.world.observer)
         self.core: DatabaseCore | None = None
+        self.membership: Membership | None = None
         self.reason = "use the cluster as a context manager"  # why there is no core
         self._founders = founders
         self._functions = functions
@@ -57,7 +63,7 @@ class DatabaseNode(ClusterNode):
         self._asked: dict[asyncio.Future[Any], None] = {}
 
     def replica_of(self, group: int) -> int:
-        return self._founders.replica
+        return replica_id(self.number, 1)
 
     def peer(self, node_num: int) -> SimNode | None:
         return self.world.nodes.get(node_num)
@@ -118,7 +124,7 @@ class DatabaseNode(ClusterNode):
         super()._open()
 
     async def main(self, loop: SimLoop) -> None:
-        members = MemberList(self._founders)
+        members = self._member_list()
         applier = RoundApplier()
         machine = self._open_machine(applier)
         members.attach(machine)
@@ -153,21 +159,32 @@ class DatabaseNode(ClusterNode):
         server: Any = self.server
         database_pb2_grpc.add_DatabaseServicer_to_server(service, server)
         if GROUP not in known:
-            await groups.create_group(GROUP, self._founders.replica, self._founders.replicas, machine)
+            await groups.create_group(GROUP, self.replica_of(GROUP), machine.members().voters, machine)
         supervisor = await supervised("database", self)
         for name, task in core.tasks().items():
             supervisor.spawn(name, task())
+        self.membership = Membership(core, GROUP, self.number, members, self.dial())
+        self._follow_members(supervisor, self.membership)
         while not isinstance(await groups.read_barrier(GROUP, BARRIER_MS), ReadReady):  # noqa: ASYNC110 - asks again
             await asyncio.sleep(0.02)
+        await self.membership.until_voter()
         self.core = core
         self._takes_part.set()
         await supervisor.wait()
+
+    def _member_list(self) -> MemberList:
+        return MemberList(self._founders)
+
+    def _follow_members(self, supervisor: Supervisor, membership: Membership) -> None:
+        """The members of a `Cluster` never change, so it saves the timers of `membership.run`."""
 
     def _open_machine(self, applier: RoundApplier) -> Machine:
         engine = self.durable.engine
         registry = applier.registry()
         if current(engine, SPACE) is not None:
             return Machine.open(engine, SPACE, registry, failpoints=self.failpoints)
+        if self.number > FOUNDERS_MAX:
+            return Machine.create_empty(engine, SPACE, registry, failpoints=self.failpoints)
         members = Members(voters=self._founders.replicas)
         rows = [(MEMBERS, encode_members(founder_rows(self._founders), FOUNDERS_MAX))]
         return Machine.create(engine, SPACE, registry, members=members, rows=rows, failpoints=self.failpoints)

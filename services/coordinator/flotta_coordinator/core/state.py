@@ -23,13 +23,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
+from flotta_consensus.quorum import has_quorum
 
 from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.credentials import Credential
 from flotta_coordinator.core.decision_arguments import Argument
 from flotta_coordinator.core.index_records import IndexRecord, TableIndexSpec
 from flotta_coordinator.core.option_fields import OptionFields
-from flotta_coordinator.core.quorum import has_quorum
 
 FORMER_NAMES_MAX = 1_000  # names of dropped tables that are remembered one by one
 DECISIONS_MAX = 10_000  # the newest are kept; enough for the creation of the largest table

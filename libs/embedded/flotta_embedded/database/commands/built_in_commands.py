@@ -119,8 +119,11 @@ def add_member(txn: CommandTxn, name: str, address: str) -> int:
 
 
 @built_in.command("db.remove_member", quick=True)
-def remove_member(txn: CommandTxn, name: str) -> None:
-    """The member's number is never used again."""
+def remove_member(txn: CommandTxn, name: str, checked: bytes | None = None) -> None:
+    """The member's number is never used again. `checked` is the record of members in which the caller found a running
+    majority without this one; nodes of release 0.10 send none."""
+    if checked not in (None, txn.own().get(MEMBERS)):
+        raise CommandError("MEMBERS_CHANGED", "the members have changed meanwhile")
     members, last = decode_members(txn.own().get(MEMBERS))
     if name not in members:
         raise CommandError("NOT_A_MEMBER", f"there is no member {name}; there are {', '.join(sorted(members))}")

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from flotta_embedded.database.layout import outcome_key
 from flotta_embedded.database.request_ids import PLACE, batch_id_of
-from flotta_embedded.database.values import PACKED_NONE, pack, unpack
+from flotta_embedded.database.values import PACKED_NONE, is_plain, pack, unpack
 from flotta_embedded.errors import CommandError, CommandUnavailable
 
 BATCH_COMMANDS_MAX: Final = 1_000
@@ -31,20 +31,12 @@ PackedOutcome = bytes | None
 """The outcome of one command; None for most, which return None."""
 
 
-def is_immutable(values: Sequence[Any]) -> bool:
-    """Whether the program cannot change the values any more, so that they need no copy."""
-    return _PLAIN.issuperset(map(type, values))
-
-
-_PLAIN: Final = frozenset((bytes, int, float, str, bool, type(None)))
-
-
 def checked_commands(calls: Sequence[Sequence[Any]]) -> list[Command]:
     """TypeError or ValueError if a call is not a name with arguments."""
     for number, call in enumerate(calls):
         if not (isinstance(call, tuple | list) and call and isinstance(call[0], str)):
             raise TypeError(f"calls[{number}] is not a command's name and its arguments, like ('sell', b'tea', 1)")
-    return [tuple(call) if is_immutable(call) else pack(list(call)) for call in calls]
+    return [tuple(call) if is_plain(call) else pack(list(call)) for call in calls]
 
 
 def next_batch(commands: Sequence[Command], start: int) -> Sequence[Command]:

@@ -25,7 +25,6 @@ from flotta_replica.node.group import Role
 from flotta_embedded.database.applied_revision import AppliedRevision
 from flotta_embedded.database.commands.command_batches import (
     checked_commands,
-    is_immutable,
     next_batch,
     unpacked_outcome,
 )
@@ -33,7 +32,7 @@ from flotta_embedded.database.commands.command_queue import CommandAnswer, Comma
 from flotta_embedded.database.commands.registered_commands import RegisteredCommand, RegisteredCommands
 from flotta_embedded.database.request_fingerprints import NO_FINGERPRINT, fingerprint_of
 from flotta_embedded.database.request_ids import NAMED, PLACE, new_request_id, request_id_of, text_of
-from flotta_embedded.database.values import PACKED_NONE, pack, unpack
+from flotta_embedded.database.values import PACKED_NONE, is_plain, pack, unpack
 from flotta_embedded.errors import CommandError, CommandUnavailable, OutcomeUnknown, Unavailable, WrongLoop
 
 RUN: Final = "/flotta.database.v1.Database/Run"
@@ -95,7 +94,7 @@ class CommandClient:
         """Returns the command's result. Raises CommandError, CommandUnavailable, Unavailable or OutcomeUnknown.
         `request_id`: of an earlier attempt, or a name that the program chose; empty: the command gets a new id."""
         self.home.check()
-        given = tuple(arguments) if is_immutable(arguments) else pack(list(arguments))
+        given = tuple(arguments) if is_plain(arguments) else pack(list(arguments))
         until_ms = self._now_ms() + timeout_ms
         if request_id:
             number = request_id_of(request_id)
@@ -124,6 +123,21 @@ class CommandClient:
             if answer.kind == Wire.DONE:  # and this node's state has all that the command wrote
                 return None if answer.value == PACKED_NONE else unpack(answer.value)
         return await self._ask(name, arguments, given, number, until_ms, is_new=True, answer=answer)
+
+    def new_request_id(self) -> str:
+        """An id that no call has had."""
+        return text_of(new_request_id(self._queue.recent_time_ms, self._origin, next(self._numbers)))
+
+    async def barrier_at(self, leader: str, timeout_ms: int) -> bool:
+        """Whether the leader at this address has committed an empty entry. For a node that has left the group, and so
+        does not learn who leads."""
+        command = Command(name="db.barrier", arguments=pack([]), request_id=request_id_of(self.new_request_id()))
+        request = RunRequest(commands=[command], timeout_ms=timeout_ms)
+        try:
+            reply = await self._forwarder.call(leader, RUN, request, RunReply, timeout_ms)
+        except ServiceError:
+            return False
+        return reply.outcomes[0].kind == Wire.DONE
 
     async def _ask(
         self,

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from flotta_cluster.features import Feature
+from flotta_consensus.quorum import has_quorum
 
-from flotta_coordinator.core.quorum import has_quorum
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Shard, ShardPhase
 
 

@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator, Mapping
 
 from flotta_cluster.health.findings import drop_lost_advice
 from flotta_cluster.health.kinds import GROWTH_BLOCKED, NODE_FLAPPING, OPERATION_WAITS, RESTORE_KINDS, is_problem
+from flotta_consensus.quorum import has_quorum
 
 from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.planner.plan_view import ClusterView, ShardView
-from flotta_coordinator.core.quorum import has_quorum
 from flotta_coordinator.core.state import (
     OUTSIDE,
     ClusterState,

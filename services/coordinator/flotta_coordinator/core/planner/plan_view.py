@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from flotta_consensus.quorum import has_quorum, quorum
+
 from flotta_coordinator.core.planner.loads import Loads
 from flotta_coordinator.core.planner.node_restrictions import NONE, NodeRestrictions
-from flotta_coordinator.core.quorum import has_quorum, quorum
 from flotta_coordinator.core.state import NodeStatus, Purpose
 
 FLAP_DOUBLINGS_MAX = 6

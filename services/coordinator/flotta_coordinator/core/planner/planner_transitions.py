@@ -11,12 +11,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flotta_cluster.error_info import ErrorReason
+from flotta_consensus.quorum import has_quorum
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard, SetNotes
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.placement import may_take_replicas
-from flotta_coordinator.core.quorum import has_quorum
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.shard_transitions import check_not_recovered, without_move
 from flotta_coordinator.core.state import Node, NodeStatus, Note, Purpose, Shard, ShardPhase

@@ -18,12 +18,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from flotta_consensus.api import Members
+from flotta_consensus.quorum import can_elect, has_quorum, keeps_quorum, quorum
 from flotta_proto.flotta.roster_pb2 import CoordinatorIdentity, RosterSurvey
 
 from flotta_coordinator.core.commands.shard_commands import RecoverShard
 from flotta_coordinator.core.commands.table_commands import DropLostTable
 from flotta_coordinator.core.messages import count, seconds
-from flotta_coordinator.core.quorum import has_quorum, quorum
 from flotta_coordinator.core.recovery.coordinator_transitions import roster_version_floor
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Recoveries, Roster, Shard
 
@@ -111,12 +111,8 @@ def why_not_alone(
             return f"the coordinators have a quorum: {other} is in contact with the leader, {said.leader_id}"
         if _log_end(said) > _log_end(mine):
             return f"{other} now has a more recent log than {name}: retry the request"
-    electorates = [mine.voters, mine.outgoing or mine.voters]
-    can_elect = all(
-        has_quorum(sum(voter in {name, *answers} for voter in voters), len(voters)) for voters in electorates
-    )
     # A quorum of outdated copies serves nothing, and may be recovered.
-    if not mine.outdated and can_elect:
+    if not mine.outdated and can_elect(mine.voters, mine.outgoing, {name, *answers}):
         return "the responding coordinators form a quorum: they will elect a leader on their own"
     if silent := sorted(heard.keys() - answers.keys() - {*gone}):
         verb = "does" if len(silent) == 1 else "do"
@@ -153,7 +149,7 @@ def why_not_replaced(name: str, seen: CoordinatorsSeen) -> str:
         return f"{leader} heard from {name} a moment ago: if it stays down, retry in a few seconds"
     staying = seen.staying - {name}
     here = staying & seen.in_touch
-    if has_quorum(len(here), len(staying)) and has_quorum(len(here), seen.voters):
+    if keeps_quorum(seen.voters, staying, here):
         return ""
     silent = ", ".join(sorted(staying - here))
     return f"without {name}, the responding coordinators do not form a quorum: start {silent} first"

@@ -1,34 +1,38 @@
-"""Secrets of a local cluster, made once and kept in its data directory. Only their owner can read them."""
+"""Files with a secret that is made at its first use. Only their owner can read them."""
 
 from __future__ import annotations
 
 import os
 import secrets
+import tempfile
+from contextlib import suppress
 from pathlib import Path
 
+from flotta_runtime import path_checks
 from flotta_runtime.config.texts import secret_in
 from flotta_runtime.errors import StartupError
 from flotta_runtime.system import sync_file
-
-TOKEN_FILE = "internal-grpc-token"
-API_KEY_FILE = "admin-api-key"
 
 
 def read_or_make(path: Path) -> str:
     """The secret in `path`, which is made with mode 0600 if it does not exist. Raises StartupError if others can read
     it."""
     try:
-        handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except FileExistsError:
-        return _read(path)
+        if not path_checks.exists(path):
+            _make(path)
     except OSError as error:
         raise StartupError(f"{path} cannot be created: {error.strerror}") from error
-    secret = secrets.token_urlsafe(32)
-    with os.fdopen(handle, "w", encoding="ascii") as file:
-        file.write(secret + "\n")
+    return _read(path)
+
+
+def _make(path: Path) -> None:
+    """The file appears with its content, so processes that start together all read the secret of the first."""
+    with tempfile.NamedTemporaryFile("w", encoding="ascii", dir=path.parent, prefix=f"{path.name}.") as file:
+        file.write(secrets.token_urlsafe(32) + "\n")
         file.flush()
         sync_file(file.fileno())
-    return secret
+        with suppress(FileExistsError):
+            os.link(file.name, path)
 
 
 def _read(path: Path) -> str:

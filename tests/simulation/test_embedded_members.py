@@ -1,0 +1,96 @@
+"""Random changes of an embedded database's members, with nodes lost as soon as each call has returned."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+from flotta_embedded import CommandError
+from flotta_embedded.database.layout import FOUNDERS_MAX, MEMBERS
+from flotta_embedded.database.members import MemberList
+from flotta_embedded.testing import Cluster, NodeDatabase
+from flotta_embedded.testing.database_node import DatabaseNode
+from flotta_replica.node.group import Founders
+
+from tests.simulation.embedded_seeds import seeds
+
+pytestmark = pytest.mark.slow
+
+STEPS = 6
+TIMEOUT_MS = 60_000
+
+
+class ChangingNode(DatabaseNode):
+    record = b""  # the members that a new node has learned from another one
+
+    def _member_list(self):
+        members = MemberList(self._founders)
+        if self.record:
+            members.learn(self.record)
+        return members
+
+    def _follow_members(self, supervisor, membership):
+        supervisor.spawn("members", membership.run())
+
+
+class ChangingCluster(Cluster):
+    _node_type = ChangingNode
+
+    def __init__(self, nodes, seed):
+        super().__init__(nodes=nodes, seed=seed)
+        self.members = self.names
+
+    def running(self):
+        return [name for name in self.members if self.is_up(name)]
+
+    async def add(self, caller):
+        name = f"n{len(self.names)}"
+        number = await self[caller].command("db.add_member", name, f"{name}:1", timeout_ms=TIMEOUT_MS)
+        assert number > FOUNDERS_MAX
+        await self[caller].command("db.admit", name, name, timeout_ms=TIMEOUT_MS)
+        async with self[caller].read(timeout_ms=TIMEOUT_MS) as now:
+            record = now.row(MEMBERS)
+        peers = tuple((peer, f"{peer}:1") for peer in (*self.members, name))
+        node = self._nodes[name] = ChangingNode(self, Founders(peers, name), self._failures.functions, number)
+        node.record = record
+        self._databases[name] = NodeDatabase(node, self._failures)
+        node.start()
+        await node.ask(lambda core: asyncio.sleep(0))
+        self.members.append(name)
+
+    async def remove(self, caller, name):
+        node = self._nodes[caller]
+        await node.ask(lambda core: node.membership.remove(name, TIMEOUT_MS))
+        self.members.remove(name)
+        self.power_cut(name)
+
+
+async def change_members(cluster, rng):
+    for step in range(STEPS):
+        caller = rng.choice(cluster.running())
+        if len(cluster.members) == 1 or (len(cluster.members) < 5 and rng.random() < 0.4):
+            await cluster.add(caller)
+        else:
+            name = rng.choice(cluster.members)
+            if 2 * len({*cluster.running()} - {name}) > len(cluster.members) - 1:
+                await cluster.remove(caller, name)
+            else:
+                with pytest.raises(CommandError, match="NO_MAJORITY"):
+                    await cluster.remove(caller, name)
+        majority = rng.sample(cluster.members, len(cluster.members) // 2 + 1)
+        for name in cluster.members:
+            if name not in majority or rng.random() < 0.5:
+                rng.choice((cluster.crash, cluster.power_cut))(name)
+        for name in majority:
+            if not cluster.is_up(name):
+                cluster.restart(name)
+        for name in majority:
+            await cluster[name].command("db.put", "", b"step", b"%d" % step, timeout_ms=TIMEOUT_MS)
+
+
+@seeds(3)
+def test_running_majority_gets_a_leader_after_every_change(seed):
+    rng = random.Random(seed)
+    with ChangingCluster(rng.randint(1, 5), seed) as cluster:
+        cluster.run(change_members(cluster, rng))
