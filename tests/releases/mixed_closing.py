@@ -73,6 +73,11 @@ class Services:
     def log(self, service: str, host: int) -> Path:
         return self._folder / f"{service}-{host}.log"
 
+    def print_logs(self) -> None:
+        for service, host in self.running:
+            print(f"--- {service}-{host}: {readiness(service, host).text}")
+            print(*self.log(service, host).read_text().splitlines()[-10:], sep="\n")
+
     def operate(self, programs: Path, command: str) -> str:
         words = [str(programs / "flotta"), *command.split()]
         return subprocess.check_output(words, env=self._environment | PLAINTEXT, text=True, timeout=2 * WAIT_S)
@@ -160,6 +165,9 @@ def main() -> None:
         try:
             upgrade_without_the_steps(services, is_closed=is_closed)
             upgrade(services, PLAINTEXT if is_closed else PLAINTEXT | ANONYMOUS)
+        except AssertionError:
+            services.print_logs()
+            raise
         finally:
             stopping.set()
         print(f"{load.result()} writes, and none has failed")

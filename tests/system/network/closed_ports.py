@@ -94,7 +94,7 @@ def services(host: Host) -> Path:
     pair = authority.sign("server", f"DNS:{NAME}")
     files = {"CERT": pair.cert, "KEY": pair.key, "CA": authority.cert}
     host.environment |= {f"FLOTTA_TLS_{kind}_FILE": str(file) for kind, file in files.items()}
-    host.environment |= {"FLOTTA_ADMIN": f"https://{NAME}:8089", "FLOTTA_GATEWAY": NAME}
+    host.environment |= {"FLOTTA_ADMIN": f"https://{NAME}:8089", "FLOTTA_GATEWAY": NAME, "FLOTTA_COORDINATORS": NAME}
     for command in commands:
         host.start(*command.split())
     host.wait_for("flotta nodes | grep ALIVE")
