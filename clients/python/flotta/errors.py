@@ -6,16 +6,13 @@ A missing key is not an error: `get` and `delete` return None.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from flotta_cluster.error_info import Effect, ErrorReason
 
 from flotta._pickled_codes import State, with_enum_codes, with_plain_codes
 from flotta._warning_types import FlottaWarning as FlottaWarning
 from flotta.rewrite_progress import RewriteProgress
-
-if TYPE_CHECKING:
-    from flotta.changes import Change
 
 
 class FlottaError(Exception):
@@ -84,7 +81,7 @@ class DecodeError(FlottaError):
     def __init__(self, message: str, *, key: bytes = b"") -> None:
         super().__init__(message)
         self.key = key
-        self.change: Change | None = None
+        self.change: Any = None  # a Change, whose module imports this one
 
 
 class RewriteError(FlottaError):

@@ -87,7 +87,7 @@ class Upgrades:
         self._follow_log()
 
     async def _submit(self) -> None:
-        reply_of(await self._member.pipeline.submit(FinishUpgrade(LEVEL)))
+        reply_of(await self._member.pipeline.submit(FinishUpgrade(LEVEL, derives_grants=True)))
         self._follow_log()
 
     def _follow_log(self) -> None:

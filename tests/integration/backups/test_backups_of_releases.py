@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from flotta import FlottaError
+from flotta import FlottaError, InvalidArgumentError
 
 from tests.harness.cluster.whole_cluster import running
 from tests.harness.waiting import until
@@ -58,6 +58,9 @@ async def test_indexes_of_an_earlier_release_give_the_same_results(tmp_path):
             ("users", "badge", [b"2"], [b"1"]),
         ]:
             index = cluster.client.table(table).index(name)
-            assert [entry.key async for entry in index.scan()] == found
             assert [entry.key async for entry in index.invalid()] == invalid
+            with pytest.raises(InvalidArgumentError, match="could miss rows"):
+                await index.scan().first()
+            await cluster.client.table(table).delete_many(invalid)
+            assert [entry.key async for entry in index.scan()] == found
             assert not (await index.info()).error

@@ -50,7 +50,7 @@ def submit(cluster: CalmCluster, command: ClusterCommand) -> None:
 @pytest.fixture(scope="module")
 def shared() -> Iterator[CalmCluster]:
     with calm_cluster() as cluster:
-        submit(cluster, FinishUpgrade(LEVEL))
+        submit(cluster, FinishUpgrade(LEVEL, derives_grants=True))
         for name in ("orders", "lines"):
             cluster.call(TablesStub, "Create", CreateTableRequest(name=name))
         yield cluster

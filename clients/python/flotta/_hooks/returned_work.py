@@ -48,8 +48,7 @@ async def await_work(result: object, source: str) -> None:
 
 def _refuse_lazy(result: object, source: str) -> None:
     is_generator = inspect.isgenerator(result) and inspect.getgeneratorstate(result) != inspect.GEN_CLOSED
-    is_async_generator = inspect.isasyncgen(result) and result.ag_frame is not None
-    if is_generator or is_async_generator or isinstance(result, map):
+    if is_generator or inspect.isasyncgen(result) or isinstance(result, map):
         kind = "map" if isinstance(result, map) else "generator"
         raise InvalidArgumentError(
             f"{source} returned a {kind}, whose code has not run; iterate over it in a `for` loop, and return nothing"

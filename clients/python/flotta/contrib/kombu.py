@@ -73,7 +73,7 @@ def _delay_ms(eta: Any) -> int:
 
 
 def _continues_task(headers: dict[str, Any]) -> bool:
-    """`Task.retry` and `Task.replace` raise after sending, which would discard their message with the transaction."""
+    """Whether `Task.retry` or `Task.replace` sends this. They then raise, which would discard it with a transaction."""
     return bool(headers.get("retries") or headers.get("replaced_task_nesting"))
 
 

@@ -59,7 +59,7 @@ class Membership:
             staying = [voter for voter in group.voters if voter not in going]
             if status is not None and staying:
                 *_, best = max(
-                    (status.matched.get(one, 0), status.recent_active.get(one, False), one) for one in staying
+                    (status.matched.get(voter, 0), status.recent_active.get(voter, False), voter) for voter in staying
                 )
                 core.groups.transfer_leader(self._group, best)
 

@@ -52,7 +52,7 @@ class DatabaseNode(ClusterNode):
     def __init__(
         self, cluster: ClusterContext, founders: Founders, functions: RegisteredCommands, number: int = 0
     ) -> None:
-        """`number` is that of a node that is no founder."""
+        """Only a node that is not a founder needs a `number`."""
         super().__init__(cluster, number or founders.node_num, founders.node_id, cluster.world.observer)
         self.core: DatabaseCore | None = None
         self.membership: Membership | None = None

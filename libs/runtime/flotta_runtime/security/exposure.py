@@ -19,7 +19,7 @@ def plaintext_notices(tls: Tls | None) -> dict[str, str]:
 
 
 def log_exposure(service: str, tls: Tls | None, *, http: str = "") -> None:
-    """`http`: the address that serves probes and metrics without TLS by default, if any."""
+    """Log what the service serves without TLS. `http` is its address for probes and metrics, if it has one."""
     log = get_logger("exposure", service=service)
     if tls is not None and tls.is_optional:
         unchecked = ", and so without a client certificate" if tls.content.client_ca else ""

@@ -18,7 +18,6 @@ from typing import TypeVar
 
 from flotta_cluster.cluster_limits import DROPPED_UIDS_MAX, TABLE_NUMBER_MIN
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ANONYMOUS
 
@@ -158,8 +157,8 @@ class Draft:
 
     @property
     def derives_grants(self) -> bool:
-        """Whether `Feature.DERIVED_GRANTS` is in use. The level is in the log, so older entries replay unchanged."""
-        return self.counters.level >= Feature.DERIVED_GRANTS.level
+        """Whether `Feature.DERIVED_GRANTS` is in use. An entry turns it on, so older entries replay unchanged."""
+        return self.counters.derives_grants
 
     def log_access(self, code: str, credential: str, /, **arguments: Value) -> None:
         """Record a change of permissions, as `decide` records a decision."""

@@ -468,6 +468,7 @@ class Counters:
     decision: int = 1
     job: int = 1  # of operations
     level: int = later(0)  # see `upgrade_transitions.level_in_use`
+    derives_grants: bool = later(False)  # see `FinishUpgrade`
 
 
 @dataclass(frozen=True, slots=True)

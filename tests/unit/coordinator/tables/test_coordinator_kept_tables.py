@@ -233,7 +233,7 @@ def test_replaced_table_is_whole_only_if_one_kept_table_got_all_its_rows(flaw):
 @pytest.mark.parametrize("on_all", [Right.READ, Right.WRITE])
 def test_revoking_all_tables_closes_a_kept_table_that_was_never_granted(on_all):
     world = world_of()
-    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level, derives_grants=True))
     orders = shown(world, replace(ORDERS, anonymous=0))
     for name in ("app", "reports"):
         world.do(CreateCredential(name, "", "ann"))
@@ -250,7 +250,7 @@ def test_revoking_all_tables_closes_a_kept_table_that_was_never_granted(on_all):
 
 def test_limit_of_a_source_grants_nothing_to_anonymous():
     world = world_of()
-    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level, derives_grants=True))
     orders = shown(world, replace(ORDERS, anonymous=int(Right.READ)))
     tables = (orders, keep_rows(world))
 

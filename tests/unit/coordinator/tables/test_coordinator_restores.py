@@ -268,7 +268,7 @@ def test_unknown_permissions_close_the_table_if_credentials_exist(world: World) 
 
 
 def test_restore_grants_nothing_to_anonymous(world: World) -> None:
-    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level, derives_grants=True))
     restore(world, table("orders", anonymous=Right.READ))
     anonymous = world.state.credentials[ANONYMOUS]
     assert may(world, "orders") == {ANONYMOUS: Right.READ}
@@ -276,7 +276,7 @@ def test_restore_grants_nothing_to_anonymous(world: World) -> None:
 
 
 def test_saved_revocation_applies_to_a_credential_that_is_created_later(world: World) -> None:
-    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level))
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level, derives_grants=True))
     restore(world, table("salaries", intern=Right.NONE, billing=Right.WRITE))
     for name in ("intern", "billing"):
         credential(world, name, ALL_TABLES, Right.READ)

@@ -169,7 +169,7 @@ class AsyncLive(LiveRows[Key, V]):
         return callback
 
     def _announce(self, change: Change, cleared_keys: list[bytes] | None) -> None:
-        """`cleared_keys` are those that the change's ranges have deleted; None if they are unknown."""
+        """Report a change. `cleared_keys` are the keys that its ranges have deleted, or None if they are unknown."""
         for wake in self._waiters.copy():
             wake()
         if cleared_keys and self._callbacks:

@@ -44,7 +44,7 @@ class _Factory:
         self._is_generated: bool | None = None
 
     def check(self, data: Mapping[str, Any]) -> None:
-        """`data` has the object's other fields."""
+        """Raise if the default is generated. `data` has the object's other fields."""
         if self._is_generated is None:
             first = self._call(data)
             is_clock = not self._takes_data and _is_near_present(first)
@@ -165,9 +165,9 @@ def _factories(fields: Mapping[str, Schema]) -> dict[int, _Factory]:
     return factories
 
 
-def _difference(one: Any, other: Any) -> Change | None:
+def _difference(first: Any, second: Any) -> Change | None:
     try:
-        return first_change(one, other)
+        return first_change(first, second)
     except ValueError:  # numpy's arrays have no truth value
         return None
 

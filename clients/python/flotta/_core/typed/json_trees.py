@@ -36,11 +36,11 @@ def format_tree(tree: Any) -> str:
         return f"{{{','.join(f'{_format(name)}:{format_tree(member)}' for name, member in tree.items())}}}"
 
 
-def is_same_tree(one: Any, other: Any) -> bool:
+def is_same_tree(first: Any, second: Any) -> bool:
     """Whether both have the same text. In Python, 1 == 1.0 == True."""
-    if type(one) is not type(other) or one != other:
+    if type(first) is not type(second) or first != second:
         return False
-    return type(one) not in CONTAINERS or format_tree(one) == format_tree(other)
+    return type(first) not in CONTAINERS or format_tree(first) == format_tree(second)
 
 
 def members_of(tree: Any) -> Iterable[tuple[Any, Any]]:

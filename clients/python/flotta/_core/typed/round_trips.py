@@ -89,7 +89,7 @@ def first_change(before: Any, after: Any) -> Change | None:
 
 
 def _first_undeclared(model: Any, names: tuple[str, ...]) -> Change | None:
-    """`model_copy(update=...)` accepts any name, such as a field's former one. Properties are never stored."""
+    """Find a name that is not a field, which `model_copy(update=...)` accepts. Properties are never stored."""
     for name in sorted(getattr(model, "__pydantic_fields_set__", set()).difference(names), key=str):
         if not str(name).startswith("_") and not hasattr(type(model), str(name)):
             return Change(model, UNDECLARED, (str(name),))

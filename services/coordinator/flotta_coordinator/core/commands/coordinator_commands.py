@@ -21,6 +21,7 @@ class FinishUpgrade(ClusterCommand):
     """Raise the cluster's level in use."""
 
     level: int
+    derives_grants: bool = later(False)  # turns `Feature.DERIVED_GRANTS` on; a level alone changes no transition
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,8 @@ def level_in_use(state: ClusterState) -> int:
 
 def finish_upgrade(draft: Draft, command: FinishUpgrade) -> Applied:
     if command.level > draft.counters.level:
-        draft.counters = replace(draft.counters, level=command.level)
+        derives_grants = draft.counters.derives_grants or command.derives_grants
+        draft.counters = replace(draft.counters, level=command.level, derives_grants=derives_grants)
         if draft.base.nodes:  # a new cluster has no previous release
             draft.decide("upgrade-finished", draft.cluster_id, level=command.level)
     return draft.finish(f"the cluster uses release level {draft.counters.level}")
