@@ -70,6 +70,27 @@ async def test_a_read_that_outlives_the_function_returns_nothing_unchecked(read)
         await task
 
 
+def test_a_read_still_running_in_a_thread_says_what_to_do():
+    shard = FakeShard(k="1")
+    is_sent, may_answer = threading.Event(), threading.Event()
+
+    def send(request):
+        is_sent.set()
+        may_answer.wait()
+        return shard.answer(request)
+
+    def function(t):
+        pool.submit(t.get, "k")
+        is_sent.wait()
+
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            with pytest.raises(InvalidArgumentError, match="so wait for it before the commit"):
+                blocking_table(send).transact(function)
+        finally:
+            may_answer.set()
+
+
 @pytest.mark.parametrize("option", ["limit", "offset"])
 def test_a_negative_limit_or_offset_is_refused(option):
     def function(t):

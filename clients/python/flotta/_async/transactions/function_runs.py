@@ -171,7 +171,7 @@ class AsyncFunctionRun(RunAccesses):
             names.remove(own_call)
         if names:
             problem = f"the transaction's call of {names[0]}() was not awaited, is still running or was cancelled"
-            raise InvalidArgumentError(f"{problem}, so await it before the commit; {_NOT_WRITTEN}")
+            raise InvalidArgumentError(f"{problem}, so wait for it before the commit; {_NOT_WRITTEN}")
 
     async def _check_reads_started(self, error: Exception) -> None:
         """After the function has raised `error`, perhaps because it took a read without `await` for a row."""
