@@ -19,6 +19,7 @@ from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_cluster.errors import Timeout
 from flotta_cluster.permissions import Right
+from flotta_proto.flotta.access_pb2 import AccessNews
 from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
 from flotta_proto.flotta.operator_pb2 import ListJobsResponse
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
@@ -107,6 +108,8 @@ async def test_request_without_a_session_reports_that_nothing_changed(
 
 async def test_unknown_outcome_advises_rotating_the_token(browser: httpx.AsyncClient, context: mock.MagicMock) -> None:
     context.coordinators.change_credential = mock.AsyncMock(side_effect=Timeout("no answer"))
+    context.coordinators.dated_credentials = mock.AsyncMock(return_value=AccessNews())
+    context.coordinators.state = mock.AsyncMock(return_value=MAP)
     await browser.post("/sign-in", data={"secret": "key"})
     page = (await browser.post("/rotate-token", data={"name": "ann"})).text
     assert "The old tokens may no longer be valid. Rotate the token again." in page
