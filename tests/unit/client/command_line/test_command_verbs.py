@@ -93,7 +93,7 @@ READS = (
     "server list",
     "why",
 )
-ASK_FIRST = ("mirror copy", "mirror promote", "mirror rejoin")
+ASK_FIRST = ("init", "mirror copy", "mirror promote", "mirror rejoin")
 """They begin with a read, so a service that refuses everything is not asked for a change."""
 ADMIN_VERBS = [verb for verb in VERBS if "--admin-key-file" in flags(verb)]
 
