@@ -52,7 +52,7 @@ def init(
         ),
     ] = False,
 ) -> None:
-    """Create the shards and the first credentials of a new cluster.
+    """Create the shards and first credentials of a new cluster.
 
     Run it once all storage nodes are ALIVE. It waits until each shard has a leader. Running it again with the same
     numbers changes nothing, and other numbers are refused.
