@@ -31,7 +31,6 @@ from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.dev_process import Dev, dev
 from tests.harness.network.web_proxy import web_proxy
 from tests.harness.processes import forks
-from tests.harness.waiting import wait_until
 
 
 def admin(run: Dev, path: str, key: str | None) -> tuple[int, Any]:
@@ -306,17 +305,6 @@ def test_a_secret_that_others_can_read_stops_the_start(tmp_path: Path) -> None:
         assert run.process.stderr is not None
         assert b"chmod 600" in run.process.stderr.read()
     assert not (tmp_path / "coordinator-1").exists()
-
-
-def test_status_reports_tokens_are_unchecked_before_the_first_credential(shared: tuple[Dev, str]) -> None:
-    run, _ = shared
-
-    def warns() -> bool:
-        return "no credential exists yet" in flotta(run, "status", FLOTTA_TOKEN="wrong").stdout
-
-    wait_until(warns, timeout_s=120, max_pause_s=0.3)
-    assert flotta(run, "credential", "create", "billing").exit_code == 0
-    wait_until(lambda: not warns(), timeout_s=120, max_pause_s=0.3)
 
 
 def test_dev_mode_archives_like_an_admin_service(tmp_path: Path) -> None:

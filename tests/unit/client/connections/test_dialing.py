@@ -186,6 +186,7 @@ def connect_proxy(monkeypatch, upstream, user="", answer=b"HTTP/1.1 200 OK\r\nVi
 @pytest.mark.parametrize(("user", "secret"), [("", None), ("me:p%40ss@", b"me:p@ss"), ("me@", b"me:")])
 @pytest.mark.usefixtures("names")
 def test_a_proxy_resolves_the_name_and_gets_its_own_credentials(kind, user, secret, monkeypatch):
+    monkeypatch.setenv("FLOTTA_ALLOW_PLAINTEXT", "true")
     with serving(stored) as (address, peers), connect_proxy(monkeypatch, address, user) as requests:
         assert put(kind, "db.test:7000", token="token") == 7
     credentials = [f"Proxy-Authorization: Basic {base64.b64encode(secret).decode()}"] if secret else []
