@@ -84,7 +84,7 @@ NEUTRAL = """
     relation replace replicas request_id resume reverse run_ms_max running separator server_name shards skip_first
     skip_last strict tag_type tags target timeout timeout_ms tls tls_ca tls_cert tls_key tls_server_name token ttl
     type types unique until value_bytes_max values wait wait_max write zone
-    advance_ms all_ comment extend_ttls retry_on tick
+    advance_ms all_ comment extend_ttls retry_on tick token_file
 """
 """The other optional arguments. Their blanks are compared with the call that omits them."""
 
