@@ -100,6 +100,7 @@ def test_stale_copy_moves_only_with_unsafe_and_is_reported(machines, tmp_path):
     copy_data(old, hot)
     assert f"copied while the server ran on {old.host}" in refusal(hot)
     assert "the archive shows that the cluster ran until" in refusal(early)
+    copy_data(early, hot)
 
     early.start("--moved", "--unsafe", *early.flags)
     early.wait_until_running()
@@ -107,7 +108,8 @@ def test_stale_copy_moves_only_with_unsafe_and_is_reported(machines, tmp_path):
     wait_until(lambda: "data-rolled-back" in early.run("status", "--json").stdout, "status reports it", TIMEOUT_S)
     wait_until(lambda: any(backups.glob("archive/moved-*")), "the move is in the archive", TIMEOUT_S)
     stop(early)
-    assert "another copy has run since a move" in refusal(old)
+    assert "no record of a clean stop" in refusal(old)
+    assert "another copy has run since a move" in refusal(hot)
     copy_data(early, hot)
     assert "may lack" not in hot.run("server", "--moved", *hot.flags, "--setup-only").stderr
     assert hot.output("server", "settings").count(f'advertise = "{hot.host}:') == 3

@@ -84,8 +84,11 @@ def outage():
         init_reporter(reporter, *arguments)
         reporters.append(reporter)
 
+    def init_with_short_wait(service, member, _, table_replicas):
+        init_service(service, member, LOST_AFTER_MS, table_replicas)
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(OperatorService, "__init__", lambda self, member, _: init_service(self, member, LOST_AFTER_MS))
+        patch.setattr(OperatorService, "__init__", init_with_short_wait)
         patch.setattr(IncompleteTransactions, "__init__", record)
         with small_cluster(shards=2, nodes=3) as cluster:
             yield Outage(cluster, reporters)

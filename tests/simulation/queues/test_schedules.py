@@ -259,7 +259,8 @@ def test_wrong_clocks_repeat_no_tick():
         assert site.ticks() == hours(2)
 
 
-def test_reader_may_list_schedules_but_not_change_them(site):
+def test_reader_may_list_schedules_but_not_change_them(site, monkeypatch):
+    monkeypatch.setenv("FLOTTA_ALLOW_PLAINTEXT", "true")
     site.run(site.mail.schedule("digest", HOURLY, "all"))
     users = Users(site.calm)
     users.grant("anonymous", NONE, scope=ALL_TABLES)
