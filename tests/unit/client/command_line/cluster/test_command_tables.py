@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from flotta.bulk import plan
 from flotta_proto.kvdb import gateway_pb2 as gw
 from typer.testing import CliRunner
 
@@ -149,16 +150,17 @@ def test_commands_for_keys_take_a_table(shell: Shell, gateway: FakeGateway, tmp_
         assert "there is no table 'nothing'" in output and "flotta table list" in output, line
 
 
-def test_load_cannot_resume_in_another_table(shell: Shell, tmp_path: Path) -> None:
+def test_load_cannot_resume_in_another_table(shell: Shell, gateway: FakeGateway, tmp_path: Path, monkeypatch) -> None:
     """It would leave out what the first one has."""
     shell.run("table create orders")
     shell.run("table create events")
-    (tmp_path / "rows.csv").write_text("key,value\na,1\nb\n")
-    shell.run("load rows.csv --table orders", code=2)
-    (tmp_path / "rows.csv").write_text("key,value\na,1\nb,2\n")
+    monkeypatch.setattr(plan, "LOAD_BATCH_ROWS_MAX", 2)
+    (tmp_path / "rows.csv").write_text("key,value\na,1\nb,2\nc,3\n")
+    gateway.tables.rows["orders"].script = [*[None] * 4, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="long")]
+    assert "line 4: long" in shell.run("load rows.csv --table orders --replace", code=2).stderr
     for line in ("load rows.csv", "load rows.csv --table events"):
         assert "another table, or one that has been dropped" in shell.run(line, code=2).stderr
-    assert shell.run("load rows.csv --table orders").stdout == "2 rows, 1 of them loaded earlier\n"
+    assert shell.run("load rows.csv --table orders").stdout == "3 rows, 2 of them loaded earlier\n"
 
 
 def test_name_with_invalid_encoding_is_rejected(shell: Shell) -> None:
