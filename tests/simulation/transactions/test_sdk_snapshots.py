@@ -134,7 +134,9 @@ def test_single_shard_needs_no_pause(monkeypatch):
         assert run(cluster, count_rows) == (True, 2)
 
 
-def test_reader_with_a_lower_rate_than_the_table_has_shards_gets_a_snapshot():
+def test_reader_with_a_lower_rate_than_the_table_has_shards_gets_a_snapshot(monkeypatch):
+    monkeypatch.setenv("FLOTTA_ALLOW_PLAINTEXT", "true")
+
     async def program(client):
         async with client.snapshot() as view:
             return view.is_strict
