@@ -5,10 +5,12 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 
 import flotta
+import grpc
 import pytest
 from flotta_gateway.app import start
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import access_pb2 as pb
+from flotta_proto.kvdb import gateway_pb2, gateway_pb2_grpc
 
 from tests.harness.gateway.fake_node import TOKEN
 from tests.harness.waiting import until
@@ -39,6 +41,14 @@ def anonymous_with(**grant):
     )
 
 
+async def refusal_of_get(address):
+    """One attempt. The SDK would retry until its timeout, and its last attempt might get no answer in time."""
+    async with grpc.aio.insecure_channel(address) as channel:
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await gateway_pb2_grpc.KvGatewayStub(channel).Get(gateway_pb2.GetRequest(key=b"a"), timeout=60)
+    return raised.value
+
+
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
 async def test_gateway_serves_nobody_until_the_operator_has_decided(cluster, transport):
     async with exposed_gateway(cluster, transport=transport) as gateway:
@@ -48,8 +58,9 @@ async def test_gateway_serves_nobody_until_the_operator_has_decided(cluster, tra
                 gateway.core.credentials.take(state)
                 is_ready, reason = gateway._readiness()
                 assert not is_ready and "allow_anonymous" in reason and "revoke anonymous" in reason
-                with pytest.raises(flotta.UnavailableError, match="allow_anonymous"):
-                    await client.get("a", timeout_ms=1_000)
+                refusal = await refusal_of_get(address)
+                assert refusal.code() is grpc.StatusCode.UNAVAILABLE
+                assert "allow_anonymous" in refusal.details()
 
             gateway.core.credentials.take(anonymous_with(right=pb.NONE))
             assert gateway._readiness()[0]
