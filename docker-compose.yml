@@ -159,6 +159,7 @@ services:
     environment:
       <<: *environment
       KVDB_COORDINATOR_GRPC_ADDRESS: *coordinators
+      FLOTTA_GATEWAY_LOCKS_NEED_SESSION: "false"  # for Primatomic's own calls; unsafe behind a proxy
       FLOTTA_GATEWAY_REGATTA_ADVERTISE: http://localhost:${REGATTA_PORT:-8443}
     volumes:
       - secrets:/run/flotta:ro

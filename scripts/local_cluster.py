@@ -255,6 +255,7 @@ def environment(layout: Layout) -> dict[str, str]:
     return {
         **memory,
         **OPEN,
+        "FLOTTA_GATEWAY_LOCKS_NEED_SESSION": "false",  # Primatomic's own calls have none
         **os.environ,
         # KvDB's own scripts look for the second file.
         token: secret(layout, token, "internal-grpc-token", ".internal-grpc-token"),

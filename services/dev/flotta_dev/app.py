@@ -114,6 +114,7 @@ class DevCluster:
         settings = self._settings
         given = {"listen": self._listen_address(settings.gateway_port), "http_listen": ANY_PORT, **shared}
         given["allow_anonymous"] = True  # `--host` says so
+        given["locks_need_session"] = False  # Primatomic's own calls have none
         given["cross_shard_transactions"] = settings.cross_shard_transactions
         if not ports.is_taken(str(settings.host), settings.regatta_port):
             try:

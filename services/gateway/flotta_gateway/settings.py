@@ -157,9 +157,10 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         description="Open watches on this gateway; further ones are refused with RATE_LIMITED.",
     )
     locks_need_session: bool = Field(
-        default=False,
+        default=True,
         description="Refuse to acquire, renew or release locks for clients that send no `primatomic-session` metadata, "
-        "with INVALID_ARGUMENT. Set it on all gateways behind a proxy, where a connection does not identify a client.",
+        "with INVALID_ARGUMENT. If false, a connection identifies such a client, which is safe only without a proxy. "
+        "`flotta dev`, `make up` and Compose set it to false.",
     )
     node_operations_max: int = Field(
         default=10_000,

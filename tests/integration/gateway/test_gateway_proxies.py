@@ -31,8 +31,7 @@ http {
 
 @pytest.fixture(scope="module")
 def gateway_ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[int]]:
-    settings = {"FLOTTA_GATEWAY_LOCKS_NEED_SESSION": "true"}
-    cluster = ProcessCluster(tmp_path_factory.mktemp("proxies"), coordinators=1, nodes=1, shards=1, settings=settings)
+    cluster = ProcessCluster(tmp_path_factory.mktemp("proxies"), coordinators=1, nodes=1, shards=1)
     try:
         asyncio.run(cluster.start())
         asyncio.run(cluster.bootstrap())

@@ -85,18 +85,19 @@ async def test_keys_and_regions_are_written_at_source_and_mirrored(sites: tuple[
 async def test_locks_are_held_at_the_source(sites: tuple[Site, Site]) -> None:
     rome, paris = sites
     lock: dict[str, Any] = {"namespace": APP, "key": "l"}
+    session = (("primatomic-session", "holder"),)
     refused = (grpc.StatusCode.FAILED_PRECONDITION, OF_SOURCE)
     for call in (
         paris.locks.CreateLock(locks_pb2.CreateLockRequest(**lock)),
-        paris.locks.AcquireLock(locks_pb2.AcquireLockRequest(**lock)),
-        paris.locks.ReleaseLock(locks_pb2.ReleaseLockRequest(**lock)),
+        paris.locks.AcquireLock(locks_pb2.AcquireLockRequest(**lock), metadata=session),
+        paris.locks.ReleaseLock(locks_pb2.ReleaseLockRequest(**lock), metadata=session),
         paris.locks.DescribeRWLock(locks_pb2.DescribeLockRequest(**lock)),
         paris.locks.ForceReleaseLock(locks_pb2.ForceReleaseLockRequest(**lock)),
-        paris.holders.KeepAlive(locks_pb2.KeepAliveRequest(namespace=APP)),
+        paris.holders.KeepAlive(locks_pb2.KeepAliveRequest(namespace=APP), metadata=session),
     ):
         assert await refusal(call) == refused
     await rome.locks.CreateLock(locks_pb2.CreateLockRequest(**lock))
-    token = (await rome.locks.AcquireLock(locks_pb2.AcquireLockRequest(**lock))).token
+    token = (await rome.locks.AcquireLock(locks_pb2.AcquireLockRequest(**lock), metadata=session)).token
     put = kv_pb2.PutKeyRequest(namespace=APP, key="guarded", value=b"v")
 
     def guarded(token: int) -> Any:

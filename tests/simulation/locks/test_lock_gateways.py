@@ -255,21 +255,16 @@ def test_a_heartbeat_does_not_confirm_a_claim_that_only_waits(cluster: CalmClust
     assert waiter.keep_alive("jobs", renew=False) == ["waiter"]
 
 
-def test_a_gateway_that_needs_sessions_refuses_clients_without_one(
+def test_clients_without_a_session_are_refused_by_default(
     cluster: CalmCluster, program: Program, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    gateway = cluster.world.gateways[0]
-    gateway.crash(power=False, why="its settings change")
-    gateway.settings = gateway.settings.model_copy(update={"locks_need_session": True})
-    gateway.start()
-    cluster.wait(1_000)
     unnamed = program.another()
     unnamed.session = ""
     unnamed.create("data", "CreateRWLock")
     answers = [unnamed.acquire(), unnamed.release(), unnamed.keep_alive("jobs")]
     answers += [unnamed.lock("AcquireRWLock", "data"), unnamed.release("data", "ReleaseRWLock")]
     assert answers == ["INVALID_ARGUMENT"] * 5
-    assert "primatomic-session is missing: this gateway has locks_need_session" in capsys.readouterr().out
+    assert "set locks_need_session = false" in capsys.readouterr().out
     assert unnamed.lock("DescribeLock", "jobs").token == 0
     assert program.acquire() > 0 and program.release() is True
 

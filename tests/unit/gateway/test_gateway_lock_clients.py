@@ -24,7 +24,7 @@ class Call:
 
 
 def test_public_address_cannot_be_used_as_a_session() -> None:
-    clients = LockClients()
+    clients = LockClients(need_session=False)
     found = clients.client_of(Call(), "billing").session
     assert found == clients.client_of(Call(), "billing").session
     assert public_name(found) == "billing at ipv4:10.0.0.7:4711"

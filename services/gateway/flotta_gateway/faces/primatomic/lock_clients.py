@@ -24,8 +24,8 @@ RETRY_MS: Final = 1_000  # a killed client looks like one that has lost its conn
 SESSION: Final = "primatomic-session"
 CLAIM: Final = "primatomic-claim"
 NO_SESSION: Final = (
-    f"the metadata {SESSION} is missing: this gateway has locks_need_session, so it does not identify the holder of a "
-    "lock by its connection"
+    f"the metadata {SESSION} is missing: send a random name of this client in it. If no proxy is between clients and "
+    "gateways, you can instead set locks_need_session = false on the gateways, so that a connection identifies a client"
 )
 SESSION_PARTS: Final = re.compile(r"(.+):[0-9a-f]{16,}(?:/(.*))?", re.DOTALL)  # credential, secret, name
 
@@ -78,7 +78,7 @@ class ClientPresence:
 class LockClients:
     """Identifies the client of each lock request, and tracks whether it is still alive."""
 
-    def __init__(self, *, need_session: bool = False) -> None:
+    def __init__(self, *, need_session: bool) -> None:
         self._need_session = need_session
         self._connections: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
         self._secret = secrets.token_hex(8)  # for clients that are known by their address only
