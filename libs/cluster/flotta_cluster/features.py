@@ -88,7 +88,7 @@ class Feature(enum.Enum):
     ORDERED_REJOINS = 35, "confirmations that outlast a split of the source"  # the field `orders_copy` of rejoin_mirror
     # declare_index; `skips_invalid` in index definitions
     DECLARED_INDEXES = 36, "changes to the strictness of an index"
-    # `derives_grants` of finish_upgrade; `derived` of grants; `revoked_from` of tables
+    # `derives_grants` of finish_upgrade; `derived` of grants; `saved_limits` of tables
     DERIVED_GRANTS = 37, "implicit permissions"
 
     def __init__(self, level: int, label: str) -> None:

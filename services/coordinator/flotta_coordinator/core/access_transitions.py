@@ -22,7 +22,7 @@ from flotta_coordinator.core.credentials import Credential, Grant, Token
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.tables.table_grants import (
-    apply_saved_revocations,
+    apply_saved_limits,
     close,
     limit_kept_tables,
     with_derived_lowered,
@@ -61,7 +61,7 @@ def create_credential(draft: Draft, command: CreateCredential) -> Applied:
         raise checks.unmet(ErrorReason.LIMIT_REACHED, "name", f"there are {CREDENTIALS_MAX} credentials, the limit")
     draft.put_credential(Credential(command.name, draft.now_ms, tokens))
     draft.log_access("credential-created", command.name, by=_who(command.by))
-    apply_saved_revocations(draft, command.name)
+    apply_saved_limits(draft, command.name)
     return draft.finish(f"{command.name} is created")
 
 
@@ -150,6 +150,7 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
         bytes_per_s=command.bytes or None,
         keys_per_s=command.keys or None,
     )
+    apply_saved_limits(draft, command.name)
     return draft.finish(f"{command.name} {may}{limits}")
 
 

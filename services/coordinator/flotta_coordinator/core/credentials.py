@@ -39,6 +39,14 @@ class Grant:
 
 
 @dataclass(frozen=True, slots=True)
+class SavedLimit:
+    """The permission on a restored table of a credential that its backup names, and that did not exist here."""
+
+    credential: str
+    right: int  # a `Right`; the most that a grant for all tables gives
+
+
+@dataclass(frozen=True, slots=True)
 class Credential:
     """A credential, with its tokens and grants."""
 

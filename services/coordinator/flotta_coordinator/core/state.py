@@ -26,7 +26,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
 from flotta_consensus.quorum import has_quorum
 
 from flotta_coordinator.core.codec import later
-from flotta_coordinator.core.credentials import Credential
+from flotta_coordinator.core.credentials import Credential, SavedLimit
 from flotta_coordinator.core.decision_arguments import Argument
 from flotta_coordinator.core.index_records import IndexRecord, TableIndexSpec
 from flotta_coordinator.core.option_fields import OptionFields
@@ -281,7 +281,7 @@ class Table:
     origin: Origin | None = later(None)  # noqa: RUF009 - it is a field
     uid: int = later(0)  # random, unlike `number`, which a rollback reuses; 0: of `default`, or none yet
     kept: KeptRecord | None = later(None)  # noqa: RUF009 - it is a field
-    revoked_from: tuple[str, ...] = later(())  # credentials that its backup excludes, and that do not exist here yet
+    saved_limits: tuple[SavedLimit, ...] = later(())  # those that no credential has reached yet
 
     @property
     def index_specs(self) -> list[TableIndexSpec]:

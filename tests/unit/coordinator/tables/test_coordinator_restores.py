@@ -282,4 +282,33 @@ def test_saved_revocation_applies_to_a_credential_that_is_created_later(world: W
         credential(world, name, ALL_TABLES, Right.READ)
     permissions = may(world, "salaries")
     assert (permissions["intern"], permissions["billing"]) == (Right.NONE, Right.READ)
-    assert not found(world, "salaries").revoked_from
+    assert [limit.credential for limit in found(world, "salaries").saved_limits] == ["billing"]
+
+
+@pytest.mark.parametrize(
+    ("on_all_tables", "expected"),
+    [
+        ([], Right.NONE),
+        ([Right.READ], Right.READ),
+        ([Right.ADMIN], Right.WRITE),
+        ([Right.READ, Right.ADMIN], Right.WRITE),
+        ([Right.WRITE, Right.ADMIN], Right.WRITE),
+        ([Right.ADMIN, Right.NONE], Right.NONE),
+    ],
+)
+def test_saved_permission_limits_a_credential_that_is_created_later(world: World, on_all_tables, expected) -> None:
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level, derives_grants=True))
+    restore(world, table("salaries", billing=Right.WRITE))
+    world.do(CreateCredential("billing", "", "test"))
+    for right in on_all_tables:
+        credential(world, "billing", ALL_TABLES, right)
+    assert may(world, "salaries")["billing"] == expected
+
+
+def test_grant_for_a_restored_table_replaces_its_saved_limit(world: World) -> None:
+    world.do(FinishUpgrade(Feature.DERIVED_GRANTS.level, derives_grants=True))
+    restore(world, table("salaries", billing=Right.READ))
+    credential(world, "billing", found(world, "salaries").table_id, Right.ADMIN)
+    credential(world, "billing", ALL_TABLES, Right.WRITE)
+    assert may(world, "salaries")["billing"] == Right.ADMIN
+    assert not found(world, "salaries").saved_limits

@@ -14,7 +14,7 @@ from typing import Final
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 
 from flotta_coordinator.core.commands.copy_commands import RestoredTable
-from flotta_coordinator.core.credentials import Credential, Grant, is_closed
+from flotta_coordinator.core.credentials import Credential, Grant, SavedLimit, is_closed
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.state import Table
 
@@ -69,14 +69,23 @@ def with_derived_lowered(known: Credential) -> Credential:
     return replace(known, grants=tuple(grants))
 
 
-def apply_saved_revocations(draft: Draft, name: str) -> None:
-    """Revoke from a new credential the restored tables that its namesake in their backup could not use."""
+def apply_saved_limits(draft: Draft, name: str) -> None:
+    """Limit a credential on restored tables to what its namesake in their backup could do.
+
+    A limit becomes a grant only once the grant for all tables reaches it, because until then it would add a permission.
+    An operator's grant for the table replaces it.
+    """
     for table in draft.base.tables.values():
+        limit = next((limit for limit in table.saved_limits if limit.credential == name), None)
         known = draft.credential(name)
-        if known is not None and name in table.revoked_from:
-            give(draft, known, table.table_id, Right.NONE)
-            draft.put_table(replace(table, revoked_from=tuple(other for other in table.revoked_from if other != name)))
+        if limit is None or known is None:
+            continue
+        if _is_derived(draft, known, table.table_id):
+            if known.permission_on(table.table_id) < limit.right:
+                continue
+            _set_right(draft, known, table.table_id, limit.right)
             draft.log_access("credential-granted/restored", name, table=table.name)
+        draft.put_table(replace(table, saved_limits=tuple(other for other in table.saved_limits if other != limit)))
 
 
 def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
@@ -179,10 +188,10 @@ def limit_restored_table(draft: Draft, table_id: str, copied: RestoredTable) -> 
         draft.log_access("credential-granted/restored", known.name, table=copied.name)
     if draft.derives_grants:
         absent = saved.keys() - draft.credentials().keys() - {ANONYMOUS}
-        revoked_from = tuple(name for name in sorted(absent) if saved[name].right == Right.NONE)
-        if revoked_from:
+        limited = (name for name in sorted(absent) if saved[name].right < Right.ADMIN)
+        if saved_limits := tuple(SavedLimit(name, saved[name].right) for name in limited):
             table = draft.tables.get(table_id) or draft.base.tables[table_id]
-            draft.put_table(replace(table, revoked_from=revoked_from))
+            draft.put_table(replace(table, saved_limits=saved_limits))
     close(draft, [table_id])
 
 
