@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import MutableMapping, Sequence
+from collections.abc import Callable, MutableMapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Generic
 
 from flotta_cluster.hashing import shard_index, tag_of
 
-from flotta.errors import InvalidArgumentError
 from flotta.models import Entry, V
-
-_UNREAD_RANGES = (
-    "this change deleted ranges of keys, which `rows` does not list. Handle `change.cleared` before you read"
-    " `change.rows`, or call `change.update(copy)`. For only the rows that were written, read `change.entries`"
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -44,12 +38,13 @@ class Change(Generic[V]):
     # Set by `guarded`, which leaves `cleared` and `rows` unset until `cleared` is read. So `cleared` is declared first,
     # for the functions that read all fields.
     _withheld: Change[V] | None = field(default=None, repr=False, compare=False)
+    _rows_error: Callable[[], Exception] = field(default=AttributeError, repr=False, compare=False)  # while withheld
 
     if not TYPE_CHECKING:  # a type checker would accept any attribute
 
         def __getattr__(self, name: str) -> Any:
             if name == "rows":
-                raise InvalidArgumentError(_UNREAD_RANGES)
+                raise self._rows_error()
             if name != "cleared":
                 raise AttributeError(f"'Change' object has no attribute {name!r}", name=name, obj=self)
             if (whole := self._withheld) is not None:
@@ -97,16 +92,6 @@ class Change(Generic[V]):
                 copy.pop(key, None)
             else:
                 copy[key] = value
-
-
-def guarded(change: Change[V]) -> Change[V]:
-    """The change to give to a program, which must not follow `rows` and miss the deleted ranges."""
-    if not change.cleared:
-        return change
-    copy = replace(change, _withheld=change)
-    object.__delattr__(copy, "cleared")
-    object.__delattr__(copy, "rows")
-    return copy
 
 
 def with_deleted_keys(change: Change[V], keys: Sequence[bytes]) -> Change[V]:

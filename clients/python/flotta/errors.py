@@ -6,13 +6,16 @@ A missing key is not an error: `get` and `delete` return None.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flotta_cluster.error_info import Effect, ErrorReason
 
 from flotta._pickled_codes import State, with_enum_codes, with_plain_codes
 from flotta._warning_types import FlottaWarning as FlottaWarning
 from flotta.rewrite_progress import RewriteProgress
+
+if TYPE_CHECKING:
+    from flotta.changes import Change
 
 
 class FlottaError(Exception):
@@ -81,7 +84,7 @@ class DecodeError(FlottaError):
     def __init__(self, message: str, *, key: bytes = b"") -> None:
         super().__init__(message)
         self.key = key
-        self.change: Any = None  # a Change, whose module imports this one
+        self.change: Change[bytes] | None = None
 
 
 class RewriteError(FlottaError):

@@ -36,8 +36,9 @@ from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.values import decode_change
 from flotta._core.watches.live_rows import Key, LiveRows, RowForm
+from flotta._core.watches.range_guard import guarded
 from flotta._core.watches.watch_progress import WatchProgress
-from flotta.changes import Change, guarded, with_deleted_keys
+from flotta.changes import Change, with_deleted_keys
 from flotta.errors import CompactedError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Data, Duration, V
 from flotta.primatomic_errors import namespace_error

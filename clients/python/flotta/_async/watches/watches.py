@@ -31,8 +31,9 @@ from flotta._core.paging.queue_filter import change_without_queue_rows, has_queu
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.rpc_failures import transient_watch_error
 from flotta._core.values import decode_change
+from flotta._core.watches.range_guard import guarded
 from flotta._core.watches.watch_progress import WatchProgress
-from flotta.changes import Change, guarded
+from flotta.changes import Change
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Consistency, Duration, V
 from flotta.transport.methods import service

@@ -32,13 +32,14 @@ from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.values import decode_change
 from flotta._core.watches.live_rows import Key, LiveRows, RowForm
+from flotta._core.watches.range_guard import guarded
 from flotta._core.watches.watch_progress import WatchProgress
 from flotta._sync.calls import Calls
 from flotta._sync.channels import CLOSED
 from flotta._sync.gateways import Gateways
 from flotta._sync.primitives import Background, Event, from_any_thread, run_in_thread
 from flotta._sync.watches.watches import PAUSE_S, Watch
-from flotta.changes import Change, guarded, with_deleted_keys
+from flotta.changes import Change, with_deleted_keys
 from flotta.errors import CompactedError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Data, Duration, V
 from flotta.primatomic_errors import namespace_error
