@@ -136,6 +136,9 @@ class AsyncKeyCalls(Generic[V]):
     ) -> int:
         """Store `value` under `key` and return the new version.
 
+        It replaces the whole row, also with `if_version`. To change a row and keep its TTL and the stored fields that
+        the table's type does not know, use a table's `update`.
+
         The key expires after `ttl_ms`; None means never. With `if_absent`, the write raises AlreadyExistsError if the
         key exists. With `if_version`, it raises VersionMismatchError unless the key has that version; 0 means that the
         key must not exist.
