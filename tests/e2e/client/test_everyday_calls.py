@@ -123,7 +123,7 @@ def test_scan_skips_undecodable_rows_on_request(client, name):
 
 
 def test_text_tokens_resume_a_scan(client, name):
-    table, token = client.table(name, int), ""
+    table, token = client.table(name, int), None
     table.put_many({b"\xff" * length: length for length in range(1, 8)})
     for length in range(1, 7):
         page = next(table.scan(page_size=1, token=token).pages())

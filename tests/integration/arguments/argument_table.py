@@ -12,7 +12,7 @@ from tests.integration.arguments.marked_site import YEARLY, Site
 
 EXCEPTIONS = """
     Table.scan Table.count Snapshot.scan Snapshot.count Transaction.scan Conditional.scan | limit=None
-    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | limit=None prefix=None start=None end=None
+    Index.scan Index.count TransactionIndex.scan TransactionIndex.count | limit=None
     Queue.peek Queue.dead testing.run_jobs primatomic.Client.list_keys | limit=None
     primatomic.Client.read_memory | length=None
     Table.delete Session.delete Delete Table.put Session.put Put | if_version=None

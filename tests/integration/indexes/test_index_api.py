@@ -96,6 +96,23 @@ def test_queries_merge_shards_in_the_order_of_the_index(client, new_table, reque
         index.get("x", -1)
 
 
+def test_none_is_a_value_but_not_a_bound(new_table):
+    users = new_table()
+    users.put_many({"a": User("x"), "b": User(None)})
+    index = users.create_index("email", ["email"])
+    for bound in ("prefix", "start", "end"):
+        for query in (
+            index.scan,
+            index.count,
+            lambda **bounds: users.transact(lambda t: t.index("email").scan(**bounds)),
+            lambda **bounds: users.transact(lambda t: t.index("email").count(**bounds)),
+        ):
+            with pytest.raises(InvalidArgumentError, match=f"{bound} is None.*omit the argument"):
+                query(**{bound: None})
+    assert keys(index.scan(None)) == "b"
+    assert index.count() == 2
+
+
 def test_bad_queries_and_values_are_refused(new_table):
     users = new_table()
     users.put_many({"a": User("x"), "b": User("x")})

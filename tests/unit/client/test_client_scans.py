@@ -85,6 +85,15 @@ async def test_token_resumes_in_another_scan(client: AsyncClient, gateway: FakeG
     assert again == pages
 
 
+async def test_last_token_does_not_restart_the_scan(client: AsyncClient) -> None:
+    last = [page async for page in client.scan("user:").pages()][-1]
+    for scan in (client.scan, client.index("name").scan, client.index("name").invalid):
+        for token in (last.token, last.token_text):
+            with pytest.raises(flotta.InvalidArgumentError, match=r"token is empty.*pass None"):
+                scan(token=token)
+    assert len([entry async for entry in client.scan("user:", token=None)]) == 25
+
+
 async def test_each_iteration_restarts_the_scan(client: AsyncClient) -> None:
     scan = client.scan("user:", limit=4)
     assert [entry.key async for entry in scan] == [entry.key async for entry in scan]

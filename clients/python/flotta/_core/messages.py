@@ -262,11 +262,19 @@ def scan_request(
 
 
 def page_token(token: bytes | str | None) -> bytes:
-    """The bytes of a `Page.token` or `Page.token_text`."""
+    """The bytes of a `Page.token` or `Page.token_text`; empty for None, which stands for the first page."""
+    if token is None:
+        return b""
+    given = arguments.data("token", token)
+    if not given:
+        raise errors.InvalidArgumentError(
+            "token is empty, as on a scan's last page, so there is nothing to resume. To start from the first page, "
+            "pass None"
+        )
     if not isinstance(token, str):
-        return b"" if token is None else arguments.data("token", token)
+        return given
     with suppress(ValueError):
-        if (data := base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)) or not token:
+        if data := base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True):
             return data
     raise errors.InvalidArgumentError("token is corrupt: it must be the token_text of a page")
 

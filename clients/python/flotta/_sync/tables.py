@@ -66,7 +66,7 @@ class Table(KeyCalls[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V]: ...
@@ -85,7 +85,7 @@ class Table(KeyCalls[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[bytes]: ...
@@ -104,7 +104,7 @@ class Table(KeyCalls[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V | None]: ...
@@ -122,7 +122,7 @@ class Table(KeyCalls[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[Any]:
@@ -135,8 +135,8 @@ class Table(KeyCalls[V]):
 
         Entries are fetched in pages as you iterate. `page_size` is the maximum number of entries per page; 0 lets the
         gateway decide. Within a page, each shard is read at a single point in time; different shards and pages are read
-        at different times. Pass a page's `token` or `token_text` to resume after that page. `timeout_ms` applies to
-        each page.
+        at different times. Pass a page's `token` or `token_text` to resume after that page. The last page's token is
+        empty, and raises InvalidArgumentError. `timeout_ms` applies to each page.
 
         A value that does not fit the table's type raises DecodeError. That fails the whole page. With
         `on_decode_error`, the scan passes the error to that function instead, and skips the row, which does not count

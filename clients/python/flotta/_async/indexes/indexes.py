@@ -26,6 +26,7 @@ from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
 from flotta._core.key_ranges import checked_limit
 from flotta._core.messages import page_token, scan_request, sizes
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
 from flotta._core.transactions.outside_calls import check_call
@@ -87,9 +88,9 @@ class AsyncIndex(Generic[V]):
     def scan(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -97,7 +98,7 @@ class AsyncIndex(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[V]: ...
@@ -106,9 +107,9 @@ class AsyncIndex(Generic[V]):
     def scan(
         self: AsyncIndex[bytes],
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -116,7 +117,7 @@ class AsyncIndex(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[bytes]: ...
@@ -125,9 +126,9 @@ class AsyncIndex(Generic[V]):
     def scan(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -135,7 +136,7 @@ class AsyncIndex(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[V | None]: ...
@@ -143,9 +144,9 @@ class AsyncIndex(Generic[V]):
     def scan(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -153,15 +154,15 @@ class AsyncIndex(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[Any]:
         """Scan the entries whose leading fields equal `values`, ordered by the fields and then by key.
 
         None matches null, which sorts first. With `start` or `end`, the next field must lie in [start, end), and cannot
-        be null. With `prefix`, it must be a string that begins so. For these three, None sets no bound. The other
-        arguments are as in the table's `scan`.
+        be null. With `prefix`, it must be a string that begins so. Omit these three to set no bound: None
+        raises InvalidArgumentError. The other arguments are as in the table's `scan`.
 
         The value for `$tag` is a key with that tag, such as `flotta.key(tag="ann")` or `"{ann}"`. An int, a UUID or a
         date stands for `flotta.key(tag=value)`. A string without braces could mean either, and is refused.
@@ -188,9 +189,9 @@ class AsyncIndex(Generic[V]):
     async def count(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         limit: int | None = None,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
@@ -235,7 +236,7 @@ class AsyncIndex(Generic[V]):
         limit: int | None = None,
         keys_only: bool = False,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         timeout_ms: Duration | None = None,
     ) -> AsyncScan[bytes]:
         """Scan the rows that do not fit the index, with their values as bytes: those that are not JSON objects, or
@@ -305,7 +306,7 @@ class AsyncIndex(Generic[V]):
             check_call(operation, self._calls.connections)
 
     def _query(
-        self, values: Sequence[object], start: object = None, end: object = None, prefix: str | None = None
+        self, values: Sequence[object], start: object = OMITTED, end: object = OMITTED, prefix: str = OMITTED
     ) -> pb.QueryRequest:
         query = query_of(self._calls.table, self.name, values, start, end, prefix)
         if self._snapshot is not None:

@@ -24,6 +24,7 @@ from flotta._core import arguments
 from flotta._core.indexes.index_fields import index_name
 from flotta._core.indexes.index_queries import only_entry, query_of
 from flotta._core.indexes.invalid_rows import refuse_missed_puts
+from flotta._core.omitted import OMITTED
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.txn_accesses import RunAccesses
@@ -74,9 +75,9 @@ class AsyncTransactionIndex(Generic[V]):
     async def scan(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -94,9 +95,9 @@ class AsyncTransactionIndex(Generic[V]):
     async def count(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         limit: int | None = None,
     ) -> int:
         """The number of entries that `scan` would return, up to `limit`. Any write to one of them is a conflict."""

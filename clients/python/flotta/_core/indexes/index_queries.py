@@ -11,6 +11,8 @@ from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._core import arguments
 from flotta._core.indexes.index_fields import client_errors, part_of
+from flotta._core.key_ranges import RANGE_RULES
+from flotta._core.omitted import OMITTED
 from flotta.any_of import AnyOf
 from flotta.errors import DuplicateError, InvalidArgumentError
 from flotta.models import Entry, V
@@ -22,9 +24,9 @@ def query_of(
     table: str,
     index: str,
     values: Sequence[object],
-    start: object = None,
-    end: object = None,
-    prefix: str | None = None,
+    start: object = OMITTED,
+    end: object = OMITTED,
+    prefix: str = OMITTED,
 ) -> QueryRequest:
     query = QueryRequest()
     query.table = table
@@ -37,12 +39,15 @@ def query_of(
             raise InvalidArgumentError(f"values[{at}] is of type {kind}; to match any of its items, wrap it in AnyOf")
         else:
             query.values.append(part_of(f"values[{at}]", value))
-    if start is not None:
+    for name, bound in (("start", start), ("end", end), ("prefix", prefix)):
+        if bound is None:
+            raise RANGE_RULES.blank_error(name, bound)
+    if start is not OMITTED:
         query.start = part_of("start", start)
-    if end is not None:
+    if end is not OMITTED:
         query.end = part_of("end", end)
-    if prefix is not None:
-        if start is not None or end is not None:
+    if prefix is not OMITTED:
+        if start is not OMITTED or end is not OMITTED:
             raise InvalidArgumentError("prefix cannot be combined with start or end")
         if prefix == "":
             raise InvalidArgumentError('prefix is empty. Check the variable; write start="" to match every string')

@@ -19,6 +19,7 @@ from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
 from flotta._core.key_ranges import checked_limit
 from flotta._core.messages import page_token, scan_request, sizes
+from flotta._core.omitted import OMITTED
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
 from flotta._core.transactions.outside_calls import check_call
@@ -88,9 +89,9 @@ class Index(Generic[V]):
     def scan(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -98,7 +99,7 @@ class Index(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V]: ...
@@ -107,9 +108,9 @@ class Index(Generic[V]):
     def scan(
         self: Index[bytes],
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -117,7 +118,7 @@ class Index(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[bytes]: ...
@@ -126,9 +127,9 @@ class Index(Generic[V]):
     def scan(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -136,7 +137,7 @@ class Index(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V | None]: ...
@@ -144,9 +145,9 @@ class Index(Generic[V]):
     def scan(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
         offset: int | None = 0,
@@ -154,15 +155,15 @@ class Index(Generic[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[Any]:
         """Scan the entries whose leading fields equal `values`, ordered by the fields and then by key.
 
         None matches null, which sorts first. With `start` or `end`, the next field must lie in [start, end), and cannot
-        be null. With `prefix`, it must be a string that begins so. For these three, None sets no bound. The other
-        arguments are as in the table's `scan`.
+        be null. With `prefix`, it must be a string that begins so. Omit these three to set no bound: None
+        raises InvalidArgumentError. The other arguments are as in the table's `scan`.
 
         The value for `$tag` is a key with that tag, such as `flotta.key(tag="ann")` or `"{ann}"`. An int, a UUID or a
         date stands for `flotta.key(tag=value)`. A string without braces could mean either, and is refused.
@@ -189,9 +190,9 @@ class Index(Generic[V]):
     def count(
         self,
         *values: object,
-        start: object = None,
-        end: object = None,
-        prefix: str | None = None,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
         limit: int | None = None,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
@@ -236,7 +237,7 @@ class Index(Generic[V]):
         limit: int | None = None,
         keys_only: bool = False,
         page_size: int | None = 0,
-        token: bytes | str | None = b"",
+        token: bytes | str | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[bytes]:
         """Scan the rows that do not fit the index, with their values as bytes: those that are not JSON objects, or
@@ -304,7 +305,7 @@ class Index(Generic[V]):
             check_call(operation, self._calls.connections)
 
     def _query(
-        self, values: Sequence[object], start: object = None, end: object = None, prefix: str | None = None
+        self, values: Sequence[object], start: object = OMITTED, end: object = OMITTED, prefix: str = OMITTED
     ) -> pb.QueryRequest:
         query = query_of(self._calls.table, self.name, values, start, end, prefix)
         if self._snapshot is not None:

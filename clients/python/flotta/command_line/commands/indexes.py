@@ -184,7 +184,8 @@ def scan(
             Exit.USAGE,
             "omit VALUE, --any-of, --start, --end, --prefix, --offset, --count and --reverse",
         )
-    paging: dict[str, Any] = {"limit": limit, "keys_only": keys_only, "token": token_bytes(token, "--token")}
+    reached = token_bytes(token, "--token")
+    paging: dict[str, Any] = {"limit": limit, "keys_only": keys_only, "token": reached or None}
     with _open_table(table, gateway, timeout) as handle:
         index = handle.index(name)
         fields = index.info().fields
@@ -193,7 +194,7 @@ def scan(
         fixed = [_parse_or_null(field, text, tag_type) for field, text in zip(fields, texts, strict=False)]
         if any_of:
             fixed.append(AnyOf(_parse_or_null(fields[len(texts)], text, tag_type) for text in any_of))
-        bounds: dict[str, Any] = {"prefix": prefix}
+        bounds: dict[str, Any] = {} if prefix is None else {"prefix": prefix}
         for bound, text in (("start", start), ("end", end)):
             if text is not None:
                 bounds[bound] = _parse(fields[len(fixed)], text, tag_type)
@@ -205,7 +206,7 @@ def scan(
             rows = index.invalid(**paging)
         else:
             rows = index.scan(*fixed, **bounds, reverse=reverse, offset=offset, **paging)
-        print_rows(rows, paging["token"], keys_only, json_)
+        print_rows(rows, reached, keys_only, json_)
 
 
 @contextmanager

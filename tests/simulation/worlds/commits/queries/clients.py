@@ -315,7 +315,8 @@ class QueryClients:
             tags = values[0]
             values[0] = tuple(f"{{{tag}}}" for tag in tags) if isinstance(tags, tuple) else f"{{{tags}}}"
         values = [AnyOf(value) if isinstance(value, tuple) else value for value in values]
-        options = {"start": read.start, "end": read.end, "limit": read.limit or None}
+        given = {"start": read.start, "end": read.end, "limit": read.limit or None}
+        options = {name: value for name, value in given.items() if value is not None}
         if read.method == "count":
             return await index.count(*values, **options)
         if read.method == "scan":

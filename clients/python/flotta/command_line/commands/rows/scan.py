@@ -82,7 +82,7 @@ def scan(
             offset=offset,
             keys_only=keys_only,
             consistency=consistency,
-            token=reached,
+            token=reached or None,
         )
         print_rows(rows, reached, keys_only, json_)
 
