@@ -1,7 +1,7 @@
 """Checks the ranges that a program gives to the embedded database, and a function to its transaction. Pure.
 
-Invariant: only an omitted argument, or `everything=True`, widens a range. The bounds of a scan are also its cursor, so
-they may be `b""` and None before the first page. The checks run before anything is logged, never when a log is applied.
+Invariant: only an omitted argument, or `everything=True`, widens a range. The exception is the scan of a server-side
+function, whose bounds may be `b""` and None. The checks run before anything is logged, never when a log is applied.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ OMITTED: Final[Any] = _Omitted()
 """The default of an argument that widens a call when it is omitted, but not when it is None or empty."""
 
 
-class ClearedRange(NamedTuple):
+class CheckedRange(NamedTuple):
     """The keys with low <= key < high that begin with `prefix`."""
 
     low: bytes
@@ -44,15 +44,24 @@ def checked_prefix(prefix: bytes, low: bytes = b"", high: bytes | None = None) -
     return prefix
 
 
-def checked_clear(low: bytes, high: bytes, prefix: bytes, *, everything: bool) -> ClearedRange:
+def checked_scan(low: bytes, high: bytes, prefix: bytes, *, reverse: bool, limit: int | None) -> CheckedRange:
+    """The range of a scan of the embedded database."""
+    _check_flag("reverse", reverse)
+    if limit is not None and limit < 0:
+        raise ValueError(f"limit is {limit}; it must be at least 0")
+    start = _bound("low", low)
+    end = _bound("high", high) or None
+    return CheckedRange(start, end, checked_prefix(prefix, start, end))
+
+
+def checked_clear(low: bytes, high: bytes, prefix: bytes, *, everything: bool) -> CheckedRange:
     """The range of a deletion. Without a prefix it needs both bounds or neither, unless `everything` is true."""
-    if type(everything) is not bool:
-        raise TypeError(f"everything must be True or False, not {type(everything).__name__}")
+    _check_flag("everything", everything)
     keys = KeyRange(_bound("prefix", prefix), _bound("low", low), _bound("high", high))
     _RULES.check_bounds(keys, everything=everything)
     if not everything:
         _RULES.check_deletion(keys)
-    return ClearedRange(keys.start, keys.end or None, keys.prefix)
+    return CheckedRange(keys.start, keys.end or None, keys.prefix)
 
 
 def check_bound_types(scan: UncheckedScan, low: bytes, high: bytes | None, prefix: bytes) -> None:
@@ -75,6 +84,11 @@ def check_scanned_types(scan: UncheckedScan, low: bytes, high: bytes | None, pre
 
 def _first_keys(scan: UncheckedScan, probes: list[Probe]) -> list[bytes]:
     return [key for keys, reverse in probes for key, _ in scan(keys.start, keys.end or None, keys.prefix, reverse, 1)]
+
+
+def _check_flag(name: str, given: bool) -> None:
+    if type(given) is not bool:  # "false" would count as True
+        raise TypeError(f"{name} must be True or False, not {type(given).__name__}")
 
 
 def _bound(name: str, bound: bytes) -> bytes:

@@ -77,7 +77,7 @@ def real_arguments(random):
 def blank_calls(owner, method, random):
     """The table and the arguments of calls that have one blank. A range also comes with only a part of its bounds."""
     names = {"table", *inspect.signature(getattr(owner, method)).parameters} - {"self"}
-    omissions = [(), ("low", "high"), *([("prefix",)] if method == "clear" else [])] if "low" in names else [()]
+    omissions = [(), ("low", "high"), ("prefix",)] if "low" in names else [()]
     for omitted in omissions:
         for blanked in sorted(names - {*omitted}):
             for blank in BLANKS:
@@ -157,6 +157,22 @@ def test_watch_refuses_a_blank_argument(db, tmp_path, name, blank):
 def test_refusal_says_what_to_write(db, method, arguments, hint):
     with pytest.raises(CommandError, match=hint):
         db.command("invoke", "mine", method, arguments)
+
+
+@pytest.mark.parametrize("call", [call_in_command, call_in_snapshot])
+@pytest.mark.parametrize(
+    ("arguments", "hint"),
+    [
+        ({"low": b""}, "low is empty"),
+        ({"high": b""}, "high is empty"),
+        ({"high": None}, "omit the argument"),
+        ({"reverse": "false"}, "reverse must be True or False"),
+        ({"limit": -1}, "limit is -1"),
+    ],
+)
+def test_scan_refuses_an_argument_with_no_clear_meaning(db, call, arguments, hint):
+    with pytest.raises(REFUSALS, match=hint):
+        call(db, "scan", {"table": "mine", **arguments})
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def test_scans_support_prefixes_bounds_and_pages_in_both_directions(db: Database
         assert dict(table.scan()) == rows
         assert [key for key, _ in table.scan(prefix=b"t1", reverse=True, limit=2)] == [b"t19", b"t18"]
         assert [key for key, _ in table.scan(b"t03", b"t05")] == [b"t03", b"t04"]
-        pages, at = [], b""
+        pages, at = [], bytes(1)
         while page := list(table.scan(at, limit=7)):
             pages.append(len(page))
             at = page[-1][0] + b"\x00"

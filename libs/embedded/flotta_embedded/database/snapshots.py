@@ -8,7 +8,7 @@ from typing import Final, Literal, NoReturn, Self
 
 from flotta_replica.api import FrozenView, Row
 from flotta_replica.keys import prefix_end
-from flotta_replica.range_arguments import OMITTED, check_scanned_types, checked_prefix
+from flotta_replica.range_arguments import OMITTED, check_scanned_types, checked_scan
 
 from flotta_embedded.database.commands.command_txn import bounds, checked_table, stripped
 from flotta_embedded.database.layout import HEAD, DatabaseHead, prefix_of
@@ -41,22 +41,21 @@ class ReadTable:
 
     def scan(
         self,
-        low: bytes = b"",
-        high: bytes | None = None,
+        low: bytes = OMITTED,
+        high: bytes = OMITTED,
         *,
         prefix: bytes = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Row]:
-        """Rows with low <= key < high that begin with `prefix`, in key order. To continue after a page, scan from
-        `last_key + bytes(1)`, or with `reverse` from `bytes(1)` or the prefix up to `last_key`. ValueError is raised
-        for an empty prefix, a bound outside it, a lone bound with a tag, and a bound of another type than the rows'."""
-        if limit is not None and limit < 0:
-            raise ValueError(f"limit is {limit}; it must be at least 0")
-        prefix = checked_prefix(prefix, low, high)
-        if low or high:
-            check_scanned_types(self._scan, low, high, prefix, reverse=reverse)
-        return self._scan(low, high, prefix, reverse, limit)
+        """Rows with low <= key < high that begin with `prefix`, in key order. To read in pages, start `low` at the
+        prefix or `bytes(1)`. Then set `low` to `last_key + bytes(1)`, or with `reverse`, `high` to `last_key`.
+        ValueError is raised for an empty prefix or bound, a bound outside the prefix, a lone bound with a tag, and a
+        bound of another type than the rows'."""
+        keys = checked_scan(low, high, prefix, reverse=reverse, limit=limit)
+        if keys.low or keys.high:
+            check_scanned_types(self._scan, *keys, reverse=reverse)
+        return self._scan(*keys, reverse, limit)
 
     def _scan(self, low: bytes, high: bytes | None, prefix: bytes, reverse: bool, limit: int | None) -> Iterator[Row]:
         first, last = bounds(self._prefix, self._end, low, high, prefix)

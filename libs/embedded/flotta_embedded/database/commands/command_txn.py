@@ -19,7 +19,7 @@ from flotta_replica.range_arguments import (
     check_bound_types,
     check_scanned_types,
     checked_clear,
-    checked_prefix,
+    checked_scan,
 )
 from flotta_replica.scanned_rows import ScannedRows
 
@@ -95,19 +95,19 @@ class TxnTable:
 
     def scan(
         self,
-        low: bytes = b"",
-        high: bytes | None = None,
+        low: bytes = OMITTED,
+        high: bytes = OMITTED,
         *,
         prefix: bytes = OMITTED,
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Row]:
         """Rows with low <= key < high that begin with `prefix`, as they are when the scan begins. An empty
-        prefix, or a bound outside it, raises ValueError."""
-        prefix = checked_prefix(prefix, low, high)
-        if low or high:
-            check_scanned_types(self._scan, low, high, prefix, reverse=reverse)
-        return self._scan(low, high, prefix, reverse, limit)
+        prefix or bound, or a bound outside the prefix, raises ValueError."""
+        keys = checked_scan(low, high, prefix, reverse=reverse, limit=limit)
+        if keys.low or keys.high:
+            check_scanned_types(self._scan, *keys, reverse=reverse)
+        return self._scan(*keys, reverse, limit)
 
     def _scan(self, low: bytes, high: bytes | None, prefix: bytes, reverse: bool, limit: int | None) -> Iterator[Row]:
         first, last = bounds(self._prefix, self._end, low, high, prefix)
