@@ -76,8 +76,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
       new database; after that, they only supply addresses. Without `peers`, this process is the only node and opens no
       port.
     - `registry`: the commands.
-    - `listen`: the host:port to bind. Defaults to the port of this node's address on all interfaces, or on loopback
-      only if that is a loopback address.
+    - `listen`: the host:port to bind. Defaults to this node's address if that is `localhost` or an IP address of this
+      machine. For another name, or an address behind NAT, it defaults to that port on all interfaces.
     - `token`: a secret shared by all nodes. Required beyond loopback. On loopback, the nodes of one user default to a
       random token in the private file `flotta/embedded-token` under `$XDG_STATE_HOME` or `~/.local/state`.
     - `tls`: certificates for the port and all connections. Required beyond loopback, unless `insecure` is True.

@@ -14,7 +14,7 @@ from flotta_replica.machine import Machine
 from flotta_replica.node.group import Founders
 from flotta_replica.node.member_changes import MemberTargets
 from flotta_runtime.config.addresses import check_address, check_id, split_address
-from flotta_runtime.network.listening import all_interfaces
+from flotta_runtime.network.listening import all_interfaces, is_own_ip
 from flotta_runtime.security.loopback import is_loopback
 
 from flotta_embedded.database.commands.built_in_commands import MEMBERS_MAX
@@ -107,8 +107,12 @@ def checked_peers(node: str, peers: Mapping[str, str] | None, listen: str) -> di
 
 
 def port_to_bind(address: str) -> str:
-    """On a loopback address only that address is bound, otherwise all interfaces."""
-    return address if not address or is_loopback(split_address(address)[0]) else all_interfaces(address)
+    """The node's own address, if it is one of this machine. Otherwise all interfaces: behind NAT no interface has the
+    address, and a name may resolve differently here than at the other nodes, as Debian's 127.0.1.1 does."""
+    if not address:
+        return ""
+    host, _ = split_address(address)
+    return address if is_loopback(host) or is_own_ip(host) else all_interfaces(address)
 
 
 def founder_rows(founders: Founders) -> dict[str, MemberRow]:

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import errno
+import ipaddress
 import re
 import socket
 from collections.abc import Iterable, Sequence
@@ -34,6 +35,16 @@ def all_interfaces(address: str) -> str:
     """The address to bind so that others reach this machine at host:port."""
     host, port = split_address(address)
     return join_address(wildcard_for(host), port)
+
+
+def is_own_ip(host: str) -> bool:
+    """Whether `host` is an IP address that this machine can bind. Looks up no name."""
+    try:
+        ipaddress.ip_address(host)
+        close_all(bind_all(host, 0, host, "TCP"))
+    except (ValueError, StartupError):
+        return False
+    return True
 
 
 def bind_all(host: str, port: int, listen: str, protocol: str) -> list[socket.socket]:
