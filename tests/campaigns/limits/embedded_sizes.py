@@ -73,6 +73,16 @@ async def embedded_writes(database, size, rows):
     return "as stated, with 8 bytes per row left for encoding; the rows on one node, with longer time limits"
 
 
+@check("Embedded: command arguments", EMBEDDED)
+async def embedded_arguments(database, size):
+    half = bytes(size // 2 - 64)
+    await database.put_many({b"first": half, b"second": half})
+    with refused(size, ValueError):
+        await database.put_many({b"first": half, b"second": half + bytes(128)})
+    assert await get(database, b"second") == half
+    return "as stated, with 128 bytes left for keys and encoding"
+
+
 @check("Embedded: command result", EMBEDDED)
 async def embedded_result(database, size):
     assert await database.command("reply", size - ENCODING_BYTES) == bytes(size - ENCODING_BYTES)

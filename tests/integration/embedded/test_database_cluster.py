@@ -21,6 +21,7 @@ from flotta_embedded import (
 from flotta_embedded.database import node_tasks
 from flotta_embedded.database.layout import prefix_of
 from flotta_embedded.database.node_tasks import compare_digests
+from flotta_embedded.database.values import ARGUMENTS_BYTES_MAX
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
 
 from scripts.free_ports import free_address
@@ -65,6 +66,24 @@ async def test_unreadable_arguments_fail_only_their_own_command(three: Nodes) ->
         refusal, counted = await asyncio.gather(wrong, right, return_exceptions=True)
         assert isinstance(refusal, CommandError) and refusal.code == "FAILED"
         assert counted == number
+
+
+async def test_every_node_accepts_the_same_arguments(three: Nodes) -> None:
+    three.registry.command("measure", quick=True)(lambda txn, *values: len(values))
+    largest = bytes(ARGUMENTS_BYTES_MAX - 6)
+    deep: list[Any] = []
+    for _ in range(5_000):
+        deep = [deep]
+    for name in (three.leader(), three.followers()[0]):
+        db = three.running[name]
+        assert await db.command("measure", largest, timeout_ms=60_000) == 1
+        for values in ([largest + b"x"], [largest, "text"], [deep]):
+            with pytest.raises(ValueError, match=r"the limit is \d+"):
+                await db.command("measure", *values)
+            with pytest.raises(ValueError, match=r"the limit is \d+"):
+                await db.command_many([("measure", *values)])
+        for timeout_ms in (1 << 40, 60_000.5):
+            assert await db.command("measure", timeout_ms=timeout_ms) == 0  # type: ignore[arg-type]
 
 
 async def test_cluster_survives_leader_loss_without_running_commands_twice(three: Nodes) -> None:

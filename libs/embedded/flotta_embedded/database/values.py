@@ -10,7 +10,10 @@ from typing import Any, Final
 
 import msgpack
 
+ARGUMENTS_BYTES_MAX: Final = 17_800_000  # with the command's name and request id, they fit into one gRPC message
 RESULT_BYTES_MAX: Final = 1 << 20
+_PLAIN_VALUES_MAX: Final = 256
+_PLAIN_BYTES_MAX: Final = ARGUMENTS_BYTES_MAX - 9 * (_PLAIN_VALUES_MAX + 1)  # packing adds at most 9 bytes to a value
 _KINDS: Final = "None, bool, int, float, str, bytes, lists and dicts"
 _CONTAINERS: Final = (dict, list, tuple)
 _INT_MIN: Final = -(1 << 63)
@@ -18,13 +21,15 @@ _INT_MAX: Final = (1 << 64) - 1
 
 
 def is_plain(values: Sequence[Any]) -> bool:
-    """Whether a leader may take the values unpacked: the program cannot change them, and `pack` certainly accepts them,
-    as it must at the other nodes."""
+    """Whether a leader may take the values unpacked: the program cannot change them, and `pack_arguments` certainly
+    accepts them, as it must at the other nodes."""
+    size = 0
     for value in values:
         kind = type(value)
         if kind is bytes:
-            continue
-        if kind is str:
+            size += len(value)
+        elif kind is str:
+            size += len(value)
             if not value.isascii():  # it may have a surrogate, which UTF-8 lacks
                 return False
         elif kind is int:
@@ -32,7 +37,7 @@ def is_plain(values: Sequence[Any]) -> bool:
                 return False
         elif value is not None and kind is not bool and kind is not float:
             return False
-    return True
+    return size <= _PLAIN_BYTES_MAX and len(values) <= _PLAIN_VALUES_MAX
 
 
 def pack(value: Any) -> bytes:
@@ -43,6 +48,15 @@ def pack(value: Any) -> bytes:
         raise TypeError(f"{error}; supported types are {_KINDS}") from None
     except OverflowError:
         raise ValueError("a number has more than 64 bits; send it as text or bytes") from None
+    return packed
+
+
+def pack_arguments(values: Sequence[Any]) -> bytes:
+    """Like `pack`, with a limit, because a follower must be able to forward them."""
+    packed = pack(list(values))
+    if len(packed) > ARGUMENTS_BYTES_MAX:
+        text = f"the arguments have {len(packed)} bytes; the limit is {ARGUMENTS_BYTES_MAX}"
+        raise ValueError(f"{text}. Send the data in several calls")
     return packed
 
 

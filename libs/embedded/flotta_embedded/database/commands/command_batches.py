@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from flotta_embedded.database.layout import outcome_key
 from flotta_embedded.database.request_ids import PLACE, batch_id_of
-from flotta_embedded.database.values import PACKED_NONE, is_plain, pack, unpack
+from flotta_embedded.database.values import PACKED_NONE, is_plain, pack_arguments, unpack
 from flotta_embedded.errors import CommandError, CommandUnavailable
 
 BATCH_COMMANDS_MAX: Final = 1_000
@@ -36,7 +36,7 @@ def checked_commands(calls: Sequence[Sequence[Any]]) -> list[Command]:
     for number, call in enumerate(calls):
         if not (isinstance(call, tuple | list) and call and isinstance(call[0], str)):
             raise TypeError(f"calls[{number}] is not a command's name and its arguments, like ('sell', b'tea', 1)")
-    return [tuple(call) if is_plain(call) else pack(list(call)) for call in calls]
+    return [tuple(call) if is_plain(call) else pack_arguments(call) for call in calls]
 
 
 def next_batch(commands: Sequence[Command], start: int) -> Sequence[Command]:

@@ -32,13 +32,14 @@ from flotta_embedded.database.commands.command_queue import CommandAnswer, Comma
 from flotta_embedded.database.commands.registered_commands import RegisteredCommand, RegisteredCommands
 from flotta_embedded.database.request_fingerprints import NO_FINGERPRINT, fingerprint_of
 from flotta_embedded.database.request_ids import NAMED, PLACE, new_request_id, request_id_of, text_of
-from flotta_embedded.database.values import PACKED_NONE, is_plain, pack, unpack
+from flotta_embedded.database.values import PACKED_NONE, is_plain, pack, pack_arguments, unpack
 from flotta_embedded.errors import CommandError, CommandUnavailable, OutcomeUnknown, Unavailable, WrongLoop
 
 RUN: Final = "/flotta.database.v1.Database/Run"
 SENT_COMMANDS: Final = 512
 SENT_BYTES: Final = 4 << 20
 SENT_AT_ONCE: Final = 16
+SENT_TIMEOUT_MS_MAX: Final = (1 << 31) - 1  # fits the request's field; a call with more time left is sent again
 MANY: Final = "db.many"
 MANY_MAX: Final = 10_000
 PAUSE_S: Final = 0.02
@@ -94,7 +95,7 @@ class CommandClient:
         """Returns the command's result. Raises CommandError, CommandUnavailable, Unavailable or OutcomeUnknown.
         `request_id`: of an earlier attempt, or a name that the program chose; empty: the command gets a new id."""
         self.home.check()
-        given = tuple(arguments) if is_plain(arguments) else pack(list(arguments))
+        given = tuple(arguments) if is_plain(arguments) else pack_arguments(arguments)
         until_ms = self._now_ms() + timeout_ms
         if request_id:
             number = request_id_of(request_id)
@@ -293,6 +294,7 @@ class CommandClient:
                 answer = CommandAnswer(Wire.AGAIN, text="the leader is changing")
                 return
             left_ms = max(1, max(until_ms for _, until_ms, _ in batch) - self._now_ms())
+            left_ms = int(min(left_ms, SENT_TIMEOUT_MS_MAX))
             request = RunRequest(commands=[command for command, _, _ in batch], timeout_ms=left_ms)
             reply = await self._forwarder.call(leader, RUN, request, RunReply, left_ms)
             for (_, _, future), outcome in zip(batch, reply.outcomes, strict=True):
