@@ -4,6 +4,7 @@ import asyncio
 import os
 import tempfile
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import reduce
 from pathlib import Path
 
 from flotta_embedded import AsyncDatabase, CommandError
@@ -89,6 +90,17 @@ async def embedded_result(database, size):
     with refused(size, CommandError):
         await database.command("reply", size - ENCODING_BYTES + 1)
     return "as stated"
+
+
+@check("Embedded: nesting of arguments and results", EMBEDDED, gap="the exact limit is that of msgpack")
+async def embedded_nesting(database, depth):
+    def nested(levels):
+        return reduce(lambda inner, _: [inner], range(levels), 0)
+
+    assert await database.command("echo", nested(depth)) == nested(depth)
+    with refused(depth, ValueError):
+        await database.command("echo", nested(3 * depth))
+    return f"{depth} levels; {3 * depth} are refused"
 
 
 @check("Embedded: command run time", EMBEDDED, gap="scheduling needs a margin")

@@ -24,6 +24,11 @@ def reply(txn, size):
     return bytes(size)
 
 
+@registry.command("echo")
+def echo(txn, value):
+    return value
+
+
 @registry.command("wait")
 def wait(txn, duration_ms):
     deadline = time.monotonic() + duration_ms / 1000

@@ -72,7 +72,7 @@ async def test_every_node_accepts_the_same_arguments(three: Nodes) -> None:
     three.registry.command("measure", quick=True)(lambda txn, *values: len(values))
     largest = bytes(ARGUMENTS_BYTES_MAX - 6)
     deep: list[Any] = []
-    for _ in range(5_000):
+    for _ in range(1_023):  # msgpack 1.2 packs this as an argument, but cannot unpack it
         deep = [deep]
     for name in (three.leader(), three.followers()[0]):
         db = three.running[name]

@@ -12,6 +12,7 @@ import msgpack
 
 ARGUMENTS_BYTES_MAX: Final = 17_800_000  # with the command's name and request id, they fit into one gRPC message
 RESULT_BYTES_MAX: Final = 1 << 20
+DEPTH_MAX: Final = 500  # every supported version of msgpack packs this depth
 _PLAIN_VALUES_MAX: Final = 256
 _PLAIN_BYTES_MAX: Final = ARGUMENTS_BYTES_MAX - 9 * (_PLAIN_VALUES_MAX + 1)  # packing adds at most 9 bytes to a value
 _KINDS: Final = "None, bool, int, float, str, bytes, lists and dicts"
@@ -48,12 +49,16 @@ def pack(value: Any) -> bytes:
         raise TypeError(f"{error}; supported types are {_KINDS}") from None
     except OverflowError:
         raise ValueError("a number has more than 64 bits; send it as text or bytes") from None
+    except UnicodeError:
+        raise
+    except ValueError as error:
+        raise ValueError(f"a value cannot be encoded ({error}); for nesting, the limit is {DEPTH_MAX} levels") from None
     return packed
 
 
 def pack_arguments(values: Sequence[Any]) -> bytes:
     """Like `pack`, with a limit, because a follower must be able to forward them."""
-    packed = pack(list(values))
+    packed = pack([list(values)])[1:]  # msgpack packs an empty list one level deeper than it unpacks one
     if len(packed) > ARGUMENTS_BYTES_MAX:
         text = f"the arguments have {len(packed)} bytes; the limit is {ARGUMENTS_BYTES_MAX}"
         raise ValueError(f"{text}. Send the data in several calls")
