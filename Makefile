@@ -36,6 +36,7 @@ lint: build ## check style, types and import rules
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/python scripts/lint/check_introspection.py
 	$(VENV)/bin/python scripts/lint/check_names.py
+	$(VENV)/bin/python scripts/lint/check_paths.py
 	$(VENV)/bin/python scripts/lint/check_sentences.py
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports

@@ -21,6 +21,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from flotta_runtime import path_checks
 from flotta_runtime.config.texts import expanded
 from flotta_runtime.tls.tls_files import TlsFiles
 
@@ -62,12 +63,14 @@ def look(directory: Path) -> Found:
     """The addresses in the directory. LocalClusterError if the file cannot be read."""
     path = directory / ENDPOINT_FILE
     try:
+        if not path_checks.is_dir(directory):
+            return Found({}, "there is no such folder")
         with path.open(encoding="utf-8") as file:
             text = file.read()
             # A running server unlocks the file that it has just replaced.
             is_free = _can_lock(file, "LOCK_SH") and os.fstat(file.fileno()).st_nlink > 0
-    except (FileNotFoundError, NotADirectoryError):
-        return Found({}, "no cluster has started there" if directory.is_dir() else "there is no such folder")
+    except FileNotFoundError:
+        return Found({}, "no cluster has started there")
     except OSError as error:
         raise LocalClusterError(f"{path} cannot be read: {error.strerror}") from error
     try:
@@ -97,13 +100,19 @@ def _are_members_stopped(directory: Path) -> bool:
 def no_cluster(directory: Path, missing: str, name: str) -> str:
     """The error for an address that FLOTTA_DATA should have given. `name`: the option or variable that can give it
     instead."""
-    if os.path.exists(directory / SERVER_FILE):
-        advice = f"start it with `flotta server --data {directory}`"
-    elif os.path.exists(directory / ENDPOINT_FILE):
-        advice = f"start it with `flotta dev --data {directory}`"
-    else:
-        advice = "if it had one, check that its disk is mounted; otherwise start one there"
+    try:
+        advice = _advice_for_start(directory)
+    except OSError as error:
+        advice = f"make it readable ({error.strerror})"
     return f"{DATA_VARIABLE} names {directory}, but {missing}: {advice}, correct {DATA_VARIABLE}, or specify {name}"
+
+
+def _advice_for_start(directory: Path) -> str:
+    if path_checks.exists(directory / SERVER_FILE):
+        return f"start it with `flotta server --data {directory}`"
+    if path_checks.exists(directory / ENDPOINT_FILE):
+        return f"start it with `flotta dev --data {directory}`"
+    return "if it had one, check that its disk is mounted; otherwise start one there"
 
 
 class Named(NamedTuple):

@@ -25,6 +25,7 @@ from typing import Any
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.new_cluster import ADMIN_SCOPES, check_nodes, grant_first, led_shards, repeat, revoke_anonymous
 from flotta.errors import FlottaError, InvalidArgumentError, NotFoundError
+from flotta_runtime import path_checks
 from flotta_runtime.config.texts import read_text, secret_in, trimmed
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.tls.tls_files import TlsFiles
@@ -117,8 +118,8 @@ def tokens_in(folder: Path) -> dict[str, str]:
     """By credential, the tokens for which the folder has a file."""
     files = {name: folder / f"{name}-token" for name in ADMIN_SCOPES}
     try:
-        return {name: secret_in(file) for name, file in files.items() if file.exists()}
-    except ValueError as error:
+        return {name: secret_in(file) for name, file in files.items() if path_checks.exists(file)}
+    except (OSError, ValueError) as error:
         raise InvalidArgumentError(f"--tokens: {error}") from error
 
 

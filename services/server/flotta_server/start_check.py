@@ -160,8 +160,14 @@ def _check_files(directory: DataDirectory, machine: Machine) -> None:
 def lost_logs(directory: DataDirectory) -> list[Path]:
     """The folders of Raft logs that have no file. A running service still writes to its deleted one."""
     folders = (directory.coordinator / "raft", directory.storage / "raft")
-    readable = (folder for folder in folders if os.path.isdir(folder) and os.access(folder, os.R_OK))
-    return [folder for folder in readable if not any(folder.glob("*.log"))]
+    return list(filter(_has_no_log, folders))
+
+
+def _has_no_log(folder: Path) -> bool:
+    try:
+        return not any(name.endswith(".log") for name in os.listdir(folder))
+    except OSError:  # the files of an unreadable folder may be there
+        return False
 
 
 def _require_access(path: Path) -> None:

@@ -16,6 +16,7 @@ from typing import Any, TypeVar, cast
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
+from flotta_runtime import path_checks
 from flotta_runtime.config.texts import expanded, secret_in, trimmed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
 
@@ -152,7 +153,11 @@ def token_of(given: Token | None) -> Token:
 def _token_of_file(path: str) -> Token:
     token = _token_in(path)
     file = expanded(path).absolute()  # the program may change its directory
-    return TokenFile(str(file), _token_in) if file.is_file() else token  # a pipe, such as `<(…)`, can be read only once
+    try:
+        is_file = path_checks.is_file(file)
+    except OSError as error:
+        raise InvalidArgumentError(f"FLOTTA_TOKEN_FILE: {path} cannot be read: {error.strerror}") from error
+    return TokenFile(str(file), _token_in) if is_file else token  # a pipe, such as `<(…)`, can be read only once
 
 
 def _token_in(path: str) -> str:

@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
+from flotta_runtime import path_checks
 from flotta_runtime.system import sync_directory, sync_file
 
 _ACL = "system.posix_acl_access"
@@ -26,7 +27,7 @@ def atomic_file(path: Path) -> Iterator[BinaryIO]:
     error. If the name is a link, the link stays."""
     path = path.resolve()
     beside = path.with_name(f"{path.name}.{secrets.token_hex(4)}.part")  # two writers must not share it
-    inherits = os.name != "nt" and path.exists()
+    inherits = os.name != "nt" and path_checks.exists(path)
     try:
         with open(beside, "xb", opener=partial(os.open, mode=0o600 if inherits else 0o666)) as file:
             if inherits:

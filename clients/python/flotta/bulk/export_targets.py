@@ -14,6 +14,8 @@ from gzip import GzipFile
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, cast
 
+from flotta_runtime import path_checks
+
 from flotta.bulk.atomic_files import atomic_file
 from flotta.bulk.formats import mark_unfinished
 
@@ -67,7 +69,7 @@ def _open(target: Path) -> AbstractContextManager[BinaryIO]:
         return nullcontext(sys.stdout.buffer)
     if (descriptor := _descriptor_of(target)) is not None:
         return open(descriptor, "wb", closefd=False)  # opening its name would truncate the file behind it
-    if target.is_file() or not target.exists():
+    if path_checks.is_file(target) or not path_checks.exists(target):
         return atomic_file(target)
     return target.open("wb")
 
@@ -82,7 +84,7 @@ def _descriptor_of(path: Path) -> int | None:
     for _ in range(_LINKS_MAX):
         if path.name.isdecimal() and path.parent.resolve() == descriptors:
             return int(path.name)
-        if not path.is_symlink():
+        if not path_checks.is_symlink(path):
             break
         path = path.parent / path.readlink()
     return None

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
+
+from flotta_runtime import path_checks
 
 from flotta.bulk.atomic_files import atomic_file
 from flotta.bulk.plan import LoadCheckpoint
@@ -52,7 +55,10 @@ class Journal:
                 file.write(json.dumps(content).encode("utf-8"))
         except OSError as error:
             wrong = f"{self.path} cannot be written: {error.strerror}"
-            advice = "move it elsewhere and pass the new path" if self.path.exists() else "choose another path"
+            advice = "choose another path"
+            with suppress(OSError):  # the same cause, which is reported
+                if path_checks.exists(self.path):
+                    advice = "move it elsewhere and pass the new path"
             raise UnusableJournal(f"{wrong}; {advice} with --state FILE") from error
 
     def remove(self) -> None:

@@ -19,6 +19,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from flotta_runtime import path_checks
 from flotta_runtime.config.texts import expanded, read_toml
 
 KEYS = frozenset(
@@ -64,9 +65,9 @@ def load(named: Path | None, environ: Mapping[str, str]) -> Config:
     """The configuration in force. EndpointError if a named file is missing, or if the file is wrong."""
     wanted = named or environ.get(CONFIG_VARIABLE)
     path = expand_home(wanted, "--config" if named else CONFIG_VARIABLE) if wanted else user_file(environ)
-    if not wanted and not path.exists():
-        return Config()
     try:
+        if not wanted and not path_checks.exists(path):
+            return Config()
         content = read_toml(path)
     except FileNotFoundError as error:
         raise EndpointError(f"there is no file {path} ({'--config' if named else CONFIG_VARIABLE})") from error

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from flotta_runtime import path_checks
 from flotta_runtime.config.texts import secret_in, trimmed
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.tls.tls_files import NO_TLS, TlsFiles
@@ -234,11 +235,15 @@ def _leads_to_cluster(local: Found) -> bool:
 def local_server_hint(source: str) -> str:
     """The hint for an unreachable address from `source`. Empty unless the local `flotta server` may be the cause."""
     directory = directory_behind(source)
-    if directory is None or not os.path.isdir(directory):
-        return ""
-    if not os.access(directory, os.X_OK):
-        return f"this user cannot read {directory}: use sudo if this machine runs `flotta server`"
-    if os.path.exists(directory / SERVER_FILE):
+    try:
+        if directory is None or not path_checks.is_dir(directory):
+            return ""
+        if not os.access(directory, os.X_OK):
+            return f"this user cannot read {directory}: use sudo if this machine runs `flotta server`"
+        has_server = path_checks.exists(directory / SERVER_FILE)
+    except OSError as error:
+        return f"{directory} cannot be read: {error.strerror}"
+    if has_server:
         return "this machine's `flotta server` may be stopped or still starting: see `systemctl status flotta-server`"
     if directory == SERVER_DATA_DIR:
         return f"{directory} has no server: if this machine ran `flotta server`, check that its disk is mounted"
@@ -321,9 +326,14 @@ def _admin_key(flags: Flags, environ: Mapping[str, str], config: Config, local_d
         return _read_key(flags.admin_key_file, "--admin-key-file")
     if key := _secret(environ, config, "admin_key", KEY_VARIABLES):
         return key
-    if local_dir is not None and (local_dir / ADMIN_KEY_FILE).exists():
-        return _read_key(local_dir / ADMIN_KEY_FILE, "the local cluster's key")
-    return ""
+    if local_dir is None:
+        return ""
+    path = local_dir / ADMIN_KEY_FILE
+    try:
+        has_key = path_checks.exists(path)
+    except OSError as error:
+        raise EndpointError(f"the local cluster's key: {path} cannot be read: {error.strerror}") from error
+    return _read_key(path, "the local cluster's key") if has_key else ""
 
 
 def _secret(environ: Mapping[str, str], config: Config, name: str, variables: Sequence[str]) -> str:

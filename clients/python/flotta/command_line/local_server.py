@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.kinds import RESTART_BLOCKED, SERVER_DOWN
+from flotta_runtime import path_checks
 
 from flotta.local_cluster import KEYRING_FILE, SERVER_FILE, SERVER_STATE_FILE, LocalClusterError, look
 
@@ -26,9 +27,10 @@ def local_findings(directory: Path, check_s: float = CHECK_S) -> list[ClusterFin
     gets `check_s`."""
     try:
         local = look(directory)
-    except LocalClusterError:
+        has_server = path_checks.exists(directory / SERVER_FILE)
+    except (LocalClusterError, OSError):
         return []
-    if not os.path.exists(directory / SERVER_FILE) or "gateway" not in local.addresses:
+    if not has_server or "gateway" not in local.addresses:
         return []
     host = local.addresses["gateway"].rpartition(":")[0].strip("[]")
     disk = [finding_of(RESTART_BLOCKED, host, f"machine {host}: {text}") for text in _disk_problems(directory)]

@@ -5,8 +5,11 @@ from __future__ import annotations
 import io
 import os
 import pickle
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
+from flotta_runtime import path_checks
 from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta._async.calls import AsyncCalls
@@ -122,4 +125,7 @@ def _portable_path(path: str | os.PathLike[str]) -> str:
     if (real_folder := os.path.realpath(folder)).startswith("/proc/"):  # /dev/fd or /proc/self/fd
         return os.path.join(real_folder, name)
     # The application may have changed its directory, before or after it made the client.
-    return os.path.abspath(path) if os.path.exists(path) else os.fspath(path)
+    with suppress(OSError):  # the supervisor reports it when it reads the file
+        if not path_checks.exists(Path(path)):
+            return os.fspath(path)
+    return os.path.abspath(path)

@@ -12,7 +12,10 @@ import traceback
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING
+
+from flotta_runtime import path_checks
 
 from flotta._workers.options import LoadError
 
@@ -50,7 +53,7 @@ def after_main_script(load: Callable[[], list[JobHandler]]) -> Callable[[], list
     libraries or configure Django outside its `if __name__ == "__main__"`."""
     main = sys.modules["__main__"]
     script = getattr(main, "__file__", "")
-    if main.__spec__ is not None or not os.path.isfile(script):
+    if main.__spec__ is not None or not path_checks.is_file(Path(script)):
         return load
     return partial(_load_after_script, script, pickle.dumps(load))
 

@@ -37,7 +37,7 @@ def beside(directory: Path) -> list[OldBackup]:
 
 def _read_removable(path: Path) -> OldBackup | None:
     """None if the folder must be kept at any age."""
-    if path.name.endswith(PARTIAL) or path.is_symlink() or not path_checks.is_dir(path):
+    if path.name.endswith(PARTIAL) or path_checks.is_symlink(path) or not path_checks.is_dir(path):
         return None
     if parse(path.name) is not None:  # a full backup of an archive
         return None

@@ -10,10 +10,11 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NoReturn
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.text_format import count
+from flotta_runtime import path_checks
 from typer import Argument, Option
 
 from flotta._core.plain_text import printable
@@ -165,7 +166,10 @@ class _LoadRequest:
     json: bool
 
     def is_regular_file(self) -> bool:
-        return self.source != PIPE and self.source.is_file()
+        try:
+            return self.source != PIPE and path_checks.is_file(self.source)
+        except OSError as error:
+            _fail_to_read(self.source, error)
 
     def journal_path(self) -> Path | None:
         if self.state is None and self.is_regular_file():
@@ -335,9 +339,13 @@ def _opened(source: Path, encoding: str) -> Iterator[io.BufferedReader]:
     try:
         file = source.open("rb")
     except OSError as error:
-        fail(f"{source} cannot be read: {error.strerror}", Exit.USAGE, "pass a readable file, or - for stdin")
+        _fail_to_read(source, error)
     with file:
         yield file
+
+
+def _fail_to_read(source: Path, error: OSError) -> NoReturn:
+    fail(f"{source} cannot be read: {error.strerror}", Exit.USAGE, "pass a readable file, or - for stdin")
 
 
 @contextlib.contextmanager
