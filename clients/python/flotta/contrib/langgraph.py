@@ -246,7 +246,10 @@ class _Query:
             self._is_ordered = given.get("checkpoint_ns") is not None
             if self._is_ordered:
                 self._prefix = _key("c", thread, namespace, self._id) if self._id else _key("c", thread, namespace)
-                self._end = _key("c", thread, namespace, self._before) if self._before else OMITTED
+                if self._before and self._id:  # that bound is outside the prefix, so `_pages` applies it
+                    self._is_ordered = False
+                elif self._before:
+                    self._end = _key("c", thread, namespace, self._before)
 
     def read(self, table: Table[bytes]) -> Iterator[Entry[bytes]]:
         if self._is_ordered:

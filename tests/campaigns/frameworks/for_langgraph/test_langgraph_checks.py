@@ -57,6 +57,11 @@ class Checks(unittest.TestCase):
         for name in ("deltas", "copy"):
             self.assertEqual(graph.get_state(config_of(name)).values, {"items": [0, 1, 2, 3, 4]})
 
+    def test_list_takes_an_id_together_with_before(self) -> None:
+        first, second = (saver.put(config_of("bounds"), empty_checkpoint(), {}, {}) for _ in range(2))
+        self.assertEqual([saved.config for saved in saver.list(first, before=second)], [first])
+        self.assertEqual([*saver.list(second, before=first), *saver.list(first, before=first)], [])
+
     def test_thread_names_do_not_collide(self) -> None:
         threads, namespace = ["a", "a}/b", "a/", "", "é" * 2000 + "1", "é" * 2000 + "2"], "deep|" * 500
         for thread in threads:
