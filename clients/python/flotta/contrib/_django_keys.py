@@ -1,6 +1,8 @@
-"""Which rows of a table are a Django cache's, so that `clear` deletes no others.
+"""Which rows of a table are a Django cache's, so that `clear` and `delete_pattern` delete no others.
 
 A key's *head* is the text that `KEY_FUNCTION` puts before all keys of one version: `prefix:version:` by default.
+
+If a row's key is shortened, its value is a pickle, 0xff, the full key and 0xff. Unpickling ignores that trailer.
 """
 
 from __future__ import annotations
@@ -12,11 +14,12 @@ from collections.abc import Callable
 from flotta_cluster.ranges import after_prefix
 
 from flotta import InvalidArgumentError, Table
-from flotta.contrib._tables import KEPT_KEY_BYTES
+from flotta.contrib._tables import KEPT_KEY_BYTES, fit_key
 
 # A function may hash all keys, or only long ones. These have nothing in common before or after that.
 _SAMPLE_KEYS = (*"abcxyz0189", "Sample key", "k" * 2_000)
 _SAMPLE_VERSION = 918_273_645
+_DELIMITER = b"\xff"  # no text has it, and no pickle ends with it
 MakeKey = Callable[[str, int | None], str]  # takes a key and a version; None is the cache's own
 
 
@@ -49,6 +52,19 @@ class CacheRows:
             if match := self._any_head.match(row.key):
                 return match[0]
         return None
+
+
+def key_trailer(full_key: str) -> bytes:
+    """What follows the pickle in this key's row. Empty unless the row's key is shortened."""
+    data = full_key.encode(errors="surrogatepass")
+    return b"" if fit_key(data) == data else _DELIMITER + data + _DELIMITER
+
+
+def key_in_trailer(value: bytes) -> bytes | None:
+    """None for a row that an earlier release has written."""
+    if not value.endswith(_DELIMITER):
+        return None
+    return value.rsplit(_DELIMITER, 2)[1]
 
 
 def _head(make_key: MakeKey, version: int | None) -> bytes:

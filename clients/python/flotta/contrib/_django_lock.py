@@ -36,6 +36,7 @@ class CacheLock:
         self,
         table: SharedTable,
         key: bytes,
+        trailer: bytes,
         *,
         timeout: float | None,
         sleep: float,
@@ -47,6 +48,7 @@ class CacheLock:
             raise InvalidArgumentError(f"timeout must be at least 0, not {timeout}")
         self._table = table
         self._key = key
+        self._trailer = trailer
         self.name = key.decode(errors="replace")
         self.timeout = timeout
         self.sleep = sleep
@@ -132,7 +134,7 @@ class CacheLock:
 
     def _try_acquire(self) -> bool:
         self._delete_abandoned()
-        token = pickle.dumps(uuid.uuid4().hex)  # a pickle, so that `cache.get` can read the row
+        token = pickle.dumps(uuid.uuid4().hex) + self._trailer  # a pickle, so that `cache.get` can read the row
         ttl_ms = as_ttl(math.ceil((self.timeout or 0) * 1000))
         try:
             self._table.run(lambda table: table.put(self._key, token, ttl_ms=ttl_ms, if_absent=True))

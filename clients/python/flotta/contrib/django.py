@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import cache as cache_sessions
@@ -26,7 +26,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table, Transaction
 from flotta._core.arguments import as_ttl
 from flotta.contrib._chunks import KEYS_PER_WRITE, chunk_rows
-from flotta.contrib._django_keys import CacheRows
+from flotta.contrib._django_keys import CacheRows, key_in_trailer, key_trailer
 from flotta.contrib._django_lock import CacheLock
 from flotta.contrib._globs import Glob
 from flotta.contrib._tables import (
@@ -81,14 +81,14 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
             self.delete(key, version)
         else:
             name = self._key(key, version)
-            data = _encode(value)
+            data = self._encode(key, version, value)
             self._run(lambda table: table.put(name, data, ttl_ms=as_ttl(ttl_ms)))
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             return not self.has_key(key, version)
         name = self._key(key, version)
-        data = _encode(value)
+        data = self._encode(key, version, value)
         try:
             return self._run(lambda table: table.put(name, data, ttl_ms=as_ttl(ttl_ms), if_absent=True)) is not None
         except AlreadyExistsError:
@@ -117,7 +117,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
                     outcome = table.conditional().if_value(name, pickle.PROTO, "<").increment(name, delta).commit()
                     if outcome.succeeded:
                         return outcome.results[0]
-            if (data := table.update(name, lambda old: _encode(_decode(old) + delta))) is None:
+            if (data := table.update(name, lambda old: self._encode(key, version, _decode(old) + delta))) is None:
                 raise ValueError(f"Key '{key}' not found")
             return _decode(data)
 
@@ -134,7 +134,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             self.delete_many(data, version)
             return []
-        rows = [(self._key(key, version), _encode(value)) for key, value in data.items()]
+        rows = [(self._key(key, version), self._encode(key, version, value)) for key, value in data.items()]
         stored = 0
 
         def store(table: Table[bytes]) -> None:
@@ -190,9 +190,12 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         """The keys that match a Redis glob pattern."""
         glob = Glob(search.encode(errors="surrogatepass"))
         head = self._key_head(version, self.key_prefix)
-        names = self._run(lambda table: list(_scan_matches(table, head, glob))) or []
+        names = self._run(lambda table: [match.full_key for match in _scan_matches(table, head, glob)]) or []
         if any(map(is_shortened, names)):
-            raise InvalidArgumentError(f"keys cannot list {search!r}: a key over {KEY_BYTES_MAX} bytes may match it")
+            raise InvalidArgumentError(
+                f"keys cannot list {search!r}: it may match a key over {KEY_BYTES_MAX} bytes that an earlier release "
+                "stored without its end; remove such keys with delete_pattern"
+            )
         return [name.removeprefix(head).decode(errors="surrogatepass") for name in names]
 
     def delete_pattern(
@@ -203,7 +206,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         head = self._key_head(version, self.key_prefix if prefix is None else prefix)
 
         def delete(table: Table[bytes]) -> int:
-            names = _scan_matches(table, head, glob)
+            names = (match.row_key for match in _scan_matches(table, head, glob))
             deleted = 0
             while chunk := list(islice(names, KEYS_PER_WRITE)):
                 deleted += table.delete_many(chunk)
@@ -225,6 +228,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         return CacheLock(
             self._lock_table,
             self._key(key, version),
+            key_trailer(self.make_key(key, version)),
             timeout=timeout,
             sleep=sleep,
             blocking=blocking,
@@ -261,11 +265,18 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             return self.delete(key)
         name = self._key(key, None)
-        replace = self._table.table.conditional().if_exists(name).put(name, _encode(value), ttl_ms=as_ttl(ttl_ms))
+        data = self._encode(key, None, value)
+        replace = self._table.table.conditional().if_exists(name).put(name, data, ttl_ms=as_ttl(ttl_ms))
         return self._table.run(lambda _: replace.commit()).succeeded
 
     def _key(self, key: Any, version: int | None) -> bytes:
         return fit_key(self.make_and_validate_key(key, version))
+
+    def _encode(self, key: Any, version: int | None, value: Any) -> bytes:
+        trailer = key_trailer(self.make_key(key, version))
+        if _is_int64(value) and not trailer:
+            return b"%d" % value
+        return pickle.dumps(value, pickle.HIGHEST_PROTOCOL) + trailer
 
     def _key_head(self, version: int | None, prefix: str) -> bytes:
         """What KEY_FUNCTION puts before each key. Without it, a pattern would match the rows of other adapters."""
@@ -321,20 +332,28 @@ class SessionStore(cache_sessions.SessionStore):  # type: ignore[misc]
         return await sync_to_async(self.load)()
 
 
-def _scan_matches(table: Table[bytes], head: bytes, glob: Glob) -> Iterator[bytes]:
-    """The rows whose key matches after `head`. A shortened key has lost its end, so its beginning decides."""
+class _Match(NamedTuple):
+    """A row that matches a pattern."""
+
+    row_key: bytes
+    full_key: bytes  # the row's key, if the row does not record it
+
+
+def _scan_matches(table: Table[bytes], head: bytes, glob: Glob) -> Iterator[_Match]:
+    """The rows whose key matches after `head`. If a key has lost its end, its beginning decides."""
     prefix = head + glob.prefix
     for entry in table.scan(prefix[:KEPT_KEY_BYTES], keys_only=True):
-        if is_shortened(entry.key) or glob.matches(entry.key.removeprefix(head)):
-            yield entry.key
+        full_key = entry.key
+        if is_shortened(entry.key):
+            if (row := table.get(entry.key)) is None:
+                continue
+            full_key = key_in_trailer(row.value) or entry.key
+        if is_shortened(full_key) or (full_key.startswith(head) and glob.matches(full_key.removeprefix(head))):
+            yield _Match(entry.key, full_key)
 
 
 def _is_int64(value: object) -> bool:
     return type(value) is int and value in _INT64
-
-
-def _encode(value: Any) -> bytes:
-    return b"%d" % value if _is_int64(value) else pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
 
 
 def _decode(data: bytes) -> Any:

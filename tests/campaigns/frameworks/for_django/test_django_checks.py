@@ -164,13 +164,25 @@ class Checks(unittest.TestCase):
             custom = Cache(f"{URL}/cache", {"KEY_FUNCTION": function})
             self.assertRaisesRegex(InvalidArgumentError, "KEY_FUNCTION", custom.delete_pattern, "*")
 
-    def test_patterns_do_not_miss_long_keys(self) -> None:
-        key = "long:" + "x" * 2000 + ":end"
-        for pattern in ("long:*:end", key):
-            with warnings.catch_warnings(action="ignore", category=CacheKeyWarning):
-                cache.set(key, 1)
-            self.assertRaisesRegex(InvalidArgumentError, "over 1024 bytes", cache.keys, pattern)
-            self.assertEqual(cache.delete_pattern(pattern), 1)
+    def test_patterns_match_the_whole_of_a_long_key(self) -> None:
+        self.enterContext(warnings.catch_warnings(action="ignore", category=CacheKeyWarning))
+        keys = {end: f"long:{'é' * 1000}:{end}" for end in ("set", "add", "many", "incr", "lock")}
+        cache.set(keys["set"], b"\xff")
+        cache.add(keys["add"], 1)
+        cache.set_many({keys["many"]: 1, keys["incr"]: 1})
+        self.assertEqual([cache.incr(keys["incr"]), cache.get(keys["set"])], [2, b"\xff"])
+        with cache.lock(keys["lock"]):
+            self.assertCountEqual(cache.keys("long:*"), keys.values())
+            for pattern in ("long:*:set", "*:add", keys["many"], "long:*:inc?"):
+                self.assertEqual(cache.delete_pattern(pattern), 1)
+            self.assertEqual(cache.keys("long:*"), [keys["lock"]])
+
+    def test_patterns_do_not_miss_long_keys_of_earlier_releases(self) -> None:
+        with Client(URL, timeout_ms=30_000) as client:
+            cache.get("creates-the-table")
+            client.table("cache").put(adapter.fit_key(f":1:old:{'x' * 2000}:end"), b"1")
+        self.assertRaisesRegex(InvalidArgumentError, "over 1024 bytes", cache.keys, "old:*:end")
+        self.assertEqual(cache.delete_pattern("old:*:end"), 1)
 
     def test_lock_excludes_other_threads(self) -> None:
         lock = cache.lock("mutex", sleep=0.01)
