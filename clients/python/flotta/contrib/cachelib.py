@@ -18,6 +18,7 @@ from cachelib.serializers import RedisSerializer
 from flotta import AlreadyExistsError, Entry, Table
 from flotta._core.arguments import as_ttl
 from flotta.contrib._chunks import chunk_rows
+from flotta.contrib._flask_sessions import find_session, note_read
 from flotta.contrib._tables import TTL_S_MAX, fit_key, shared_table
 
 __all__ = ["FlottaCache"]
@@ -55,7 +56,10 @@ class FlottaCache(BaseCache):
         self.key_prefix = key_prefix or ""
 
     def get(self, key: str) -> Any:
-        return self._decode(self._table.run(lambda table: table.get(self._key(key))))
+        entry = self._table.run(lambda table: table.get(self._key(key)))
+        if entry is not None:
+            note_read(self, key, entry)
+        return self._decode(entry)
 
     def get_many(self, *keys: str) -> list[Any]:
         names = [self._key(key) for key in keys]
@@ -66,6 +70,8 @@ class FlottaCache(BaseCache):
 
     def set(self, key: str, value: Any, timeout: int | timedelta | None = None) -> bool:
         data = self.serializer.dumps(value)
+        if session := find_session(self, key):
+            return self._table.run(lambda table: session.save(table, data, self._ttl_ms(timeout), self.serializer))
         self._table.run(lambda table: table.put(self._key(key), data, ttl_ms=self._ttl_ms(timeout)))
         return True
 

@@ -2,6 +2,7 @@
 
 import sys
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import comparison
@@ -116,6 +117,44 @@ class Checks(unittest.TestCase):
         self.assertEqual(browser.get("/").json, [3, 1])
         cache.delete_memoized(compute)
         self.assertEqual(app.test_client().get("/").json, [1, 2])
+
+    def test_slow_request_does_not_undo_a_concurrent_one(self):
+        app = flask.Flask(__name__)
+        app.config.update(SESSION_TYPE="cachelib", SESSION_CACHELIB=FlottaCache(TABLE_URL, key_prefix="races"))
+        flask_session.Session(app)
+        actions = {
+            "login": lambda: flask.session.update(user="ann", theme="dark", notice="hello"),
+            "read": lambda: None,
+            "write": lambda: flask.session.update(cart=flask.session.pop("notice")),
+            "clear": lambda: flask.session.clear(),
+            "pop": lambda: flask.session.pop("user"),
+            "regenerate": lambda: app.session_interface.regenerate(flask.session),
+        }
+
+        def send(path):
+            return app.test_client(use_cookies=False).get(path, headers={"Cookie": f"session={session_id}"}).json
+
+        @app.get("/<action>")
+        def act(action):
+            actions[action]()
+            if other := flask.request.args.get("during"):
+                with ThreadPoolExecutor(1) as pool:
+                    pool.submit(send, f"/{other}").result()
+            return {name: value for name, value in flask.session.items() if name != "_permanent"}
+
+        for path, expected in {
+            "/read?during=clear": {},
+            "/write?during=clear": {},
+            "/write?during=regenerate": {},
+            "/read?during=pop": {"theme": "dark", "notice": "hello"},
+            "/write?during=pop": {"theme": "dark", "cart": "hello"},
+            "/pop?during=write": {"theme": "dark", "cart": "hello"},
+        }.items():
+            browser = app.test_client()
+            browser.get("/login")
+            session_id = browser.get_cookie("session").value
+            self.assertEqual(browser.get(path).status_code, 200)
+            self.assertEqual(send("/read"), expected, path)
 
 
 if __name__ == "__main__":
