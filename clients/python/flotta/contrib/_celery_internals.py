@@ -56,6 +56,27 @@ def guard_dispatch(request: Any, may_start: MayStart) -> None:
     _guard(request, "execute_using_pool", TaskRevokedError, may_start)
 
 
+def has_dispatch_semaphore(worker: Any) -> bool:
+    """Whether the worker's event loop passes tasks to a prefork pool."""
+    return worker.semaphore is not None and bool(worker.pool.uses_semaphore)
+
+
+def intercept_dispatch(request: Any, receive: Callable[[Any], None]) -> None:
+    """Pass the request to `receive` instead of the pool, until `dispatch_request`. Call it after `guard_dispatch`."""
+    guarded = request.execute_using_pool
+
+    def intercept(*_: Any, **__: Any) -> None:
+        request.execute_using_pool = guarded
+        receive(request)
+
+    request.execute_using_pool = intercept
+
+
+def dispatch_request(worker: Any, request: Any) -> None:
+    """If the task does not run, this returns its permit to the worker's semaphore."""
+    worker._process_task(request)
+
+
 def guard_start(request: Any, pool: object, may_start: MayStart) -> None:
     """Ask `may_start` as late as the pool allows."""
     # These two pools accept tasks that they cannot start yet, and call `on_accepted` just before they do.

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import atexit
 import logging
+import math
 import os
 import threading
 import time
@@ -68,6 +69,7 @@ class JobInbox:
         self.unread: deque[flotta.Job[bytes]] = deque()
         self.delivered: dict[str, flotta.Job[bytes]] = {}  # by delivery tag
         self.error: Exception | None = None
+        self.message_ttl_s = math.inf
         self._notify = notify
         self._process = os.getpid()
         self._unstarted: dict[str, flotta.Job[bytes]] = {}  # by tag; the thread that pops a job starts or releases it

@@ -11,23 +11,26 @@ with a strategy of its own, which can reach the pool without its request.
 from __future__ import annotations
 
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from celery import Task, signals
 from celery.exceptions import WorkerLostError
 
+from flotta.contrib._celery_dispatch import DispatchGate
 from flotta.contrib._celery_internals import (
     RunWatcher,
     context_of,
     enable_mingle_and_gossip,
     guard_dispatch,
     guard_start,
+    has_dispatch_semaphore,
     intercept_decode_errors,
 )
 from flotta.contrib._celery_spans import attach_ticket
 from flotta.contrib._kombu_inbox import JobInbox, JobMessage, logger
 
 _inboxes: WeakSet[JobInbox] = WeakSet()  # those that have delivered a task
+_gates: WeakKeyDictionary[Any, DispatchGate] = WeakKeyDictionary()  # by channel
 
 
 def connect_worker(driver_type: str) -> None:
@@ -59,6 +62,8 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
     message.inbox.await_start(message.delivery_tag)
     RunWatcher(request, _on_run_end).install()
     guard_start(request, sender.pool, _try_start)
+    if has_dispatch_semaphore(sender.controller):
+        _gates.setdefault(message.channel, DispatchGate(sender.controller)).add(request)
 
 
 def _on_decode_error(message: Any, error: Exception) -> None:
@@ -68,11 +73,16 @@ def _on_decode_error(message: Any, error: Exception) -> None:
 
 def _on_run_end(request: Any, unfinished: str) -> None:
     """With `acks_late`, Celery settles the message. But by default it also acknowledges one whose process was lost."""
-    if request.task.acks_late and not (unfinished and request.acknowledged):
-        return
-    if unfinished:
-        logger.error("task %s[%s] is now a dead job: %s", request.name, request.id, unfinished)
-    _finish(request.message, unfinished)
+    if not request.task.acks_late or (unfinished and request.acknowledged):
+        if unfinished:
+            logger.error("task %s[%s] is now a dead job: %s", request.name, request.id, unfinished)
+        _finish(request.message, unfinished)
+    _leave_gate(request)
+
+
+def _leave_gate(request: Any) -> None:
+    if gate := _gates.get(request.message.channel):
+        gate.note_end(request)
 
 
 def _finish(message: JobMessage, error: str) -> None:
@@ -86,6 +96,7 @@ def _try_start(request: Any) -> bool:
         return True
     if not message.is_exhausted:
         logger.info("task %s[%s] is not started here, and will be delivered again", request.name, request.id)
+    _leave_gate(request)
     return False
 
 

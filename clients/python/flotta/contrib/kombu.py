@@ -33,12 +33,14 @@ import flotta_kombu  # noqa: F401  # registers the schemes, also where no entry 
 from amqp.protocol import queue_declare_ok_t
 from flotta_cluster.queue_rows import ATTEMPTS_MAX, PRIORITY_MAX, queue_name_fault
 from kombu.transport import virtual
+from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils import json
 
 import flotta
 from flotta._core.transactions.outside_calls import refuse_in_transaction
 from flotta._observers.observed_jobs import ticket_of
 from flotta._observers.registry import is_tracing
+from flotta._sync.queues.jobs import hold_of
 from flotta._threads import new_waiter, wake
 from flotta.contrib._celery_groups import declared_group
 from flotta.contrib._kombu_declarations import Declaration
@@ -46,6 +48,7 @@ from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, 
 from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox, JobMessage
 from flotta.contrib._kombu_options import DEFAULTS, check_options, name_prefix
 from flotta.contrib._kombu_prefixes import warn_of_stranded_tasks
+from flotta.contrib._kombu_queue_arguments import QueueArguments
 from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table
 from flotta.urls import parse_url
 
@@ -63,13 +66,24 @@ def _queue_name(name: str) -> str:
     return f"{quote(fit_key(name), safe='')[:100]}~{hashlib.sha256(fit_key(name)).hexdigest()[:32]}"
 
 
-def _delay_ms(eta: Any) -> int:
-    """The time until Celery's ETA. The worker checks it again, and knows the zone of a naive one."""
+def _due_s(eta: Any) -> float:
+    """Celery's ETA as a Unix time, or 0. The worker checks it again, and knows the zone of a naive one."""
     try:
         due = datetime.fromisoformat(eta)
     except (TypeError, ValueError):  # no ETA, or another application's header
         return 0
-    return max(0, math.ceil((due.replace(tzinfo=due.tzinfo or EARLIEST_ZONE).timestamp() - time.time()) * 1000))
+    return due.replace(tzinfo=due.tzinfo or EARLIEST_ZONE).timestamp()
+
+
+def _has_outlived_ttl(message: JobMessage) -> bool:
+    """RabbitMQ delivers a task before its ETA, so the wait for that does not count."""
+    if message.inbox.message_ttl_s == math.inf:
+        return False
+    ready_s = max(hold_of(message.job).enqueued_ms / 1000, _due_s(message.headers.get("eta")))
+    if time.time() <= ready_s + message.inbox.message_ttl_s:
+        return False
+    logger.warning("job %s is discarded, because it has outlived its queue's message_ttl", message.job.id)
+    return True
 
 
 def _continues_task(headers: dict[str, Any]) -> bool:
@@ -114,6 +128,9 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         self._inboxes: list[JobInbox] = []  # also cancelled ones that still hold jobs
         self._receivers: OrderedDict[str, tuple[Inbox, bool, Callable[[Any], object]]] = OrderedDict()
 
+    def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
+        return to_rabbitmq_queue_arguments(arguments, **options)
+
     def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
         queue = queue or f"amq.gen-{os.urandom(16).hex()}"
         if options.get("auto_delete"):
@@ -121,6 +138,10 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             self._auto_delete[queue] = AutoDeleteQueue(bool(options.get("durable")), is_private)
         if passive:
             return queue_declare_ok_t(queue, self._size(queue), 0)
+        if arguments := options.get("arguments"):
+            self._transport.queue_arguments[queue] = QueueArguments(arguments, bool(options.get("auto_delete")))
+        else:
+            self._transport.queue_arguments.pop(queue, None)
         return Declaration(queue, partial(self._size, queue))
 
     def _size(self, queue: str) -> int:
@@ -143,6 +164,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 self.queue_unbind(queue, binding.exchange, binding.routing_key)
             self._purge(queue)
         self._auto_delete.pop(queue, None)
+        self._transport.queue_arguments.pop(queue, None)
 
     def _pattern(self, exchange: str, routing_key: str) -> tuple[str, str]:
         """A regular expression for the routing keys of a binding, and their common prefix."""
@@ -169,6 +191,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             subscription = self._subscriptions.setdefault(queue, ExchangeSubscription(self._transport.notify))
             subscription.bind(stored, pattern, prefix)
         else:
+            self._transport.checked_arguments(queue)
             stored.set_binding(pattern, queue, is_bound=True)
             self.state.binding_declare(queue, exchange, routing_key, arguments)
 
@@ -217,11 +240,12 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         if not queues and not was_sent and "task" in headers:
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
         options: dict[str, Any] = {
-            "delay_ms": _delay_ms(headers.get("eta")),
+            "delay_ms": max(0, math.ceil((_due_s(headers.get("eta")) - time.time()) * 1000)),
             "priority": self._get_message_priority(message),
             "group": "" if headers.get(JOB_GROUP) is None else headers[JOB_GROUP],
         }
         for name in queues:
+            self._transport.checked_arguments(name)
             self._transport.jobs.enqueue(transaction, self._transport.queue_name(name), attempts_max, body, **options)
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
@@ -241,9 +265,11 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 inbox.resume()
 
     def _open_inbox(self, queue: str, capacity: Callable[[], int] | None) -> JobInbox:
+        arguments = self._transport.checked_arguments(queue)
         self._transport.check_unprefixed_queue(queue)
         lease_ms = self._transport.options["lease_ms"]
         inbox = JobInbox(self._transport.queue(queue), lease_ms, self._transport.notify, capacity)
+        inbox.message_ttl_s = arguments.message_ttl_s
         self._inboxes = [*(other for other in self._inboxes if other.thread.is_alive()), inbox]
         return inbox
 
@@ -292,7 +318,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 message.inbox = inbox
                 message.job = job
                 message.is_exhausted = job.attempt > envelope.get("attempts_max", math.inf)
-                has_expired = envelope.get("expires_s", math.inf) < time.time()
+                has_expired = envelope.get("expires_s", math.inf) < time.time() or _has_outlived_ttl(message)
             except Exception as error:  # the body can be anything
                 logger.error("job %s failed, because it is not a kombu message: %r", job.id, error)
                 inbox.retry(tag, f"not a kombu message: {error!r}")
@@ -358,6 +384,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if (token := parse_url(client.hostname).token) is not None:  # `inspect stats` shows all but the password
             client.hostname, client.password = re.sub(r"://[^?]*@", "://", client.hostname, count=1), token
         self.options = DEFAULTS | client.transport_options
+        self.queue_arguments: dict[str, QueueArguments] = {}  # kombu declares a queue once for all channels
         self._waiter = new_waiter()
         self._first = 0
         self._loop_wakeup: LoopWakeup | None = None
@@ -392,6 +419,12 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def queue(self, name: str) -> flotta.Queue[bytes]:
         attempts_max = self.options["attempts_max"]
         return self.jobs.client.queue(self.queue_name(name), table=self.jobs.name, attempts_max=attempts_max)
+
+    def checked_arguments(self, queue: str) -> QueueArguments:
+        """For a queue that is about to be used as a stored one."""
+        arguments = self.queue_arguments.get(queue, QueueArguments())
+        arguments.check(queue)
+        return arguments
 
     def check_unprefixed_queue(self, name: str) -> None:
         if self._prefix:

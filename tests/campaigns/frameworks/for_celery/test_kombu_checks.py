@@ -8,6 +8,7 @@ import shlex
 import subprocess
 import sys
 import threading
+import time
 import unittest
 import uuid
 import warnings
@@ -456,6 +457,50 @@ class Checks(unittest.TestCase):
         self.assertIn(b"the queue keeps its 1 schedule", result.stderr)
         self.consume(no_ack=True)
         self.assertEqual([self.receive().headers["task"] for _ in range(3)], ["urgent", "first", "second"])
+
+    def test_message_ttl_counts_from_when_a_message_is_ready(self):
+        now = datetime.now(UTC)
+        self.publish("stale")
+        self.publish("due later", headers={"eta": (now + timedelta(days=1)).isoformat()})
+        for job in self.jobs.peek(state="delayed"):  # as if its delay had passed
+            self.jobs.put(job.body)
+            self.jobs.cancel(job.id)
+        queue = Queue(self.name, message_ttl=3_600, channel=self.connection.default_channel)
+        queue.declare()
+        with mock.patch("flotta.contrib.kombu.time", wraps=time) as clock:
+            clock.time.return_value = (now + timedelta(days=1)).timestamp()
+            self.assertEqual(queue.get(no_ack=True).payload, "due later")
+        self.publish("fresh")
+        self.assertEqual([queue.get(no_ack=True).payload, queue.get()], ["fresh", None])
+        self.wait_until_settled()
+        self.assertEqual(self.jobs.dead(), [])
+
+    def test_queue_arguments_without_effect_are_refused(self):
+        delay_queue = {"message_ttl": 5, "queue_arguments": {"x-dead-letter-exchange": "tasks"}}
+        for options, text in (
+            ({"max_length": 5}, "max_length is"),
+            ({"queue_arguments": {"x-max-length-bytes": 5}}, "max_length_bytes"),
+            ({"expires": 60}, "expires .* message_ttl"),
+            ({"message_ttl": 0}, "above 0"),
+            (delay_queue, "countdown"),
+        ):
+            for queue in (Queue(self.name, **options), Queue(self.name, Exchange(self.name), **options)):
+                with self.assertRaisesRegex(flotta.InvalidArgumentError, text):
+                    self.connect().Producer().publish(1, routing_key=self.name, declare=[queue])
+                self.assertRaisesRegex(flotta.InvalidArgumentError, text, self.consume, queue)
+        self.assertEqual(self.jobs.stats().ready, 0)
+
+    def test_celerys_own_queues_keep_their_arguments(self):
+        self.app.conf.update(result_backend="rpc://", control_queue_durable=True, control_queue_exclusive=False)
+        events = self.app.events.Receiver(self.connection).queue
+        self.consume(events, self.app.control.mailbox.get_queue("worker"), self.app.control.mailbox.reply_queue)
+
+        @self.app.task(name="answer", shared=False)
+        def answer():
+            return 7
+
+        with start_worker(self.app, perform_ping_check=False):
+            self.assertEqual(answer.delay().get(timeout=60), 7)
 
     def test_options_of_other_brokers_warn(self):
         options = {

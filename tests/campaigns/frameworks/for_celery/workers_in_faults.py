@@ -187,6 +187,19 @@ def started_task_of_a_killed_worker_is_dead_by_default(fleet: Fleet, pool: str) 
     fleet.expect(0, 1, "long", interrupted=("long",))
 
 
+def replaced_processes_start_no_task_early(fleet: Fleet) -> None:
+    fleet.use_defaults()
+    for name in (0, 1, 2, "long", 3, 4, 5):
+        fleet.send(name, gated=name == "long")
+    worker = fleet.spawn("a", "-c", "1", "--max-tasks-per-child=1", "--prefetch-multiplier=10", lease_ms=10_000)
+    wait_until(lambda: fleet.records()["start long"], "the long task starts")
+    wait_until(lambda: fleet.queue.stats().running == 4, "the first tasks are acknowledged")
+    fleet.kill(worker)
+    fleet.spawn("b", lease_ms=30_000)
+    fleet.expect(*range(6), interrupted=("long",))
+    assert len(fleet.queue.dead()) == 1
+
+
 def group_waits_for_its_task_by_default(fleet: Fleet, pool: str) -> None:
     fleet.use_defaults()
     fleet.send("first", gated=True, job_group="ann")
@@ -298,6 +311,7 @@ SCENARIOS = [
     *(partial(group_waits_for_its_task_by_default, pool=pool) for pool in POOLS),
     *(partial(cold_shutdown_leaves_a_dead_job_by_default, pool=pool) for pool in ("prefork", "gevent")),
     *(partial(only_a_lost_process_leaves_a_dead_job, acks_late=acks_late) for acks_late in ("", "1")),
+    replaced_processes_start_no_task_early,
     task_revoked_after_its_prefetch_is_deleted,
     task_with_its_own_strategy_finishes_in_a_warm_shutdown,
     cold_shutdown_returns_tasks_at_once,
