@@ -19,6 +19,7 @@ from flotta_embedded import (
     Unavailable,
 )
 from flotta_embedded.database import node_tasks
+from flotta_embedded.database.epochs import Epochs
 from flotta_embedded.database.layout import prefix_of
 from flotta_embedded.database.node_tasks import compare_digests
 from flotta_embedded.database.values import ARGUMENTS_BYTES_MAX
@@ -291,14 +292,14 @@ async def test_node_that_diverges_from_the_majority_takes_itself_out(three: Node
 
 def test_only_a_majority_can_declare_a_node_diverged() -> None:
     first, second = {64: b"a", 128: b"b"}, {64: b"a", 128: b"c"}
-    assert compare_digests(first, [first, first], 3) == ("", False)
-    assert compare_digests(first, [{}, {}], 3) == ("", False)
-    assert compare_digests(first, [second], 2) == (
+    assert compare_digests(first, [first, first], 3, Epochs()) == ("", False)
+    assert compare_digests(first, [{}, {}], 3, Epochs()) == ("", False)
+    assert compare_digests(first, [second], 2, Epochs()) == (
         "the states of the nodes have differed since a revision between 65 and 128",
         False,
     )
-    assert compare_digests(first, [second, second], 3).is_out
-    assert not compare_digests(first, [second, second], 5).is_out
+    assert compare_digests(first, [second, second], 3, Epochs()).is_out
+    assert not compare_digests(first, [second, second], 5, Epochs()).is_out
 
 
 async def test_database_and_program_services_share_one_tls_port(tmp_path: Path) -> None:

@@ -201,7 +201,9 @@ def test_request_id_cannot_be_reused_for_another_call(tmp_path: Path) -> None:
 def test_many_rows_are_stored_atomically(tmp_path: Path) -> None:
     with Database(tmp_path) as db:
         db.put_many({b"%05d" % number: b"v" for number in range(5_000)}, table="imported")
-        with pytest.raises(CommandError, match="wrote more than"):
+        with pytest.raises(CommandError, match="wrote a value of"):
+            db.put_many({b"big0": b"v", b"big1": bytes((16 << 20) + 1)}, table="imported")
+        with pytest.raises(ValueError, match="in several calls"):
             db.put_many(((b"big%d" % number, bytes(1 << 20)) for number in range(21)), table="imported")
         with pytest.raises(TypeError, match="a key must be bytes, not str"):
             db.put_many([("k", b"v")], table="imported")  # type: ignore[list-item]

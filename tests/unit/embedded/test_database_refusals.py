@@ -1,9 +1,7 @@
 """Calls that an embedded database refuses without changing anything, and the protection of its port."""
 
-import shutil
-
 import pytest
-from flotta_embedded import CannotStart, CommandError, Compacted, Database, Registry
+from flotta_embedded import CannotStart, CommandError, Database, Registry
 from flotta_embedded.database.port_security import TOKEN_FILE, PortSecurity, access_rules
 from flotta_runtime.security.method_access import Access, AllowedCaller
 
@@ -26,15 +24,6 @@ def test_values_that_cannot_travel_change_nothing(tmp_path):
             db.compare_and_remove(b"k", "v")
         with db.read() as now:
             assert now.get(b"k") == b"v"
-
-
-def test_watch_refuses_a_revision_that_a_restore_has_undone(tmp_path):
-    Database(tmp_path / "data").close()
-    shutil.copytree(tmp_path / "data", tmp_path / "copy")
-    with Database(tmp_path / "data") as db:
-        saved = max(db.barrier() for _ in range(5))
-    with Database(tmp_path / "copy") as db, pytest.raises(Compacted, match="restored"):
-        db.watch(after=saved)
 
 
 def test_nodes_of_one_user_share_a_private_random_token(tmp_path, monkeypatch):

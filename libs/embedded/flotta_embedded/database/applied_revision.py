@@ -9,7 +9,8 @@ from typing import Final
 
 from flotta_replica.machine import Machine
 
-from flotta_embedded.database.layout import HEAD, revision_of
+from flotta_embedded.database.epochs import Epochs, decode_epochs
+from flotta_embedded.database.layout import EPOCHS, HEAD, serial_in
 from flotta_embedded.errors import DatabaseClosed
 
 CLOSED: Final = "the database was closed, or has stopped"
@@ -18,16 +19,19 @@ CLOSED: Final = "the database was closed, or has stopped"
 class AppliedRevision:
     """The revision that this node has applied, and those who wait for a later one.
 
-    `revision` follows the machine. Any thread may read the attributes; the methods are for the event loop.
+    `serial` and its `revision` follow the machine. Any thread may read the attributes; the methods are for the event
+    loop.
     """
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
         self._numbers = count()
+        self.serial = 0
         self.revision = 0
+        self.epochs = Epochs()
         self.required = 0
-        """Session reads of this process must contain this revision. Commands that ran here may have a higher one, which
+        """Session reads of this process must contain this serial. Commands that ran here may have a higher one, which
         the state then has."""
         self._is_closed = False
         self._update()
@@ -44,13 +48,13 @@ class AppliedRevision:
         if self._is_closed:
             raise DatabaseClosed(CLOSED)
 
-    async def wait_for(self, revision: int, timeout_ms: int) -> bool:
-        """Wait until the state has this revision. False if that takes longer than `timeout_ms`."""
-        if self.revision >= revision:
+    async def wait_for(self, serial: int, timeout_ms: int) -> bool:
+        """Wait until the state has this serial. False if that takes longer than `timeout_ms`."""
+        if self.serial >= serial:
             return True
         self.check_open()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        heapq.heappush(self._waiting, (revision, next(self._numbers), future))
+        heapq.heappush(self._waiting, (serial, next(self._numbers), future))
         try:
             async with asyncio.timeout(max(0, timeout_ms) / 1000):
                 await future
@@ -58,13 +62,16 @@ class AppliedRevision:
             return False
         return True
 
-    def require(self, revision: int) -> None:
-        """A command with this revision was acknowledged to the program, so its later session reads must contain it."""
-        self.required = max(self.required, revision)
+    def require(self, serial: int) -> None:
+        """A command with this serial was acknowledged to the program, so its later session reads must contain it."""
+        self.required = max(self.required, serial)
 
     def _update(self) -> None:
-        self.revision = revision_of(self._machine.kept_row(HEAD))
-        while self._waiting and self._waiting[0][0] <= self.revision:
+        serial = serial_in(self._machine.kept_row(HEAD))
+        self.epochs = decode_epochs(self._machine.kept_row(EPOCHS))
+        self.revision = self.epochs.revision_of(serial)
+        self.serial = serial
+        while self._waiting and self._waiting[0][0] <= serial:
             _, _, future = heapq.heappop(self._waiting)
             if not future.done():
                 future.set_result(None)

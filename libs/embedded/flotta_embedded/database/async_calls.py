@@ -16,7 +16,7 @@ from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.request_ids import request_id_of
 from flotta_embedded.database.rounds import stored_result
 from flotta_embedded.database.snapshots import Consistency, Snapshot
-from flotta_embedded.database.watches import KEEP_MS, AsyncWatch, Change, Peek
+from flotta_embedded.database.watches import KEEP_MS, AsyncWatch, Change, HistoryReader
 from flotta_embedded.errors import DatabaseClosed
 
 TIMEOUT_MS: Final = 10_000
@@ -133,7 +133,7 @@ class AsyncDatabaseCalls(ABC):
     def is_caught_up(self) -> bool:
         """Whether this node's copy contains every write that was acknowledged to this process."""
         progress = self._open().applied
-        return progress.revision >= progress.required
+        return progress.serial >= progress.required
 
     def _can_read_now(self, consistency: Consistency) -> bool:
         """Whether `snapshot_now` has this consistency. Callable from any thread."""
@@ -146,7 +146,7 @@ class AsyncDatabaseCalls(ABC):
 
     async def keep_history(self, seconds: float = KEEP_MS / 1000) -> int:
         """Retain every change for the next `seconds`, so that a watch can start from a snapshot you take later. The
-        history is still limited to the last hour and the last 64 MiB. Returns the revision after which the history is
+        history is still limited to the last hour, 64 MiB and 256 elections. Returns the revision after which it is
         complete. Watches call this automatically when they start."""
         return int(await self.command("db.keep_history", int(seconds * 1000)))
 
@@ -157,19 +157,19 @@ class AsyncDatabaseCalls(ABC):
 
         The watch starts after revision `after`, such as a snapshot's revision or the last one that an earlier watch
         delivered. By default it starts when iteration begins. Raises `Compacted` if the history does not have that
-        revision. Within the limits of `keep_history`, history is retained while any watch is being consumed, and for
-        over a minute afterwards.
+        revision, for example because a restore has undone it. Within the limits of `keep_history`, history is retained
+        while any watch is being consumed, and for over a minute afterwards.
 
         A timeout, a cancellation or Ctrl-C interrupts only the wait for the next change. You can keep iterating, and no
         change is lost or duplicated.
         """
-        return AsyncWatch(self._watch(checked_prefix(prefix), checked_table(table), after))
+        return AsyncWatch(self._history(checked_prefix(prefix), checked_table(table), after).peek)
 
-    def _watch(self, prefix: bytes, table: str, after: int | None) -> Peek:
+    def _history(self, prefix: bytes, table: str, after: int | None) -> HistoryReader:
         async def keep(for_ms: int) -> int:
             return await self.keep_history(for_ms / 1000)
 
-        return self._open().history(table, prefix, after, keep).peek
+        return self._open().history(table, prefix, after, keep)
 
     @property
     def is_leader(self) -> bool:
@@ -190,7 +190,7 @@ class AsyncDatabaseCalls(ABC):
 
     @property
     def revision(self) -> int:
-        """The revision of this node's copy."""
+        """The revision of this node's copy. Revisions rise, with a gap after each election or restart of the leader."""
         return self._open().applied.revision
 
 

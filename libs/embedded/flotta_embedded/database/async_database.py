@@ -229,6 +229,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
             SYSTEM_CLOCK,
             forwarder,
             self._command_limit_ms,
+            node.level,
         )
         host.on_role(node.role.take)
         self._service.attach(core, node.directory.identity.cluster_id)

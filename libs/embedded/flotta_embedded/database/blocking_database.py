@@ -36,7 +36,7 @@ from flotta_embedded.database.commands.command_txn import checked_table
 from flotta_embedded.database.reruns import Opening
 from flotta_embedded.database.rounds import is_in_command
 from flotta_embedded.database.snapshots import Consistency, Snapshot
-from flotta_embedded.database.watches import KEEP_MS, Change, Watch, check_resumable
+from flotta_embedded.database.watches import KEEP_MS, Change, Watch
 from flotta_embedded.errors import DatabaseClosed
 
 END_S: Final = 1.0
@@ -167,13 +167,9 @@ class Database:
 
     def watch(self, prefix: bytes = OMITTED, *, table: str = OMITTED, after: int | None = None) -> Iterator[Change]:
         """See `AsyncDatabase`. Without `after` the watch starts at this call."""
-        prefix = checked_prefix(prefix)
-        table = checked_table(table)
-        since = self.keep_history()
-        check_resumable(after, since, self._database._open().applied)
-        behind = max(since, self._database.revision) if after is None else after
-        peek = self._database._watch(prefix, table, behind)
-        return Watch(lambda received: self._run(peek(received)))
+        reader = self._database._history(checked_prefix(prefix), checked_table(table), after)
+        self._run(reader.renew())
+        return Watch(lambda received: self._run(reader.peek(received)))
 
     @property
     def trouble(self) -> str:

@@ -19,6 +19,7 @@ from flotta_embedded.database.applied_revision import AppliedRevision
 from flotta_embedded.database.commands.command_client import CommandClient
 from flotta_embedded.database.commands.command_queue import CommandQueue, Offload
 from flotta_embedded.database.commands.registered_commands import RegisteredCommands
+from flotta_embedded.database.epochs import SALT_BYTES
 from flotta_embedded.database.layout import (
     HISTORY,
     HISTORY_END,
@@ -64,7 +65,7 @@ class DatabaseCore:
     """The parts of an embedded database that run on its event loop.
 
     The owner runs the `tasks`. `origin` makes request ids unique; see `CommandClient`. For `at_once_s` see
-    `Runner`.
+    `Runner`, and for `level` see `CommandQueue`.
     """
 
     def __init__(
@@ -80,6 +81,7 @@ class DatabaseCore:
         clock: Clock,
         forwarder: Forwarder,
         limit_ms: int,
+        level: Callable[[], int],
         origin: bytes = b"",
         at_once_s: float = AT_ONCE_S,
     ) -> None:
@@ -91,8 +93,9 @@ class DatabaseCore:
         self.commands = commands
         self.applied = AppliedRevision(machine)
         runner = Runner(commands, limit_ms, clock, at_once_s)
-        self.queue = CommandQueue(groups, group, machine, role, runner, offload, clock, limit_ms)
         origin = origin or secrets.token_bytes(8)
+        salt = int.from_bytes(origin[:SALT_BYTES])
+        self.queue = CommandQueue(groups, group, machine, role, runner, offload, clock, limit_ms, salt, level)
         self.client = CommandClient(groups, role, commands, self.queue, self.applied, forwarder, origin)
         self._group = group
         self._clock = clock
@@ -123,10 +126,17 @@ class DatabaseCore:
                     'read("session") needs no leader, but may miss the writes of other nodes'
                 )
             timeout_ms = until_ms - self.groups.now_ms()
-        needed = max(after, 0 if consistency == "stale" else self.applied.required)
-        if not await self.applied.wait_for(needed, timeout_ms):
-            raise Unavailable(f"revision {needed} did not arrive in time; this node is at {self.applied.revision}")
+        await self._catch_up(0 if consistency == "stale" else self.applied.required, after, timeout_ms)
         return self.snapshot_now()
+
+    async def _catch_up(self, serial: int, revision: int, timeout_ms: int) -> None:
+        """Wait until this node has both. A revision may belong to an epoch that the node does not know yet."""
+        applied = self.applied
+        until_ms = self.groups.now_ms() + timeout_ms
+        while applied.serial < serial or applied.revision < revision:
+            if not await applied.wait_for(max(serial, applied.serial + 1), until_ms - self.groups.now_ms()):
+                missing = f"revision {revision}" if applied.revision < revision else "a write of this process"
+                raise Unavailable(f"{missing} did not arrive in time; this node is at revision {applied.revision}")
 
     def snapshot_now(self) -> Snapshot:
         """The state as it is here. Callable from any thread."""

@@ -1,7 +1,7 @@
 """The database's own rows, next to the tables of its users.
 
-The head row has the revision, the name of the last round, and the number of bytes and a digest of all rounds so far.
-While a history is kept, it has a row for each revision, without a gap. Outcomes of commands that wrote are kept for at
+The head row has the serial number and the name of the last round, and the size and a digest of all rounds so far.
+While a history is kept, it has a row for each serial, without a gap. Outcomes of commands that wrote are kept for at
 least ten minutes. They are ordered by time, so that old ones can be deleted as one range. Only those whose request ids
 the program chose come last, and are deleted one by one.
 """
@@ -18,6 +18,7 @@ from flotta_replica.keys import DATA, prefix_end, table_prefix
 
 RESERVED: Final = "flotta."  # tables whose names begin with it are reserved for the database
 HEAD: Final = table_prefix("flotta.head")
+EPOCHS: Final = table_prefix("flotta.epochs")
 HISTORY_EXTENT: Final = table_prefix("flotta.kept")
 MEMBERS: Final = table_prefix("flotta.members")
 OUTCOMES: Final = table_prefix("flotta.outcomes")
@@ -36,26 +37,26 @@ _NAME: Final = struct.Struct(">QQ")
 class DatabaseHead:
     """The content of the head row, which describes the state and the rounds that led to it."""
 
-    revision: int = 0
+    serial: int = 0
     name: bytes = b""
     digest: bytes = bytes(DIGEST_BYTES)
     written_bytes: int = 0
 
     def encode(self) -> bytes:
-        return b"".join((_NAME.pack(self.revision, self.written_bytes), self.digest, self.name))
+        return b"".join((_NAME.pack(self.serial, self.written_bytes), self.digest, self.name))
 
     @staticmethod
     def decode(row: bytes | None) -> DatabaseHead:
         """None stands for the state before the first round."""
         if row is None:
             return DatabaseHead()
-        revision, written_bytes = _NAME.unpack_from(row)
+        serial, written_bytes = _NAME.unpack_from(row)
         digest_end = _NAME.size + DIGEST_BYTES
-        return DatabaseHead(revision, row[digest_end:], row[_NAME.size : digest_end], written_bytes)
+        return DatabaseHead(serial, row[digest_end:], row[_NAME.size : digest_end], written_bytes)
 
 
-def revision_of(row: bytes | None) -> int:
-    """The revision in a head row, without decoding the rest."""
+def serial_in(row: bytes | None) -> int:
+    """The serial in a head row, without decoding the rest."""
     return 0 if row is None else int(_NUMBER.unpack_from(row)[0])
 
 
@@ -65,9 +66,14 @@ def round_name(term: int, number: int) -> bytes:
     return _NAME.pack(term, number)
 
 
+def is_of_term(name: bytes, term: int) -> bool:
+    """Whether the round with this name ran in this term."""
+    return name.startswith(_NUMBER.pack(term))
+
+
 @dataclass(frozen=True, slots=True)
 class HistoryExtent:
-    """The history is complete after revision `since`, and is kept until `until_ms` of group time."""
+    """The history is complete after serial `since`, and is kept until `until_ms` of group time."""
 
     since: int = 0
     until_ms: int = 0
@@ -119,8 +125,8 @@ def outcomes_before(time_ms: int) -> tuple[bytes, bytes]:
     return OUTCOMES, OUTCOMES + _NUMBER.pack(max(0, time_ms))
 
 
-def history_key(revision: int) -> bytes:
-    return HISTORY + _NUMBER.pack(revision)
+def history_key(serial: int) -> bytes:
+    return HISTORY + _NUMBER.pack(serial)
 
 
 def history_row(time_ms: int, written_bytes: int, entry: bytes) -> bytes:

@@ -25,6 +25,7 @@ from flotta_runtime.rpc.server import Channel
 from flotta_runtime.threads import to_thread
 
 from flotta_embedded.database.database_core import DatabaseCore
+from flotta_embedded.database.epochs import Epochs
 from flotta_embedded.database.members import MemberList
 from flotta_embedded.database.membership import Membership
 from flotta_embedded.database.peer_status import fetch_status, survey
@@ -119,7 +120,9 @@ class NodeTasks:
             numbers = [node_of(voter) for voter in voters if node_of(voter) != node.directory.identity.node_num]
             looks = (await survey(node.dial, self._members, numbers)).values()
             others = [{mark.revision: mark.digest for mark in look.marks} for look in looks]
-            self.disagreement, is_out = compare_digests(dict(core.applier.digests), others, len(voters))
+            self.disagreement, is_out = compare_digests(
+                dict(core.applier.digests), others, len(voters), core.applied.epochs
+            )
             if is_out:
                 text = f"{self._founders.node_id} differs from the majority: {self.disagreement}"
                 await to_thread(replace_file, node.directory.path / DIFFERS_FILE, text.encode())
@@ -160,7 +163,7 @@ async def admission(target: Channel, mine: Identity) -> Admitted | AdmissionDela
 
 
 StateDigests = Mapping[int, bytes]
-"""Digests of the state, by revision. They cover what was written, and some of the rows that this replaced or deleted.
+"""Digests of the state, by serial. They cover what was written, and some of the rows that this replaced or deleted.
 So a row that a disk has corrupted is not found before it is written again."""
 
 
@@ -174,16 +177,16 @@ class Comparison(NamedTuple):
     is_out: bool = False
 
 
-def compare_digests(mine: StateDigests, others: Sequence[StateDigests], members: int) -> Comparison:
-    """Compare states at the revision that the greatest number of nodes have a digest of; of several such revisions, at
+def compare_digests(mine: StateDigests, others: Sequence[StateDigests], members: int, epochs: Epochs) -> Comparison:
+    """Compare states at the serial that the greatest number of nodes have a digest of; of several such serials, at
     the newest. A node that differs from a majority must stop. If no majority agrees, the correct state is unknown, and
     all nodes keep running. `members` is the size of the group, including nodes that did not answer."""
-    common = {revision: sum(revision in marks for marks in others) for revision in mine}
-    newest = max(((count, revision) for revision, count in common.items() if count), default=None)
+    common = {serial: sum(serial in marks for marks in others) for serial in mine}
+    newest = max(((count, serial) for serial, count in common.items() if count), default=None)
     if newest is None:
         return Comparison()
-    revision = newest[1]
-    digests = Counter([mine[revision], *(marks[revision] for marks in others if revision in marks)])
+    serial = newest[1]
+    digests = Counter([mine[serial], *(marks[serial] for marks in others if serial in marks)])
     if len(digests) == 1:
         return Comparison()
     first = min(
@@ -199,6 +202,7 @@ def compare_digests(mine: StateDigests, others: Sequence[StateDigests], members:
         ),
         default=0,
     )
-    text = f"the states of the nodes have differed since a revision between {same + 1} and {first}"
+    between = f"{epochs.revision_of(same + 1)} and {epochs.revision_of(first)}"
+    text = f"the states of the nodes have differed since a revision between {between}"
     most, count = digests.most_common(1)[0]
-    return Comparison(text, most != mine[revision] and 2 * count > members)
+    return Comparison(text, most != mine[serial] and 2 * count > members)

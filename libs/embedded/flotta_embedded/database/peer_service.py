@@ -58,7 +58,7 @@ class DatabaseService(database_pb2_grpc.DatabaseServicer):
             if size > ANSWERED_BYTES:  # the message would be too large; the caller asks again for the rest
                 reply.outcomes.add(kind=pb.Outcome.UNKNOWN, text="the results are too large for one answer")
             else:
-                reply.outcomes.add(kind=answer.kind, revision=answer.revision, value=answer.value, text=answer.text)
+                reply.outcomes.add(kind=answer.kind, revision=answer.serial, value=answer.value, text=answer.text)
         return reply
 
     async def Admit(self, request: pb.AdmitRequest, context: Any) -> pb.AdmitReply:
@@ -86,10 +86,10 @@ class DatabaseService(database_pb2_grpc.DatabaseServicer):
         return pb.LookReply(
             node_id=core.node_id,
             leader_num=core.role.leader_num,
-            revision=core.applied.revision,
+            revision=core.applied.serial,
             members=[node_of(replica) for replica in (*members.voters, *members.learners, *members.outgoing)],
             roster=core.machine.kept_row(MEMBERS) or b"",
-            marks=[pb.Mark(revision=revision, digest=digest) for revision, digest in core.applier.digests],
+            marks=[pb.Mark(revision=serial, digest=digest) for serial, digest in core.applier.digests],
         )
 
 

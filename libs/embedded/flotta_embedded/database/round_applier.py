@@ -27,6 +27,7 @@ from flotta_replica.registry import Registry
 
 from flotta_embedded.database.layout import (
     DIGEST_BYTES,
+    EPOCHS,
     HEAD,
     HISTORY_EXTENT,
     MEMBERS,
@@ -38,7 +39,7 @@ from flotta_embedded.database.layout import (
 
 ROUND: Final = "database.round"
 ROUND_VERSION: Final = 1
-DIGEST_EVERY: Final = 64  # revisions
+DIGEST_EVERY: Final = 64  # rounds
 DIGESTS_MAX: Final = 64
 DIGEST_ROWS: Final = 16  # most replaced or deleted rows of one round that its digest includes
 
@@ -49,8 +50,8 @@ round_head = command_head(ROUND, ROUND_VERSION)
 class RoundApplier:
     """Applies the log entries that carry the writes of rounds.
 
-    Keeps the digests of the state at some of the last revisions that this process has applied. `has_digest` chooses
-    the same revisions on all nodes, so that nodes can compare them.
+    Keeps the digests of the state at some of the last serials that this process has applied. `has_digest` chooses
+    the same serials on all nodes, so that nodes can compare them.
     """
 
     def __init__(self) -> None:
@@ -60,36 +61,36 @@ class RoundApplier:
         """All commands that the log can contain."""
         registry = Registry()
         registry.vector(ROUND, version=ROUND_VERSION)(self.apply)
-        for key in (HEAD, HISTORY_EXTENT, MEMBERS):
+        for key in (EPOCHS, HEAD, HISTORY_EXTENT, MEMBERS):
             registry.keep_row(key)
         return registry
 
     def apply(self, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
-        """The revision of each round; 0 for those that did nothing."""
+        """The serial of each round; 0 for those that did nothing."""
         head = DatabaseHead.decode(overlay.get(HEAD))
-        revisions = []
+        serials = []
         for command in commands:
             done = Round.FromString(command.args)
             if done.after != head.name:
-                revisions.append(0)
+                serials.append(0)
                 continue
             for low, high in zip(done.cleared_from, done.cleared_to, strict=True):
                 overlay.clear(low, high)
             written_bytes = head.written_bytes + len(command.args)
-            head = DatabaseHead(head.revision + 1, done.name, _digest(overlay, head, command.args, done), written_bytes)
+            head = DatabaseHead(head.serial + 1, done.name, _digest(overlay, head, command.args, done), written_bytes)
             overlay.write(zip(done.put, done.values, strict=True), done.deleted)
             if done.kept:
-                overlay.put(history_key(head.revision), history_row(command.now_ms, written_bytes, command.args))
-            revisions.append(head.revision)
-            if has_digest(head.revision):
-                self.digests.append((head.revision, head.digest))
+                overlay.put(history_key(head.serial), history_row(command.now_ms, written_bytes, command.args))
+            serials.append(head.serial)
+            if has_digest(head.serial):
+                self.digests.append((head.serial, head.digest))
         overlay.put(HEAD, head.encode())
-        return revisions
+        return serials
 
 
-def has_digest(revision: int) -> bool:
-    """Whether nodes keep a digest of the state at this revision."""
-    return revision % DIGEST_EVERY == 0
+def has_digest(serial: int) -> bool:
+    """Whether nodes keep a digest of the state at this serial."""
+    return serial % DIGEST_EVERY == 0
 
 
 def _digest(overlay: Layer, before: DatabaseHead, entry: bytes, done: Round) -> bytes:

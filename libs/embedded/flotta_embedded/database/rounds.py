@@ -37,7 +37,16 @@ from flotta_embedded.database.commands.command_batches import (
 )
 from flotta_embedded.database.commands.command_txn import CommandTxn
 from flotta_embedded.database.commands.registered_commands import RegisteredCommand, RegisteredCommands
-from flotta_embedded.database.layout import HISTORY_EXTENT, DatabaseHead, HistoryExtent, outcome_key, round_name
+from flotta_embedded.database.epochs import decode_epochs
+from flotta_embedded.database.layout import (
+    EPOCHS,
+    HISTORY_EXTENT,
+    DatabaseHead,
+    HistoryExtent,
+    is_of_term,
+    outcome_key,
+    round_name,
+)
 from flotta_embedded.database.request_fingerprints import NO_FINGERPRINT, is_retry, outcome_rows
 from flotta_embedded.database.request_ids import PLACE, text_of
 from flotta_embedded.database.round_applier import round_head
@@ -101,24 +110,38 @@ class _SwappableView:
 
 class RoundState:
     """A round while it runs, and until it is settled. `number` counts the rounds of a term. `before` is the previous
-    round if that has written and is not settled yet."""
+    round if that has written and is not settled yet. `salt` is the random part of a new epoch's base; with None, the
+    round begins no epoch."""
 
     def __init__(
-        self, term: int, number: int, reads: StateReads, head: DatabaseHead, before: RoundState | None, now_ms: int
+        self,
+        term: int,
+        number: int,
+        reads: StateReads,
+        head: DatabaseHead,
+        before: RoundState | None,
+        now_ms: int,
+        salt: int | None = None,
     ) -> None:
         self.term = term
         self.name = round_name(term, number)
         self.layer: Layer
-        self.revision: int
+        self.serial: int
         self.now_ms = now_ms
         self.after = before.name if before is not None else head.name  # the round that this one follows
-        self.revision = (before.revision if before is not None else head.revision) + 1
+        self.serial = (before.serial if before is not None else head.serial) + 1
         self._below = _SwappableView(reads)
         if before is not None:
             before._below.view = reads  # frees the rounds before it, which are all settled
             self._below.view = before.layer
-        history = reads.kept_row(HISTORY_EXTENT) if before is None else before.layer.get(HISTORY_EXTENT)
-        self.layer = Layer(self._below, {HISTORY_EXTENT: history})
+        kept_row = reads.kept_row if before is None else before.layer.get
+        row = kept_row(EPOCHS)
+        self.layer = Layer(self._below, {EPOCHS: row, HISTORY_EXTENT: kept_row(HISTORY_EXTENT)})
+        epochs = decode_epochs(row)
+        if salt is not None and (row is None or not is_of_term(self.after, term)):
+            epochs = epochs.with_new_epoch(self.serial - 1, now_ms, salt)
+            self.layer.put(EPOCHS, epochs.encode())  # logged only if a command writes too
+        self.revision = epochs.revision_of(self.serial)
         self.plain_outcome = OUTCOME.pack(now_ms, NO_FINGERPRINT) + PACKED_NONE
         """The stored outcome of most commands."""
         self.written_bytes = 0

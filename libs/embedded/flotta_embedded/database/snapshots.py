@@ -11,7 +11,8 @@ from flotta_replica.keys import prefix_end
 from flotta_replica.range_arguments import OMITTED, check_scanned_types, checked_scan
 
 from flotta_embedded.database.commands.command_txn import bounds, checked_table, stripped
-from flotta_embedded.database.layout import HEAD, DatabaseHead, prefix_of
+from flotta_embedded.database.epochs import decode_epochs
+from flotta_embedded.database.layout import EPOCHS, HEAD, prefix_of, serial_in
 from flotta_embedded.errors import ReadOnlyError
 
 Consistency = Literal["session", "linearizable", "stale"]
@@ -72,11 +73,17 @@ class Snapshot(ReadTable):
     """A point-in-time view of the database. Its methods read the default table; call `table` for the others. Close it
     or use it as a context manager: while it is open, the disk space of the rows it contains cannot be reclaimed."""
 
-    __slots__ = ("revision",)
+    __slots__ = ("_epochs", "_head")
 
     def __init__(self, view: FrozenView) -> None:
         super().__init__(view, prefix_of(""))
-        self.revision = DatabaseHead.decode(view.get(HEAD)).revision
+        self._head = view.get(HEAD)
+        self._epochs = view.get(EPOCHS)
+
+    @property
+    def revision(self) -> int:
+        """The revision of the last change that the snapshot contains."""
+        return decode_epochs(self._epochs).revision_of(serial_in(self._head))
 
     def table(self, name: str) -> ReadTable:
         """Another table of the same snapshot."""

@@ -3,8 +3,8 @@
 A watch holds a lease on the history, and renews it long before it expires. It cannot renew while the
 program is busy with a change, so a program that is slow for over a minute may get `Compacted`. So may one that falls
 behind the limits of `keep_history`. After an interruption the watch can continue on any node from the last revision
-that it delivered, unless the history begins later by then. After a start with `unsafe_survivor` it must start from
-scratch, because later changes may get the revisions of lost ones.
+that it delivered, unless the history begins later by then. A revision that a restore or `unsafe_survivor` has
+undone is not used again (`epochs.py`), so the watch refuses it.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from flotta_embedded.errors import Compacted, OutcomeUnknown, Unavailable
 KEEP_MS: Final = 120_000
 RENEW_MS: Final = 40_000
 RENEW_AGAIN_MS: Final = 1_000
+CATCH_UP_MS: Final = 10_000
 READ_AT_ONCE: Final = 32
 
 
@@ -56,8 +57,8 @@ class _ChangeOfRanges(Change):
         return repr(Change(*self))
 
 
-KeepHistory = Callable[[int], Awaitable[int]]
-"""Has the history kept for this many ms, and returns the revision after which it is complete."""
+KeepHistory = Callable[[int], Awaitable[object]]
+"""Has the history kept for this many ms."""
 
 Peek = Callable[[int], Coroutine[Any, Any, Change]]
 """Waits for the first change of a watch after this revision, which the program has received; 0: none yet."""
@@ -84,7 +85,7 @@ class HistoryReader:
         start = prefix_of(table)
         self._bounds = (len(start), start + prefix, prefix_end(start + prefix) or b"")
         self._after = after
-        self._next = 0  # the first revision that was not read; 0 until the history is kept
+        self._next = 0  # the first serial that was not read; 0 until the history is kept
         self._changes: deque[Change] = deque()
         self._renew_ms = 0
         self._renewal: asyncio.Task[None] | None = None
@@ -95,50 +96,69 @@ class HistoryReader:
             while self._changes and self._changes[0].revision <= received:
                 self._changes.popleft()
             if not self._next or self._now_ms() >= self._renew_ms:
-                await self._renewed()
+                await self.renew()
             elif self._changes:
                 return self._changes[0]
-            elif self._next > self._progress.revision:
+            elif self._next > self._progress.serial:
                 await self._progress.wait_for(self._next, max(1, self._renew_ms - self._now_ms()))
             else:
                 self._read()
 
-    async def _renewed(self) -> None:
-        """The renewal outlives a cancelled caller, or one with a short timeout would never get past it."""
+    async def renew(self) -> None:
+        """Have the history kept. The first call starts the watch. The renewal outlives a cancelled caller, or one with
+        a short timeout would never get past it."""
         if self._renewal is None or self._renewal.done():
-            self._renewal = asyncio.create_task(self._renew(self._progress.revision))
+            self._renewal = asyncio.create_task(self._renew(self._progress.serial))
             self._renewal.add_done_callback(lambda task: task.cancelled() or task.exception())  # may have no caller
         renewal = self._renewal
         await asyncio.wait([renewal])
         renewal.result()
 
-    async def _renew(self, revision: int) -> None:
+    async def _renew(self, serial: int) -> None:
         try:
-            since = await self._keep(KEEP_MS)
+            await self._keep(KEEP_MS)
         except (Unavailable, OutcomeUnknown):
             if not self._next:
                 raise
             self._renew_ms = self._now_ms() + RENEW_AGAIN_MS  # there is time, and a missing row raises Compacted
         else:
-            if not self._next:
-                check_resumable(self._after, since, self._progress)
+            self._next = self._next or await self._start(serial) + 1
             self._renew_ms = self._now_ms() + RENEW_MS
-            self._next = self._next or (max(since, revision) if self._after is None else self._after) + 1
+
+    async def _start(self, serial: int) -> int:
+        """The serial after which the watch starts. `serial` is where this node was when the watch was requested."""
+        progress = self._progress
+        # The answer to `keep` has named the leader's last round. A node that is behind it may lack an epoch.
+        if not await progress.wait_for(progress.required, CATCH_UP_MS):
+            raise Unavailable(f"this node did not catch up with the leader in time; it is at {progress.revision}")
+        if self._after is None:
+            return max(self._since(), serial)
+        start = progress.epochs.serial_of(self._after)
+        if start is None or start > progress.serial:
+            raise self._compacted(f"revision {self._after} is too old, or the database was restored or replaced")
+        return start
+
+    def _since(self) -> int:
+        """The serial after which the history is complete."""
+        return max(HistoryExtent.decode(self._machine.kept_row(HISTORY_EXTENT)).since, self._progress.epochs.since)
+
+    def _compacted(self, reason: str) -> Compacted:
+        since = self._progress.epochs.revision_of(self._since())
+        return Compacted(since, f"{reason}: it is no longer in the history, which begins after revision {since}")
 
     def _read(self) -> None:
         self._progress.check_open()
-        wanted = range(self._next, min(self._progress.revision + 1, self._next + READ_AT_ONCE))
-        rows = self._machine.view().multi_get([history_key(revision) for revision in wanted])
-        for revision, row in zip(wanted, rows, strict=True):
-            if row is None:
+        wanted = range(self._next, min(self._progress.serial + 1, self._next + READ_AT_ONCE))
+        rows = self._machine.view().multi_get([history_key(serial) for serial in wanted])
+        epochs = self._progress.epochs
+        for serial, row in zip(wanted, rows, strict=True):
+            if row is None or serial <= epochs.since:
                 if self._changes:
                     return
-                since = HistoryExtent.decode(self._machine.kept_row(HISTORY_EXTENT)).since
-                text = f"revision {revision} is no longer in the history, which begins after revision {since}"
-                raise Compacted(since, text)
-            if change := _change(revision, row, *self._bounds):
+                raise self._compacted("the next change is too old")
+            if change := _change(epochs.revision_of(serial), row, *self._bounds):
                 self._changes.append(change)
-            self._next = revision + 1
+            self._next = serial + 1
 
 
 class AsyncWatch:
@@ -186,15 +206,6 @@ class Watch:
 
     def close(self) -> None:
         self._is_closed = True
-
-
-def check_resumable(after: int | None, since: int, progress: AppliedRevision) -> None:
-    """Compacted if the database has not reached the revision `after`. Call it after `db.keep_history`, which returned
-    `since`: its answer tells this node the leader's revision."""
-    newest = max(progress.revision, progress.required)
-    if after is not None and after > newest:
-        text = f"revision {after} is not in the history, which ends at {newest}: the database was restored or replaced"
-        raise Compacted(since, text)
 
 
 def _change(revision: int, row: bytes, table_bytes: int, low: bytes, high: bytes) -> Change | None:

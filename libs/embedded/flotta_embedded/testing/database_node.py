@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from flotta_consensus.api import Members, ReadReady, replica_id
+from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta import database_pb2_grpc
 from flotta_replica.generations import current
 from flotta_replica.machine import Machine
@@ -151,6 +152,7 @@ class DatabaseNode(ClusterNode):
             self.clock,
             Forwarder(self.dial(), "node"),
             COMMAND_LIMIT_MS,
+            lambda: LEVEL,
             self.rng.randbytes(8),
             at_once_s=COMMAND_LIMIT_MS / 1000,  # where a command runs must not depend on the speed of the machine
         )

@@ -10,7 +10,9 @@ from typing import Any, Final
 from flotta_replica.registry import Registry
 
 from flotta_embedded.database.commands.command_txn import CommandTxn, TxnTable
+from flotta_embedded.database.epochs import decode_epochs
 from flotta_embedded.database.layout import (
+    EPOCHS,
     HISTORY,
     HISTORY_END,
     HISTORY_EXTENT,
@@ -180,11 +182,18 @@ def keep_history(txn: CommandTxn, for_ms: int) -> int:
     kept = HistoryExtent.decode(rows.get(HISTORY_EXTENT))
     since = kept.since
     if kept.until_ms <= now_ms:
-        since = txn.revision - 1
+        since = _last_serial(txn)
         rows.clear(HISTORY, HISTORY_END)
     if kept.until_ms < now_ms + for_ms:
         rows.put(HISTORY_EXTENT, HistoryExtent(since, now_ms + for_ms).encode())
-    return since
+    return decode_epochs(rows.get(EPOCHS)).revision_of(since)
+
+
+def _last_serial(txn: CommandTxn) -> int:
+    """The serial of the round before this command's."""
+    serial = decode_epochs(txn.own().get(EPOCHS)).serial_of(txn.revision)
+    assert serial is not None
+    return serial - 1
 
 
 @built_in.command("db.upkeep")
@@ -217,14 +226,14 @@ def _trim_history(txn: CommandTxn) -> None:
 
 
 def _first_kept(txn: CommandTxn, since: int) -> int:
-    """The revision after which the history should begin. A binary search finds it, because each revision has a row."""
+    """The serial after which the history should begin. A binary search finds it, because each serial has a row."""
     rows = txn.own()
-    last = rows.get(history_key(txn.revision - 1))
+    last = rows.get(history_key(_last_serial(txn)))
     if last is None:
         return since
     _, written_bytes, _ = decode_history_row(last)
     low = since + 1
-    high = txn.revision - 1
+    high = _last_serial(txn)
     while low < high:
         middle = (low + high) // 2
         row = rows.get(history_key(middle))

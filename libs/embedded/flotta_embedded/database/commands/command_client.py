@@ -172,7 +172,7 @@ class CommandClient:
                 is_new = False
             else:
                 answer = CommandAnswer(Wire.AGAIN, text="there is no leader")
-            self._applied.require(answer.revision)  # for a refusal too: later reads must show its reason
+            self._applied.require(answer.serial)  # for a refusal too: later reads must show its reason
             if answer.kind == Wire.DONE:
                 return None if answer.value == PACKED_NONE else unpack(answer.value)
             if answer.kind == Wire.REFUSED:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
+from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.database_pb2 import Outcome as Wire
@@ -24,7 +25,7 @@ from flotta_replica.state_reads import StateReads
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
-from flotta_embedded.database.layout import HEAD, DatabaseHead
+from flotta_embedded.database.layout import EPOCHS, HEAD, DatabaseHead
 from flotta_embedded.database.round_applier import has_digest
 from flotta_embedded.database.rounds import FAILED, CommandCall, CommandResult, RoundState, Runner, refused
 from flotta_embedded.database.values import PACKED_NONE
@@ -42,7 +43,7 @@ class CommandAnswer(NamedTuple):
     """The outcome of a command. `kind` belongs to the protocol between nodes."""
 
     kind: Wire.Kind.ValueType
-    revision: int = 0  # a state with this revision has all that the command saw and wrote; 0: none
+    serial: int = 0  # a state with this serial has all that the command saw and wrote; 0: none
     value: bytes = b""  # DONE: the packed result; REFUSED: the packed error
     text: str = ""  # the reason, for the other kinds
 
@@ -88,7 +89,8 @@ Offload = Callable[[Callable[[], None]], "asyncio.Future[None]"]
 
 
 class CommandQueue:
-    """The leader's queue of commands, which it runs in rounds. `run` is its only task."""
+    """The leader's queue of commands, which it runs in rounds. `run` is its only task. For `salt` see `RoundState`.
+    `level` returns the lowest release level of the members."""
 
     def __init__(
         self,
@@ -100,6 +102,8 @@ class CommandQueue:
         offload: Offload,
         clock: Clock,
         limit_ms: int,
+        salt: int,
+        level: Callable[[], int],
     ) -> None:
         self._groups = groups
         self._group = group
@@ -109,6 +113,8 @@ class CommandQueue:
         self._offload = offload
         self._clock = clock
         self._limit_ms = limit_ms
+        self._salt = salt
+        self._level = level
         self._time = GroupTime()
         self.recent_time_ms = self.now_ms()
         """Group time, up to 0.1 s old."""
@@ -287,7 +293,10 @@ class CommandQueue:
         self._begun += 1
         head = DatabaseHead.decode(self._machine.kept_row(HEAD))
         now_ms = self.recent_time_ms = max(self.now_ms(), earlier.now_ms if earlier is not None else 0)
-        return RoundState(self._role.term, self._begun, reads, head, earlier, now_ms)
+        # A node of an earlier release would take revisions for serials, so the first epoch waits until none is left.
+        has_epochs = reads.kept_row(EPOCHS) is not None or self._level() >= Feature.REVISION_EPOCHS.level
+        salt = self._salt if has_epochs else None
+        return RoundState(self._role.term, self._begun, reads, head, earlier, now_ms, salt)
 
     def _log_round(
         self, state: RoundState, calls: Sequence[QueuedCommand], results: Sequence[CommandResult]
@@ -312,7 +321,7 @@ class CommandQueue:
         return logged
 
     def _work_ahead(self, state: RoundState, payload: bytes) -> None:
-        if not has_digest(state.revision):  # a digest may only be made of a committed round
+        if not has_digest(state.serial):  # a digest may only be made of a committed round
             self._machine.prepare_entry(payload, state.term)
 
     def _settle(self, logged: _LoggedRound, outcome: Outcome) -> None:
@@ -332,21 +341,21 @@ class CommandQueue:
             logged.reason = Wire.AGAIN
         logged.settled.set_result(isinstance(outcome, ReadReady))
 
-    def _answer(self, logged: _LoggedRound, revision: int) -> None:
-        nothing = CommandAnswer(Wire.DONE, revision, PACKED_NONE)  # most commands return None
+    def _answer(self, logged: _LoggedRound, serial: int) -> None:
+        nothing = CommandAnswer(Wire.DONE, serial, PACKED_NONE)  # most commands return None
         for call, (value, is_refused, _) in zip(logged.calls, logged.results, strict=True):
             if value is PACKED_NONE and not is_refused:
                 if not (future := call.future).done():
                     future.set_result(nothing)
             else:
-                call.answer(CommandAnswer(Wire.REFUSED if is_refused else Wire.DONE, revision, value))
+                call.answer(CommandAnswer(Wire.REFUSED if is_refused else Wire.DONE, serial, value))
 
     def _finish(self, logged: _LoggedRound, *, is_done: bool) -> None:
         """Send the remaining answers, or queue the commands again."""
         del self._logged[logged]
         if is_done:
             if not logged.state.has_written:
-                self._answer(logged, logged.state.revision - 1)
+                self._answer(logged, logged.state.serial - 1)
             return
         if logged.reason is None:
             self._waiting.extendleft(call for call in reversed(logged.calls) if not call.future.done())
