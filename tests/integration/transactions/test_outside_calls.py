@@ -23,6 +23,7 @@ from flotta.contrib._tables import SharedTable
 from flotta.contrib.cachelib import FlottaCache
 from flotta.primatomic_errors import InvalidArgument
 
+from tests.harness.client.fake_gateway import FakeGateway
 from tests.harness.cluster.whole_cluster import running_in_thread
 
 NAMES = (f"table-{number}" for number in itertools.count())
@@ -204,6 +205,38 @@ def test_other_clients_of_the_cluster_are_refused(address, table):
         table.transact(lambda t: other.put_key("namespace", "k", b"2"))
 
 
+def alias_of(address):
+    """Another name of the gateway, which a client cannot tell from that of another cluster."""
+    return f"ipv4:{address}"
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda table: table.put("k", 2),
+        lambda table: table.get("k"),
+        lambda table: table.scan().first(),
+        lambda table: table.index("any").count(),
+    ],
+)
+def test_client_without_a_common_address_is_refused(address, table, call):
+    with flotta.Client(alias_of(address), timeout_ms=30_000) as other, refused("Use t"):
+        table.transact(lambda t: call(other.table(table.name, int)))
+    assert table.get("k").value == 1
+
+
+async def test_both_kinds_of_client_compare_their_clusters(address, table):
+    async with (
+        flotta.AsyncClient(alias_of(address), timeout_ms=30_000) as client,
+        flotta.AsyncClient(address, timeout_ms=30_000) as other,
+    ):
+        with refused("t.put"):
+            await client.transact(lambda t: other.table(table.name, int).put("k", 2))
+        with refused("t.put"):
+            await client.transact(lambda t: asyncio.to_thread(table.put, "k", 2))
+    assert table.get("k").value == 1
+
+
 def test_another_cluster_is_reached_but_does_not_hide_the_outer_transaction(table, tmp_path):
     with running_in_thread(tmp_path, nodes=1, backup_dir=None) as (loop, cluster):
         loop.run(cluster.create(1, 1))
@@ -212,6 +245,18 @@ def test_another_cluster_is_reached_but_does_not_hide_the_outer_transaction(tabl
             with refused("t.put"):
                 table.transact(lambda t: other.transact(lambda inner: table.put("k", 6)))
     assert table.get("k").value == 5
+
+
+async def test_gateway_that_names_no_cluster_counts_as_another(address):
+    gateway = await FakeGateway().start()
+    try:
+        async with (
+            flotta.AsyncClient(address, timeout_ms=30_000) as client,
+            flotta.AsyncClient(gateway.address) as other,
+        ):
+            assert await client.transact(lambda t: other.get("k")) is None
+    finally:
+        await gateway.kill()
 
 
 def test_scan_counts_where_it_is_iterated(table):

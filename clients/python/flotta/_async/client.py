@@ -21,6 +21,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.handles import TableOrName, name_of_table
 from flotta._async.observed_methods import many_rows, observed, on_cluster, on_named_table
+from flotta._async.outside_checks import check_gets
 from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, checked_gets, get_all
 from flotta._async.tables import AsyncTable
 from flotta._core import arguments, plaintext
@@ -28,7 +29,6 @@ from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError,
 from flotta._core.arguments import Token, secret, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
-from flotta._core.transactions.outside_calls import check_gets
 from flotta._core.values import values_of
 from flotta._observers.running_calls import note_keys
 from flotta.errors import InvalidArgumentError, NoTableError
@@ -305,7 +305,7 @@ class AsyncClient(AsyncTable[bytes]):
         wanted = checked_gets(self._calls, gets)
         note_keys(get.key for get in wanted)
         for get in wanted:
-            check_gets("get_all", get.calls, (get.key,), consistency)
+            await check_gets("get_all", get.calls, (get.key,), consistency, timeout_ms)
         return tuple(await get_all(wanted, self._calls.attempts(timeout_ms), consistency, max_staleness_ms))
 
     @overload

@@ -19,7 +19,7 @@ from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import current_owner, is_gone, run_all
 from flotta._core.arguments import Token
 from flotta._core.fixtures import connection_factory
-from flotta._core.gateway_access import GatewayAccess
+from flotta._core.gateway_access import AddressPair, GatewayAccess
 from flotta.errors import UnavailableError
 
 if TYPE_CHECKING:
@@ -48,6 +48,7 @@ class AsyncConnections:
         self.addresses = ",".join(addresses)  # to show them
         self._identity = os.urandom(16)  # shared by its copies
         self._by_owner: dict[object, Cluster] = {}
+        self.is_same_cluster: dict[AddressPair, bool] = {}  # what the gateways of two clients have answered
         self._closed = False
         self.on_close: list[Callable[[], object]] = []
 
@@ -84,11 +85,12 @@ class AsyncConnections:
         return self if factory is None else factory.select(self)
 
     def __getstate__(self) -> dict[str, object]:
-        return {**self.__dict__, "_by_owner": {}, "_redirects": {}, "on_close": []}
+        return {**self.__dict__, "_by_owner": {}, "_redirects": {}, "on_close": [], "is_same_cluster": {}}
 
     def __setstate__(self, state: dict[str, object]) -> None:
         """A process pool unpickles the client for each task, so a copy inherits the connections of a dead twin."""
-        self.__dict__.update({"_is_implicit": False, "_redirects": {}} | state)  # earlier releases lack these
+        self.__dict__.update(_is_implicit=False, _redirects={}, is_same_cluster={})  # earlier releases lack these
+        self.__dict__.update(state)
         twin, by_owner = _copies.pop(self._identity, (None, {}))
         if twin is not None and twin() is None:
             self._by_owner = by_owner

@@ -13,7 +13,8 @@ from typing import Any, TypeVar, cast
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
-from flotta._core.transactions.outside_calls import check_call, is_always_allowed
+from flotta._async.outside_checks import check_call
+from flotta._core.transactions.outside_calls import is_always_allowed
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import RunningCall, details_of, note_keys
@@ -70,7 +71,7 @@ def observed(
     """Make a method one call for observers, and refuse it in a transaction's function as `outside_calls` decides.
 
     `rows` counts the rows in the method's result. A first parameter called `key` is the call's key. `checks_itself`:
-    the method calls `outside_calls`, because the decision depends on what it reads.
+    the method calls `outside_checks`, because the decision depends on what it reads.
     """
     needs_check = not checks_itself and not is_always_allowed(operation)
 
@@ -78,7 +79,7 @@ def observed(
         @wraps(method)
         async def run(*arguments: Any, **options: Any) -> Any:
             if needs_check:
-                check_call(operation, arguments[0]._calls.connections)
+                await check_call(operation, arguments[0]._calls, options.get("timeout_ms"))
             if not is_observed():
                 return await method(*arguments, **options)
             parameter = _first_parameter(method)

@@ -23,6 +23,7 @@ from google.protobuf.message import Message
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.locks import FIRST_WAIT_MS, AsyncLocks
+from flotta._async.outside_checks import check_call
 from flotta._core import arguments, plaintext
 from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
@@ -30,7 +31,6 @@ from flotta._core.gateway_access import GatewayAccess
 from flotta._core.omitted import OMITTED
 from flotta._core.primatomic_arguments import checked
 from flotta._core.requests.attempts import Attempts
-from flotta._core.transactions.outside_calls import check_call
 from flotta.errors import FlottaError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Data, Duration
@@ -216,7 +216,7 @@ class AsyncClient(AsyncLocks):
             writes = (PutRequest(ctx=RequestContext(request_id=request_id), options=once),)
         try:
             if (methods is _KEYS or methods is _REGIONS) and method != "CreateNamespace":
-                check_call(method, self._connections)
+                await check_call(method, AsyncCalls(self._connections, self._timeout_ms, None))
             how: dict[str, Any] = {"metadata": metadata, "changes": changes, "safe": safe, "outlasts_overload": True}
             cluster = self._connections.here()
             return await cluster.exchange(

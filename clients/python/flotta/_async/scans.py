@@ -20,6 +20,7 @@ from flotta._async.observed_methods import (
     observed,
     on_table,
 )
+from flotta._async.outside_checks import check_call
 from flotta._core import arguments
 from flotta._core.messages import PAGE_ROWS_MAX, checked_offset, raise_unless_read
 from flotta._core.paging.cursor_pages import PageBuilder, PageRules
@@ -29,7 +30,6 @@ from flotta._core.paging.pages import ScanPosition, ScanReply, entries_of
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import COUNTS, FlowKey
 from flotta._core.tracing import add_trace
-from flotta._core.transactions.outside_calls import check_call
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
 from flotta.errors import DecodeError, InvalidArgumentError
@@ -248,13 +248,13 @@ class AsyncScan(LazyResult, Generic[V]):
         """For its spans."""
         return self._pager._calls
 
-    def _next_page(self, request: ScanRequest) -> Awaitable[ScanReply]:
+    async def _next_page(self, request: ScanRequest) -> ScanReply:
         pager = self._pager
         if pager.operation and not pager.reads_snapshot:
-            check_call(pager.operation, self._calls.connections)
+            await check_call(pager.operation, self._calls, pager._timeout_ms)
         if pager.operation and is_observed():
-            return self._observed_page(request)
-        return self._fetch_page(request)
+            return await self._observed_page(request)
+        return await self._fetch_page(request)
 
     @observed("scan", _on_scan, rows=lambda reply: len(reply.keys[reply.dropped :]), checks_itself=True)
     async def _observed_page(self, request: ScanRequest) -> ScanReply:

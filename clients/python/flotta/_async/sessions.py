@@ -11,12 +11,12 @@ from flotta_proto.kvdb.gateway_pb2 import GetRequest
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import check_class, is_check_due
 from flotta._async.observed_methods import many_rows, observed, one_row
+from flotta._async.outside_checks import check_gets
 from flotta._core import arguments
 from flotta._core.error_fields import raise_failures
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.requests.retries import nothing_written
 from flotta._core.tracing import add_trace
-from flotta._core.transactions.outside_calls import check_gets
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import note_keys
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
@@ -85,7 +85,7 @@ class AsyncKeyCalls(Generic[V]):
         entry's value is empty.
         """
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        check_gets("get", self._calls, (request.key,), consistency)
+        await check_gets("get", self._calls, (request.key,), consistency, timeout_ms)
         if is_observed():
             return await self._observed_get(key, request, timeout_ms)
         return await self._calls.get(request, timeout_ms)
@@ -183,7 +183,7 @@ class AsyncKeyCalls(Generic[V]):
         `get`, but the default is STRONG in a session too."""
         names = arguments.keys(keys)
         note_keys(names)
-        check_gets("get_many", self._calls, names, consistency)
+        await check_gets("get_many", self._calls, names, consistency, timeout_ms)
         return await self._calls.get_many(names, lambda: timeout_ms, consistency, max_staleness_ms=max_staleness_ms)
 
     @observed("delete_many", rows=int)
@@ -319,7 +319,7 @@ class AsyncSession(AsyncKeyCalls[V]):
         """Read a key, as `AsyncClient.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        check_gets("get", self._calls, (request.key,), consistency)
+        await check_gets("get", self._calls, (request.key,), consistency, timeout_ms)
         if is_observed():
             return await self._observed_get(key, request, timeout_ms)
         return await self._calls.get(request, timeout_ms)

@@ -9,6 +9,9 @@ from flotta_runtime.tls.process_tls import Tls
 
 from flotta._core.arguments import Token
 
+AddressPair = tuple[frozenset[str], frozenset[str]]
+"""The gateways of two clients."""
+
 
 @dataclass(frozen=True, repr=False)  # a repr would show the token
 class GatewayAccess:

@@ -14,10 +14,11 @@ from typing import Any, TypeVar, cast
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
-from flotta._core.transactions.outside_calls import check_call, is_always_allowed
+from flotta._core.transactions.outside_calls import is_always_allowed
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import RunningCall, details_of, note_keys
+from flotta._sync.outside_checks import check_call
 
 F = TypeVar("F", bound=Callable[..., Any])
 Describe = Callable[[str, Any, Any], CallInfo]
@@ -71,7 +72,7 @@ def observed(
     """Make a method one call for observers, and refuse it in a transaction's function as `outside_calls` decides.
 
     `rows` counts the rows in the method's result. A first parameter called `key` is the call's key. `checks_itself`:
-    the method calls `outside_calls`, because the decision depends on what it reads.
+    the method calls `outside_checks`, because the decision depends on what it reads.
     """
     needs_check = not checks_itself and not is_always_allowed(operation)
 
@@ -79,7 +80,7 @@ def observed(
         @wraps(method)
         def run(*arguments: Any, **options: Any) -> Any:
             if needs_check:
-                check_call(operation, arguments[0]._calls.connections)
+                check_call(operation, arguments[0]._calls, options.get("timeout_ms"))
             if not is_observed():
                 return method(*arguments, **options)
             parameter = _first_parameter(method)

@@ -28,10 +28,10 @@ from flotta._core.gateway_access import GatewayAccess
 from flotta._core.omitted import OMITTED
 from flotta._core.primatomic_arguments import checked
 from flotta._core.requests.attempts import Attempts
-from flotta._core.transactions.outside_calls import check_call
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
 from flotta._sync.locks import FIRST_WAIT_MS, Locks
+from flotta._sync.outside_checks import check_call
 from flotta.errors import FlottaError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Data, Duration
@@ -215,7 +215,7 @@ class Client(Locks):
             writes = (PutRequest(ctx=RequestContext(request_id=request_id), options=once),)
         try:
             if (methods is _KEYS or methods is _REGIONS) and method != "CreateNamespace":
-                check_call(method, self._connections)
+                check_call(method, Calls(self._connections, self._timeout_ms, None))
             how: dict[str, Any] = {"metadata": metadata, "changes": changes, "safe": safe, "outlasts_overload": True}
             cluster = self._connections.here()
             return cluster.exchange(methods[method], request, attempts, writes, waits=wait_ms > FIRST_WAIT_MS, **how)

@@ -25,7 +25,6 @@ from flotta._core.paging.pages import ScanPosition, ScanReply, entries_of
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import COUNTS, FlowKey
 from flotta._core.tracing import add_trace
-from flotta._core.transactions.outside_calls import check_call
 from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
 from flotta._sync.calls import Calls
@@ -33,6 +32,7 @@ from flotta._sync.observed_methods import (
     observed,
     on_table,
 )
+from flotta._sync.outside_checks import check_call
 from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
 from flotta.transport.methods import service
@@ -252,7 +252,7 @@ class Scan(LazyResult, Generic[V]):
     def _next_page(self, request: ScanRequest) -> ScanReply:
         pager = self._pager
         if pager.operation and not pager.reads_snapshot:
-            check_call(pager.operation, self._calls.connections)
+            check_call(pager.operation, self._calls, pager._timeout_ms)
         if pager.operation and is_observed():
             return self._observed_page(request)
         return self._fetch_page(request)

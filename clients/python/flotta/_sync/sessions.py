@@ -14,12 +14,12 @@ from flotta._core.error_fields import raise_failures
 from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.requests.retries import nothing_written
 from flotta._core.tracing import add_trace
-from flotta._core.transactions.outside_calls import check_gets
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import note_keys
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import check_class, is_check_due
 from flotta._sync.observed_methods import many_rows, observed, one_row
+from flotta._sync.outside_checks import check_gets
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
 from flotta.transport.pipeline import CALL_BYTES_MAX
@@ -86,7 +86,7 @@ class KeyCalls(Generic[V]):
         entry's value is empty.
         """
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        check_gets("get", self._calls, (request.key,), consistency)
+        check_gets("get", self._calls, (request.key,), consistency, timeout_ms)
         if is_observed():
             return self._observed_get(key, request, timeout_ms)
         return self._calls.get(request, timeout_ms)
@@ -184,7 +184,7 @@ class KeyCalls(Generic[V]):
         `get`, but the default is STRONG in a session too."""
         names = arguments.keys(keys)
         note_keys(names)
-        check_gets("get_many", self._calls, names, consistency)
+        check_gets("get_many", self._calls, names, consistency, timeout_ms)
         return self._calls.get_many(names, lambda: timeout_ms, consistency, max_staleness_ms=max_staleness_ms)
 
     @observed("delete_many", rows=int)
@@ -320,7 +320,7 @@ class Session(KeyCalls[V]):
         """Read a key, as `Client.get` does. The read is STRONG if the session has neither read from nor written to
         that shard yet."""
         request = get_request(key, consistency, max_staleness_ms, head_only)
-        check_gets("get", self._calls, (request.key,), consistency)
+        check_gets("get", self._calls, (request.key,), consistency, timeout_ms)
         if is_observed():
             return self._observed_get(key, request, timeout_ms)
         return self._calls.get(request, timeout_ms)

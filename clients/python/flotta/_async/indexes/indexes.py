@@ -19,6 +19,7 @@ from flotta._async.indexes.declarations import declare_index, warn_of_incomplete
 from flotta._async.indexes.index_calls import get_status, list_statuses, send_drop, send_query
 from flotta._async.indexes.page_checks import checked_page, needs_check
 from flotta._async.observed_methods import observed, on_index, one_row
+from flotta._async.outside_checks import check_call
 from flotta._async.primitives import Event
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
@@ -29,7 +30,6 @@ from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.omitted import OMITTED
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
-from flotta._core.transactions.outside_calls import check_call
 from flotta.errors import DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
 
@@ -204,7 +204,7 @@ class AsyncIndex(Generic[V]):
         a list. It may also do so while a shard has many locked or expired rows, or a single expired row after a large
         `delete_range`.
         """
-        self._check_call("index.count")
+        await self._check_call("index.count", timeout_ms)
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
         pager = AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
@@ -222,7 +222,7 @@ class AsyncIndex(Generic[V]):
 
         Null identifies no row, so this raises InvalidArgumentError instead of returning a row for the value None.
         """
-        self._check_call("index.get")
+        await self._check_call("index.get", timeout_ms)
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         query = self._query(values)
         query.all_fields = True
@@ -301,9 +301,9 @@ class AsyncIndex(Generic[V]):
             await Event().wait(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, POLL_S_MAX)
 
-    def _check_call(self, operation: str) -> None:
+    async def _check_call(self, operation: str, timeout_ms: Duration | None) -> None:
         if self._snapshot is None:
-            check_call(operation, self._calls.connections)
+            await check_call(operation, self._calls, timeout_ms)
 
     def _query(
         self, values: Sequence[object], start: object = OMITTED, end: object = OMITTED, prefix: str = OMITTED

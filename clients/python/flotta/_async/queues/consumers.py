@@ -20,6 +20,7 @@ from flotta_cluster.queues.queue_txns import FINISHED, NextMarker
 from flotta_proto.flotta import queues_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.outside_checks import check_call
 from flotta._async.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._async.queues.job_polls import BUSY_POLL_MS, JobPoll, send_take
@@ -31,7 +32,6 @@ from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.requests.attempts import Attempts, jitter
 from flotta._core.requests.retries import CLUSTER_FAILURES
-from flotta._core.transactions.outside_calls import check_call
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
 
@@ -169,7 +169,7 @@ class AsyncConsumer(Generic[V]):
     async def _settle(
         self, operation: str, jobs: object, decision: Callable[[JobHold], NextMarker]
     ) -> list[AsyncJob[V]]:
-        check_call(operation, self._keeper.calls.connections)
+        await check_call(operation, self._keeper.calls)
         listed = list(jobs) if isinstance(jobs, Iterable) else None
         if listed is None or not all(isinstance(job, AsyncJob) and job._keeper is self._keeper for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")
@@ -180,7 +180,7 @@ class AsyncConsumer(Generic[V]):
         await self._keeper.settle_or_log([job._hold for job in jobs], self._keeper.released)
 
     async def _take(self, count: int, wait_s: float) -> list[AsyncJob[V]]:
-        check_call("consumer.take", self._keeper.calls.connections)
+        await check_call("consumer.take", self._keeper.calls)
         until_s = time.monotonic() + wait_s
         failures = 0
         while not self._is_stopped:

@@ -14,11 +14,11 @@ from flotta_cluster.queue_rows import DELAY_MS_MAX, priority_of, tick_ms_of
 from flotta_cluster.queues.queue_txns import FINISHED, NextMarker
 
 from flotta._async.open_calls import OpenCalls, tracked
+from flotta._async.outside_checks import check_call
 from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._core import arguments
 from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, JobHold, JobOutcome, outcome_of
-from flotta._core.transactions.outside_calls import check_call
 from flotta._observers.observed_jobs import observe_job
 from flotta._observers.registry import is_observed
 from flotta.models import Duration, V
@@ -110,7 +110,7 @@ class AsyncJob(Generic[V]):
         await self._settle("job.bury", partial(self._keeper.buried, str(error)))
 
     async def __aenter__(self) -> Self:
-        check_call("job.ack", self._keeper.calls.connections)  # which the end of the block does
+        await check_call("job.ack", self._keeper.calls)  # which the end of the block does
         if is_observed():
             run = observe_job(self)
             run.__enter__()
@@ -169,7 +169,7 @@ class AsyncJob(Generic[V]):
             _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
 
     async def _settle(self, operation: str, decision: Callable[[JobHold], NextMarker]) -> None:
-        check_call(operation, self._keeper.calls.connections)
+        await check_call(operation, self._keeper.calls)
         await self._keeper.settle([self._hold], decision)
         if self._hold.is_lost or self._keeper.is_inherited:
             raise self._keeper.lost_error(self._hold)

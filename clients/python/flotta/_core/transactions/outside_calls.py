@@ -15,6 +15,7 @@ from typing import Final, NoReturn, Protocol
 from flotta_cluster.hashing import DEFAULT_TABLE
 
 from flotta._core.error_fields import as_partial
+from flotta._core.gateway_access import AddressPair
 from flotta._core.transactions.running_functions import (
     ClientConnections,
     OpenTransaction,
@@ -98,9 +99,9 @@ def is_always_allowed(operation: str) -> bool:
     return operation.startswith(_ALLOWED_FAMILIES) or operation in _WITHOUT_DATA
 
 
-def check_call(operation: str, connections: ClientConnections) -> None:
+def refuse_call(operation: str, connections: ClientConnections) -> None:
     """Raise InvalidArgumentError if the caller is within the function of a transaction in this client's cluster."""
-    if (function := innermost_function()) is None or is_always_allowed(operation):
+    if (function := innermost_function()) is None:
         return
     if (transaction := _transaction_in_cluster(connections)) is not None:
         _refuse(operation, transaction.run)
@@ -108,10 +109,10 @@ def check_call(operation: str, connections: ClientConnections) -> None:
         run.was_bypassed = True
 
 
-def check_gets(operation: str, calls: TableCalls, keys: Iterable[bytes], consistency: Consistency) -> None:
-    """Like `check_call`, but allows a STRONG read of keys that the transaction has read and not written. Its commit
+def refuse_gets(operation: str, calls: TableCalls, keys: Iterable[bytes], consistency: Consistency) -> None:
+    """Like `refuse_call`, but allows a STRONG read of keys that the transaction has read and not written. Its commit
     proves that they have not changed since."""
-    if innermost_function() is None or (transaction := _transaction_in_cluster(calls.connections)) is None:
+    if (transaction := _transaction_in_cluster(calls.connections)) is None:
         return
     run = transaction.run
     accesses = run.tables.get(calls.table or DEFAULT_TABLE)
@@ -153,19 +154,36 @@ def _transaction_in_cluster(connections: ClientConnections) -> OpenTransaction |
     return None
 
 
-def _is_same_cluster(first: ClientConnections, second: ClientConnections) -> bool:
-    """Clients know their cluster only by its gateways. A smart client has none, so it may be of any cluster."""
+def uncompared_clients(connections: ClientConnections) -> dict[AddressPair, ClientConnections]:
+    """The clients of the open transactions that may be of this one's cluster, under other addresses."""
+    uncompared = {}
+    for transaction in () if connections.is_of_adapter else open_transactions():
+        pair = _disjoint_addresses(transaction.connections, connections)
+        if pair is not None and pair not in connections.is_same_cluster:
+            uncompared[pair] = transaction.connections
+    return uncompared
+
+
+def _is_same_cluster(of_transaction: ClientConnections, of_caller: ClientConnections) -> bool:
+    pair = _disjoint_addresses(of_transaction, of_caller)
+    return pair is None or of_caller.is_same_cluster.get(pair, False)
+
+
+def _disjoint_addresses(first: ClientConnections, second: ClientConnections) -> AddressPair | None:
+    """None if the clients share a gateway. A smart client has none, so it may be of any cluster."""
     if first is second:
-        return True
+        return None
     first_access = first.gateway_access()
     second_access = second.gateway_access()
     if first_access is None or second_access is None:
-        return True
-    return not _normalized(first_access.addresses).isdisjoint(_normalized(second_access.addresses))
+        return None
+    first_addresses = _normalized(first_access.addresses)
+    second_addresses = _normalized(second_access.addresses)
+    return (first_addresses, second_addresses) if first_addresses.isdisjoint(second_addresses) else None
 
 
-def _normalized(addresses: Iterable[str]) -> set[str]:
-    return {_LOOPBACK_HOST.sub("localhost:", address.lower()) for address in addresses}
+def _normalized(addresses: Iterable[str]) -> frozenset[str]:
+    return frozenset(_LOOPBACK_HOST.sub("localhost:", address.lower()) for address in addresses)
 
 
 def _refuse(operation: str, run: RunAccesses) -> NoReturn:

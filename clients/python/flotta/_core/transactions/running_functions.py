@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
-    from flotta._core.gateway_access import GatewayAccess
+    from flotta._core.gateway_access import AddressPair, GatewayAccess
     from flotta._core.requests.attempts import Attempts
     from flotta._core.transactions.txn_accesses import RunAccesses
 
@@ -19,6 +19,7 @@ class ClientConnections(Protocol):
     """The part of a client's connections that shows who owns them, and where they lead."""
 
     is_of_adapter: bool
+    is_same_cluster: dict[AddressPair, bool]
 
     def gateway_access(self) -> GatewayAccess | None: ...
 

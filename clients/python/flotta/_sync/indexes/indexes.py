@@ -22,13 +22,13 @@ from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.omitted import OMITTED
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
-from flotta._core.transactions.outside_calls import check_call
 from flotta._sync.calls import Calls
 from flotta._sync.indexes.class_checks import expire_checks
 from flotta._sync.indexes.declarations import declare_index, warn_of_incomplete_rows
 from flotta._sync.indexes.index_calls import get_status, list_statuses, send_drop, send_query
 from flotta._sync.indexes.page_checks import checked_page, needs_check
 from flotta._sync.observed_methods import observed, on_index, one_row
+from flotta._sync.outside_checks import check_call
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
@@ -205,7 +205,7 @@ class Index(Generic[V]):
         a list. It may also do so while a shard has many locked or expired rows, or a single expired row after a large
         `delete_range`.
         """
-        self._check_call("index.count")
+        self._check_call("index.count", timeout_ms)
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
         pager = IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
@@ -223,7 +223,7 @@ class Index(Generic[V]):
 
         Null identifies no row, so this raises InvalidArgumentError instead of returning a row for the value None.
         """
-        self._check_call("index.get")
+        self._check_call("index.get", timeout_ms)
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         query = self._query(values)
         query.all_fields = True
@@ -300,9 +300,9 @@ class Index(Generic[V]):
             Event().wait(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, POLL_S_MAX)
 
-    def _check_call(self, operation: str) -> None:
+    def _check_call(self, operation: str, timeout_ms: Duration | None) -> None:
         if self._snapshot is None:
-            check_call(operation, self._calls.connections)
+            check_call(operation, self._calls, timeout_ms)
 
     def _query(
         self, values: Sequence[object], start: object = OMITTED, end: object = OMITTED, prefix: str = OMITTED

@@ -26,8 +26,8 @@ from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.requests.attempts import Attempts, jitter
 from flotta._core.requests.retries import CLUSTER_FAILURES
-from flotta._core.transactions.outside_calls import check_call
 from flotta._sync.calls import Calls
+from flotta._sync.outside_checks import check_call
 from flotta._sync.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta._sync.queues.job_polls import BUSY_POLL_MS, JobPoll, send_take
@@ -166,7 +166,7 @@ class Consumer(Generic[V]):
             poll.done_or_stopped.set()
 
     def _settle(self, operation: str, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[Job[V]]:
-        check_call(operation, self._keeper.calls.connections)
+        check_call(operation, self._keeper.calls)
         listed = list(jobs) if isinstance(jobs, Iterable) else None
         if listed is None or not all(isinstance(job, Job) and job._keeper is self._keeper for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")
@@ -177,7 +177,7 @@ class Consumer(Generic[V]):
         self._keeper.settle_or_log([job._hold for job in jobs], self._keeper.released)
 
     def _take(self, count: int, wait_s: float) -> list[Job[V]]:
-        check_call("consumer.take", self._keeper.calls.connections)
+        check_call("consumer.take", self._keeper.calls)
         until_s = time.monotonic() + wait_s
         failures = 0
         while not self._is_stopped:
