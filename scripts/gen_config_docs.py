@@ -33,7 +33,7 @@ A service takes each setting from the first of these places that has it:
 
 Lists are comma-separated (`a:1,b:2`) or TOML arrays; peers are `id=host:port` pairs or a TOML table. Durations are
 whole milliseconds; long ones can have a unit (`12h`, `7d`). Sizes are whole bytes, or a whole number with a unit
-(`512MiB`, `2GiB`).
+(`512MiB`, `2GiB`). An empty or repeated flag is an error.
 
 The tables give each setting's TOML key, flag and variables. `--print-config` prints the effective settings as reusable
 TOML, with the source of each and without secrets.

@@ -26,6 +26,7 @@ from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.new_cluster import ADMIN_SCOPES, check_nodes, grant_first, led_shards, repeat, revoke_anonymous
 from flotta.errors import FlottaError, InvalidArgumentError, NotFoundError
 from flotta_runtime import path_checks
+from flotta_runtime.config.flag_actions import StoreOnce
 from flotta_runtime.config.texts import read_text, secret_in, trimmed
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.tls.tls_files import TlsFiles
@@ -148,27 +149,27 @@ def node_list(text: str) -> dict[str, str] | int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--admin", default="http://127.0.0.1:8089", help="base URL of the admin service")
-    parser.add_argument(
+    add_flag = partial(parser.add_argument, action=StoreOnce)
+    add_flag("--admin", default="http://127.0.0.1:8089", help="base URL of the admin service")
+    add_flag(
         "--nodes",
         type=node_list,
         required=True,
         help="names and gRPC addresses of the storage nodes: node-1=host:port,…; or the number of nodes, if they "
         "register themselves",
     )
-    parser.add_argument("--zone", default="", help="failure zone for nodes that do not set their own")
-    parser.add_argument("--shards", type=int, default=8, help="number of shards; default: %(default)s")
-    parser.add_argument("--rf", type=int, default=3, help="replicas per shard; default: %(default)s")
-    parser.add_argument(
+    add_flag("--zone", default="", help="failure zone for nodes that do not set their own")
+    add_flag("--shards", type=int, default=8, help="number of shards; default: %(default)s")
+    add_flag("--rf", type=int, default=3, help="replicas per shard; default: %(default)s")
+    add_flag(
         "--timeout-s",
         type=float,
         default=60,
         help="timeout for each step (node registration, heartbeats, shard creation, leader election); "
         "default: %(default)s",
     )
-    parser.add_argument(
+    add_flag(
         "--tokens",
-        type=Path,
         metavar="DIR",
         help="give a new cluster the credentials operator and app, if this folder has operator-token and app-token",
     )
@@ -183,7 +184,7 @@ def main() -> int:
             replication_factor=given.rf,
             timeout_s=given.timeout_s,
             say=lambda line: print(f"  {line}", flush=True),  # noqa: T201
-            tokens=tokens_in(given.tokens) if given.tokens else None,
+            tokens=tokens_in(Path(given.tokens)) if given.tokens else None,
             is_closed=given.close,
         )
     except FlottaError as error:

@@ -1,11 +1,12 @@
 """A bootstrap creates shards once. Later runs name the differences and change nothing."""
 
 import argparse
+import sys
 
 import pytest
 from flotta.command_line.admin_api import AdminApi
 from flotta.errors import InvalidArgumentError, PreconditionFailedError, UnavailableError
-from flotta_admin.bootstrap import api_key, bootstrap, node_list, tls_files
+from flotta_admin.bootstrap import api_key, bootstrap, main, node_list, tls_files
 from flotta_runtime.tls.tls_files import TlsFiles
 
 from tests.harness.client.fake_admin import KEY, FakeAdmin
@@ -131,6 +132,17 @@ def test_only_transient_errors_are_retried():
         admin.answers["POST /admin/nodes"] = early
         with pytest.raises(PreconditionFailedError, match="no heartbeat yet"):
             run(AdminApi(admin.url, KEY, 10_000, TlsFiles()))
+
+
+@pytest.mark.parametrize(
+    ("flags", "problem"),
+    [(["--nodes", "b=h:2"], "--nodes: it can be given only once"), (["--tokens", ""], "--tokens: it is empty")],
+)
+def test_repeated_or_empty_flag_is_refused(monkeypatch, capsys, flags, problem):
+    monkeypatch.setattr(sys, "argv", ["bootstrap", "--admin", "http://127.0.0.1:1", "--nodes", "a=h:1", *flags])
+    with pytest.raises(SystemExit, match="2"):
+        main()
+    assert problem in capsys.readouterr().err
 
 
 def test_certificate_needs_no_ca_and_may_include_its_key(monkeypatch, tmp_path):

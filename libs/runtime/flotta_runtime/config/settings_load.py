@@ -25,6 +25,7 @@ from pydantic.fields import FieldInfo
 
 from flotta_runtime import library_errors
 from flotta_runtime.config.durations import duration_text
+from flotta_runtime.config.flag_actions import StoreOnce, SwitchOnce
 from flotta_runtime.config.setting_types import DURATION, SIZE
 from flotta_runtime.config.sizes import size_text
 from flotta_runtime.config.texts import read_toml
@@ -143,15 +144,20 @@ def _parser(cls: type[Settings]) -> argparse.ArgumentParser:
     )
     parser.add_argument("--version", action="version", version=f"{parser.prog} {release() or 'of unknown release'}")
     parser.add_argument(
-        "--config", metavar="FILE", help="TOML file with settings; keys are the flag names, with _ instead of -"
+        "--config",
+        action=StoreOnce,
+        metavar="FILE",
+        help="TOML file with settings; keys are the flag names, with _ instead of -",
     )
     parser.add_argument("--print-config", action="store_true", help="print the effective settings and exit")
     for name, info in cls.model_fields.items():
         text = f"{info.description or ''} [{default_text(info)}; {', '.join(variables(cls, name))}]".replace("%", "%%")
         if info.annotation is bool:
-            parser.add_argument(flag(name), dest=name, action=argparse.BooleanOptionalAction, default=None, help=text)
+            parser.add_argument(flag(name), dest=name, action=SwitchOnce, default=None, help=text)
         else:
-            parser.add_argument(flag(name), dest=name, metavar=_metavar(info), default=None, help=text)
+            parser.add_argument(
+                flag(name), dest=name, action=StoreOnce, metavar=_metavar(info), default=None, help=text
+            )
     return parser
 
 

@@ -204,7 +204,7 @@ def test_table_names_may_contain_wildcards() -> None:
     ("flags", "sentence"),
     [
         (
-            ("--mirror-source", "a:1", "--mirror-tables", ""),
+            ("--mirror-source", "a:1", "--mirror-tables", ","),
             "mirror_tables is empty: set at least 1 value, or omit it (from flag --mirror-tables)",
         ),
         (
