@@ -92,6 +92,8 @@ class Feature(enum.Enum):
     DERIVED_GRANTS = 37, "implicit permissions"
     REVISION_EPOCHS = 37, "revisions that a restore does not reuse"  # of the embedded database
     PRIVATE_MAP = 37, "a shard map that needs a permission"  # stores nothing; earlier releases read it without a token
+    LOGGED_RULES = 37, "read-only tables in the logs of their shards"
+    CREATION_TIMES = 37, "the step restore"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level
