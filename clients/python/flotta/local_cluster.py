@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from flotta_runtime import path_checks
-from flotta_runtime.config.texts import expanded
+from flotta_runtime.config.texts import FILE_BYTES_MAX, expanded
 from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta.errors import InvalidArgumentError
@@ -66,16 +66,18 @@ def look(directory: Path) -> Found:
         if not path_checks.is_dir(directory):
             return Found({}, "there is no such folder")
         with path.open(encoding="utf-8") as file:
-            text = file.read()
+            text = file.read(FILE_BYTES_MAX + 1)
             # A running server unlocks the file that it has just replaced.
             is_free = _can_lock(file, "LOCK_SH") and os.fstat(file.fileno()).st_nlink > 0
     except FileNotFoundError:
         return Found({}, "no cluster has started there")
     except OSError as error:
         raise LocalClusterError(f"{path} cannot be read: {error.strerror}") from error
+    if len(text) > FILE_BYTES_MAX:
+        raise LocalClusterError(f"{path} has more than {FILE_BYTES_MAX} bytes, the limit; remove it")
     try:
         content = json.loads(text)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise LocalClusterError(f"{path} is not JSON; remove it, or start `flotta dev` again") from error
     if not isinstance(content, dict):
         raise LocalClusterError(f"{path} does not hold a JSON object; remove it, or start `flotta dev` again")

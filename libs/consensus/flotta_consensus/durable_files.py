@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from flotta_runtime import path_checks
+from flotta_runtime.config.texts import read_limited
 from flotta_runtime.system import sync_directory, sync_file
 
 
@@ -47,7 +48,7 @@ class DiskFiles:
         return path_checks.exists(path)
 
     def read(self, path: Path) -> bytes:
-        return path.read_bytes()
+        return read_limited(path)
 
     def replace(self, path: Path, data: bytes) -> None:
         replace_file(path, data)

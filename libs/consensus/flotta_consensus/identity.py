@@ -405,7 +405,7 @@ def _read_peers(path: Path, files: SmallFiles) -> dict[int, PeerRecord]:
 def _read_json(path: Path, files: SmallFiles = DISK, formats: tuple[int, ...] = (_FORMAT,)) -> dict[str, Any]:
     try:
         row = json.loads(files.read(path))
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, RecursionError) as error:
         raise IdentityError(f"{path} cannot be read: {error}") from error
     if not isinstance(row, dict) or row.get("format") not in formats:
         raise IdentityError(f"{path} has a format that this release does not know: use the release that wrote it")

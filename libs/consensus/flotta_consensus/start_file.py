@@ -107,7 +107,7 @@ def _read(path: Path, files: SmallFiles) -> tuple[Start | None, bool]:
         start = make_start(int(row["number"]), str(row["start_id"]), str(row["address"])) if is_known else None
     except FileNotFoundError:
         return None, False
-    except (OSError, KeyError, TypeError, ValueError) as error:
+    except (OSError, KeyError, TypeError, ValueError, RecursionError) as error:
         raise StartError(f"{path} cannot be read: {error!r}; {_WHAT_TO_DO}") from error
     if not is_known:
         raise StartError(f"{path} has a format that this release does not know: use the release that wrote it")

@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from flotta_runtime.config.texts import PEM_BYTES_MAX, read_limited
 from flotta_runtime.errors import StartupError
 from flotta_runtime.tls.certificate_problems import CLUSTER_CA_PREFIX
 from flotta_runtime.tls.ssl_contexts import client_ssl_context
@@ -91,7 +92,7 @@ def check_supplied(files: CertificateFiles, host: str) -> None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(files.cert, files.key)
         server = context.wrap_bio(to_server, to_client, server_side=True)
-        ca_pem = files.ca.read_text("ascii", "ignore").encode()
+        ca_pem = read_limited(files.ca, PEM_BYTES_MAX).decode("ascii", "ignore").encode()
         client = client_ssl_context(ca_pem).wrap_bio(to_client, to_server, server_hostname=host)
         for side in (client, server) * HANDSHAKE_ROUNDS:
             with suppress(ssl.SSLWantReadError):

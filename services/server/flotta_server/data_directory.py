@@ -21,6 +21,7 @@ from flotta.local_cluster import KEYRING_FILE, SERVER_FILE, SERVER_STATE_FILE
 from flotta_consensus.durable_files import make_directory, replace_file
 from flotta_consensus.identity import OLDER_COPY_FILE
 from flotta_runtime import path_checks
+from flotta_runtime.config.texts import read_limited
 from flotta_runtime.errors import StartupError
 from flotta_runtime.tls.tls_files import TlsFiles
 
@@ -125,7 +126,7 @@ class DataDirectory:
     def moved_ms(self) -> int:
         """When `--moved` was last given; 0: never. Of several copies, the one that moved last writes the archive."""
         try:
-            return int(self.last_move.read_bytes())
+            return int(read_limited(self.last_move))
         except FileNotFoundError:
             return 0
         except ValueError:
@@ -137,7 +138,7 @@ class DataDirectory:
     def rolled_back_ms(self) -> int:
         """When `--moved --unsafe` last accepted a stale copy; 0: never."""
         try:
-            return int(self.last_rollback.read_bytes())
+            return int(read_limited(self.last_rollback))
         except FileNotFoundError:
             return 0
         except ValueError:
@@ -158,7 +159,7 @@ class DataDirectory:
         if (ca := keyring.current.ca) is None:
             return
         write(self.ca, "".join(secrets.ca.certificate for secrets in keyring.accepted if secrets.ca).encode())
-        pem = self.certificate.read_bytes() if path_checks.exists(self.certificate) else b""
+        pem = read_limited(self.certificate) if path_checks.exists(self.certificate) else b""
         if certificates.needs_renewal(pem, ca, machine.names, now):
             write(self.certificate, certificates.issue(ca, machine.names, now))
 

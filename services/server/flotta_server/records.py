@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, Self
 
 from flotta_runtime.config.addresses import join_address
-from flotta_runtime.config.texts import decode_text
+from flotta_runtime.config.texts import decode_text, read_limited
 from flotta_runtime.errors import StartupError
 from flotta_runtime.network.listening import wildcard_for
 from flotta_runtime.security.loopback import is_loopback
@@ -23,7 +23,6 @@ from pydantic import BaseModel, ConfigDict, Field
 
 FORMAT: Final = b"1"
 FORMAT_WITH_LEVEL: Final = b"2"  # releases that would ignore a file's `used_level` refuse it
-FILE_BYTES_MAX: Final = 1 << 20
 
 
 class Model(BaseModel):
@@ -52,8 +51,7 @@ class Record(Model):
     @classmethod
     def read(cls, path: Path) -> Self:
         try:
-            with path.open("rb") as file:
-                raw = file.read(FILE_BYTES_MAX)
+            raw = read_limited(path)
         except OSError as error:
             raise StartupError(f"the {cls.kind} {path} cannot be read: {error.strerror}") from error
         corrupt = StartupError(f"{path} is corrupt, or is not a {cls.kind}")

@@ -244,6 +244,8 @@ def _read_tables(path: Path) -> dict[str, Values]:
         tables = read_toml(path)
     except FileNotFoundError:
         return {}
+    except OSError as error:
+        raise StartupError(f"{path} cannot be read: {error.strerror}") from error
     except ValueError as error:
         raise StartupError(f"{path} is not valid TOML: {error}") from error
     for name, table in tables.items():

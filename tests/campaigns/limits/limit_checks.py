@@ -67,15 +67,6 @@ UNTESTED = {
     "coordinators": "the other checks run with 1 or 3; the test cluster has no ports for 5",
     "source clusters for mirrors": "the setting cannot name a second one",
     "Embedded: watch history": "takes an hour",
-    **dict.fromkeys(
-        (
-            "record in a file",
-            "cells in a row of CSV",
-            "row of a key and a value, in CSV",
-            "row of a key and a value, in JSON",
-        ),
-        "needs no cluster; the unit tests of `flotta load` cover the readers",
-    ),
     **dict.fromkeys(("gRPC port", "gRPC message", "gRPC call", "gRPC connection"), _FLOOD),
     **dict.fromkeys(("HTTP request", "HTTP port", "client address"), _FLOOD),
 }

@@ -87,6 +87,18 @@ async def indexed_bytes(target, size):
     return "as stated"
 
 
+@check("nesting of an indexed row")
+async def indexed_nesting(target, levels):
+    table = await target.new_table()
+    index = await table.create_index("n", [IndexField("n", int)])
+    lists = "[" * (levels - 1) + "]" * (levels - 1)
+    await table.put("k", f'{{"n": 1, "lists": {lists}}}')
+    assert await index.count(1) == 1
+    with refused("JSON"):
+        await table.put("k", f'{{"n": 1, "lists": [{lists}]}}')
+    return "as stated"
+
+
 @check("list fields per index")
 async def list_fields(target, count):
     table = await target.new_table()

@@ -25,6 +25,7 @@ from tests.campaigns.limits import (
     cluster_sizes,  # noqa: F401 - each of these registers its checks
     embedded_sizes,
     face_sizes,  # noqa: F401
+    input_sizes,  # noqa: F401
     queue_sizes,  # noqa: F401
     request_sizes,  # noqa: F401
 )

@@ -17,7 +17,7 @@ from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from flotta_runtime import path_checks
-from flotta_runtime.config.texts import expanded, secret_in, trimmed
+from flotta_runtime.config.texts import AUTHORIZATION_CHARS_MAX, expanded, secret_in, trimmed
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
 
 from flotta._core.function_inspection import defers_use_of, is_body_of
@@ -127,6 +127,9 @@ def secret(name: str, given: str | None) -> str:
     if given is not None and not isinstance(given, str):
         raise InvalidArgumentError(f"{name} is of type {type(given).__name__}; it must be a str")
     text = trimmed(given or "")
+    chars_max = AUTHORIZATION_CHARS_MAX - len("Bearer ")
+    if len(text) > chars_max:
+        raise InvalidArgumentError(f"{name} has {len(text)} characters; the limit is {chars_max}")
     if not text.isascii() or not text.isprintable():
         raise InvalidArgumentError(f"{name} must be printable ASCII, because it travels in request metadata")
     if name == "token" and (" " in text or text[:1] in ('"', "'")):

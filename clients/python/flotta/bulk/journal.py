@@ -8,6 +8,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from flotta_runtime import path_checks
+from flotta_runtime.config.texts import read_limited
 
 from flotta.bulk.atomic_files import atomic_file
 from flotta.bulk.plan import LoadCheckpoint
@@ -33,13 +34,13 @@ class Journal:
         if self.path is None:
             return None
         try:
-            content = json.loads(self.path.read_text("utf-8"))
+            content = json.loads(read_limited(self.path))
             if content.pop("format") != _FORMAT:
                 raise ValueError("it was written by another release")
             return LoadCheckpoint(**(content | {"gateways": tuple(content["gateways"])}))
         except FileNotFoundError:
             return None
-        except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
             wrong = f"{self.path} is not a valid progress file: {error}"
             raise UnusableJournal(f"{wrong}; remove it to load from the beginning") from error
 

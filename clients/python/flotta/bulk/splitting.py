@@ -47,6 +47,11 @@ class Unquoted:
             yield "".join(outside)
 
 
+def escaped_size(data: bytes) -> int:
+    """The size of JSON in which `\\u0000` counts as two bytes, like the other escapes."""
+    return max(len(data) - 4 * data.count(b"\\u"), len(data) // 3)
+
+
 class JsonExtent:
     """Finds out whether a JSON object that arrives in parts is complete."""
 

@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from itertools import chain
 
 from flotta.bulk.fields import BadInput
-from flotta.bulk.splitting import BLOCK_CHARS
+from flotta.bulk.splitting import BLOCK_CHARS, escaped_size
 
 LINE_BYTES_MAX = 33 << 20
-"""Enough for the largest value with every byte escaped. An escape such as \\u0000 counts as one byte."""
+"""Enough for the largest value with every byte escaped. An escape such as \\u0000 counts as two bytes."""
 _MARKS = (  # UTF-32 first, because its mark begins with that of UTF-16
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -89,7 +89,7 @@ class TextSource:
         size = 0
         while True:
             data = block.encode(errors="surrogatepass")
-            size += max(len(data) - 5 * data.count(b"\\u"), len(data) // 6)
+            size += escaped_size(data)
             if size > LINE_BYTES_MAX:
                 raise BadInput(f"line {self._line} has more than {LINE_BYTES_MAX} bytes, the limit")
             line += data

@@ -13,6 +13,7 @@ from typing import Any, Final
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.kinds import RESTART_BLOCKED, SERVER_DOWN
 from flotta_runtime import path_checks
+from flotta_runtime.config.texts import read_limited
 
 from flotta.local_cluster import KEYRING_FILE, SERVER_FILE, SERVER_STATE_FILE, LocalClusterError, look
 
@@ -65,9 +66,9 @@ def _lacks_keyring(directory: Path) -> bool:
 def _read_notices(directory: Path) -> list[tuple[str, str]] | None:
     """Kinds and texts. None: there is no such file, as after a clean stop."""
     try:
-        notices = json.loads((directory / SERVER_STATE_FILE).read_bytes())["notices"]
+        notices = json.loads(read_limited(directory / SERVER_STATE_FILE))["notices"]
         return [(str(notice["kind"]), str(notice["text"])) for notice in notices]
-    except (OSError, ValueError, LookupError, TypeError):
+    except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return None
 
 

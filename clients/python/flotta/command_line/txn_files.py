@@ -6,9 +6,10 @@ Example, a payment that happens only if the order is still open:
 
 from __future__ import annotations
 
+import codecs
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import BinaryIO, Final
 
 from flotta_cluster.ranges import after_prefix
 from flotta_cluster.values import NUMBER_MAX
@@ -17,7 +18,11 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._core.arguments import EXPIRY_TIMES_MS
 from flotta.bulk.fields import BadInput, bytes_of
 from flotta.bulk.json_text import parsed, syntax_hint
+from flotta.bulk.splitting import BLOCK_CHARS, Unquoted, escaped_size
+from flotta.bulk.text_lines import encoding_of
 
+BYTES_MAX: Final = 40 << 20  # enough for 17 MiB of values with every byte escaped, and indentation
+UNQUOTED_CHARS_MAX: Final = 1 << 20  # without white space; a step needs up to 35
 PARTS: Final = {"if": "compares", "then": "success", "else": "failure"}
 """The parts of a file, and their names in the cluster's messages."""
 _STEPS: Final = {
@@ -31,6 +36,32 @@ _STEPS: Final = {
 _RELATIONS: Final = {name.lower(): number for name, number in pb.Compare.Relation.items()}
 
 Fields = Mapping[str, object]
+
+
+def read_txn_text(file: BinaryIO) -> str:
+    """The text of a file. BadInput as soon as it exceeds a limit, because parsing takes many times its size."""
+    block = file.read(BLOCK_CHARS)
+    encoding = encoding_of(block)
+    decoder = codecs.getincrementaldecoder(encoding)("replace")  # only to measure
+    unquoted = Unquoted(has_escapes=True)
+    data = bytearray()
+    size = 0
+    unquoted_chars = 0
+    while block:
+        data += block
+        text = decoder.decode(block)
+        size += escaped_size(text.encode())
+        if size > BYTES_MAX:
+            raise BadInput(f"it has more than {BYTES_MAX} bytes, the limit")
+        unquoted_chars += sum(len("".join(part.split())) for part in unquoted.blocks(text))
+        if unquoted_chars > UNQUOTED_CHARS_MAX:
+            raise BadInput(f"it has more than {UNQUOTED_CHARS_MAX} characters outside strings, the limit")
+        block = file.read(BLOCK_CHARS)
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        name = encoding.removesuffix("-sig").upper()
+        raise BadInput(f"it is not valid {name} at byte {error.start}: save the file as UTF-8") from error
 
 
 def txn_of(text: str) -> pb.Txn:

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import OptionalName, OptionalPath, env
 from flotta_runtime.config.settings import Settings
-from flotta_runtime.config.texts import read_text, trimmed
+from flotta_runtime.config.texts import PEM_BYTES_MAX, read_text, trimmed
 from pydantic import Field, SecretStr
 
 
@@ -86,8 +86,10 @@ class S3Settings(Settings):
 
     def s3_ca(self) -> str | None:
         """PEM. ValueError if the file cannot be read."""
+        if self.s3_ca_file is None or self.s3_endpoint is None:
+            return None
         try:
-            return read_text(self.s3_ca_file) if self.s3_ca_file is not None and self.s3_endpoint is not None else None
+            return read_text(self.s3_ca_file, PEM_BYTES_MAX)
         except (OSError, UnicodeDecodeError) as error:
             raise ValueError(f"s3_ca_file {self.s3_ca_file} cannot be read: {error}") from error
 

@@ -1,8 +1,12 @@
-"""Reads small text files, environment variables and settings as people save and paste them."""
+"""Reads small text files, environment variables and settings as people save and paste them.
+
+Invariant: a file past a limit is refused before it is parsed.
+"""
 
 from __future__ import annotations
 
 import codecs
+import errno
 import re
 from os import PathLike
 from typing import TYPE_CHECKING, Any
@@ -11,11 +15,33 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 BYTE_ORDER_MARK = "\ufeff"
+FILE_BYTES_MAX = 1 << 20
+PEM_BYTES_MAX = 8 << 20
+TOML_BYTES_MAX = 128 << 10  # tomllib may need 500 times the size of a file
+TOML_DEPTH_MAX = 16  # it needs stack for each bracket, and memory by the square of the parts of a key
+AUTHORIZATION_CHARS_MAX = 8_192
+# The closing quotes are optional, so that no text is scanned twice.
+_TOML_STRING_OR_COMMENT = (
+    r'"""(?:\\.?|[^\\])*?(?:"{3,5}|\Z)'
+    r"|'{3}.*?(?:'{3,5}|\Z)"
+    r'|"(?:\\.|[^"\\\n])*"?'
+    r"|'[^'\n]*'?"
+    r"|#[^\n]*"
+)
 
 
-def read_text(path: Path) -> str:
-    """Raises OSError if the file cannot be read, and UnicodeDecodeError if `decode_text` rejects its bytes."""
-    return decode_text(path.read_bytes())
+def read_limited(path: Path, bytes_max: int = FILE_BYTES_MAX) -> bytes:
+    """Raises OSError if the file cannot be read, or is too large. It may be a pipe or a device without an end."""
+    with path.open("rb") as file:
+        raw = file.read(bytes_max + 1)
+    if len(raw) > bytes_max:
+        raise OSError(errno.EFBIG, f"it has more than {bytes_max} bytes, the limit")
+    return raw
+
+
+def read_text(path: Path, bytes_max: int = FILE_BYTES_MAX) -> str:
+    """Raises OSError like `read_limited`, and UnicodeDecodeError if `decode_text` rejects the bytes."""
+    return decode_text(read_limited(path, bytes_max))
 
 
 def decode_text(raw: bytes) -> str:
@@ -28,11 +54,24 @@ def read_toml(path: Path) -> dict[str, Any]:
     """Raises OSError if the file cannot be read, and ValueError if it is not TOML."""
     import tomllib  # every SDK client imports this module, and few read a file
 
-    text = read_text(path)
+    text = read_text(path, TOML_BYTES_MAX)
+    _check_toml_depth(text)
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise ValueError(_repeated_key(text) or str(error)) from error
+
+
+def _check_toml_depth(text: str) -> None:
+    structure = re.sub(_TOML_STRING_OR_COMMENT, lambda match: "\n" * match[0].count("\n"), text, flags=re.DOTALL)
+    depth = 0
+    for number, line in enumerate(structure.split("\n"), 1):
+        if any(part.count(".") >= TOML_DEPTH_MAX for part in re.split("[=,]", line)):
+            raise ValueError(f"line {number} has a key of more than {TOML_DEPTH_MAX} parts, the limit")
+        for bracket in re.findall(r"[][{}]", line):
+            depth += 1 if bracket in "[{" else -1
+            if depth > TOML_DEPTH_MAX:
+                raise ValueError(f"line {number} is nested more than {TOML_DEPTH_MAX} levels deep, the limit")
 
 
 def _repeated_key(text: str) -> str | None:

@@ -20,6 +20,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Literal
 
 from flotta_runtime import library_errors, path_checks
+from flotta_runtime.config.texts import PEM_BYTES_MAX, read_limited
 from flotta_runtime.tls.plaintext_clients import PlaintextClients
 from flotta_runtime.tls.tls_files import WINDOWS_ROOTS
 from flotta_runtime.tls.tls_files import TlsError as TlsError
@@ -250,7 +251,8 @@ def _read_one(setting: str, path: str | PathLike[str] | None, sign: bytes, what:
     try:
         # In a CA directory, OpenSSL trusts only the names that `openssl rehash` creates.
         hashed = Path(path).glob("[0-9a-f]" * 8 + ".[0-9]*") if setting == "tls_ca_file" else ()
-        content = b"\n".join(file.read_bytes() for file in sorted(filter(path_checks.is_file, hashed)) or [Path(path)])
+        files = sorted(filter(path_checks.is_file, hashed)) or [Path(path)]
+        content = b"\n".join(read_limited(file, PEM_BYTES_MAX) for file in files)
     except OSError as error:
         raise TlsError(f"{setting} {path} cannot be read: {error.strerror or error}") from error
     if sign not in content:

@@ -10,6 +10,7 @@ from pathlib import Path
 from flotta_consensus.durable_files import replace_file
 from flotta_proto.kvdb.coordinator_pb2 import CoordinatorRoster
 from flotta_runtime import path_checks
+from flotta_runtime.config.texts import read_text
 from flotta_runtime.logging import get_logger
 from flotta_runtime.threads import to_thread
 from google.protobuf import json_format
@@ -26,7 +27,7 @@ class RosterFile:
         self.stored = CoordinatorRoster()
         try:
             if path_checks.exists(self._path):
-                self.stored = json_format.Parse(self._path.read_text(), CoordinatorRoster(), ignore_unknown_fields=True)
+                self.stored = json_format.Parse(read_text(self._path), CoordinatorRoster(), ignore_unknown_fields=True)
         except (OSError, ValueError, json_format.ParseError) as error:
             self._log.warning("cannot read the roster; using `coordinators`", path=str(self._path), reason=str(error))
 

@@ -58,9 +58,9 @@ def test_largest_row_fits_into_csv(byte: bytes) -> None:
     assert pairs((begin + line(entry)).encode()) == [(entry.key, entry.value)]
 
 
-def test_escapes_do_not_count_towards_the_limit_of_a_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_escape_counts_as_two_bytes_towards_the_limit_of_a_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(text_lines, "LINE_BYTES_MAX", 100_000)
-    assert pairs(json.dumps({"key": "a", "value": "\0" * 90_000}).encode()) == [(b"a", bytes(90_000))]
+    assert pairs(json.dumps({"key": "a", "value": "\0" * 45_000}).encode()) == [(b"a", bytes(45_000))]
     with pytest.raises(BadInput, match="line 1 has more than 100000 bytes, the limit"):
         rows_of(json.dumps({"key": "a", "value": "v" * 100_000}).encode())
 

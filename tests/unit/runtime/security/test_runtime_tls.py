@@ -185,14 +185,14 @@ def test_key_is_loaded_once_its_permissions_are_fixed(
     authority: Authority, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Permissions are simulated, because root may read everything."""
-    read = Path.read_bytes
+    open_path = Path.open
 
-    def read_with_permissions(path: Path) -> bytes:
-        if not path.stat().st_mode & 0o400:
+    def open_with_permissions(path: Path, *args: Any, **options: Any) -> Any:
+        if path == pair.key and not path.stat().st_mode & 0o400:
             raise PermissionError(13, "Permission denied")
-        return read(path)
+        return open_path(path, *args, **options)
 
-    monkeypatch.setattr(Path, "read_bytes", read_with_permissions)
+    monkeypatch.setattr(Path, "open", open_with_permissions)
     tls = Tls(authority.files(pair))
     replace(pair, authority.sign("second"))
     pair.key.chmod(0)
@@ -201,7 +201,7 @@ def test_key_is_loaded_once_its_permissions_are_fixed(
         tls.refresh()
     assert not tls.refresh()
     pair.key.chmod(0o600)
-    assert tls.refresh() and tls.content.key == read(pair.key)
+    assert tls.refresh() and tls.content.key == pair.key.read_bytes()
 
 
 def test_importing_it_loads_neither_openssl_nor_grpc() -> None:

@@ -13,7 +13,13 @@ from typing_extensions import TypeAliasType
 from flotta._core.typed.field_names import FieldNames, Schema, schemas_in
 from flotta._core.typed.generated_defaults import GeneratedDefaults
 from flotta._core.typed.merges import Merge
-from flotta._core.typed.misfits import describe_change, describe_invalid, describe_redefined, describe_unsupported
+from flotta._core.typed.misfits import (
+    check_depth,
+    describe_change,
+    describe_invalid,
+    describe_redefined,
+    describe_unsupported,
+)
 from flotta._core.typed.round_trips import first_change
 from flotta.errors import InvalidArgumentError
 
@@ -55,8 +61,14 @@ class JsonCodec:
         except PydanticSerializationError:
             if self._can_dump(value):  # so a signal has interrupted a serializer; pydantic keeps no cause to show that
                 raise
+            check_depth(value)
             data = self._dump(self._as_declared(value), warnings="error")
-        if change := first_change(value, self.decode(data)):
+        try:
+            decoded = self.decode(data)
+        except pydantic.ValidationError:
+            check_depth(value)
+            raise
+        if change := first_change(value, decoded):
             raise TypeError(describe_change(change, self.names.stored))
         return data
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from flotta._core.typed.round_trips import UNDECLARED, Change, EntryStep, Path, Step, class_of, field_names
 
 PROBLEMS_MAX: Final = 3  # in one message
+DEPTH_MAX: Final = 200  # that of pydantic's JSON parser
 
 
 def describe_path(path: Path, declared: Set[str]) -> str:
@@ -48,6 +49,12 @@ def describe_change(change: Change, declared: Set[str]) -> str:
     if isinstance(change.before, Enum) and isinstance(change.after, Enum):
         return f"{problem}, because it would come back as a member of {new.__name__}, as in a union of enums"
     return f"{problem}, because it would come back as {new.__name__}"
+
+
+def check_depth(value: Any) -> None:
+    """Call it before a value is described: the paths of all its parts take time by the square of its depth."""
+    if any(len(path) > DEPTH_MAX for path, _ in _parts_of(value)):
+        raise TypeError(f"it is nested more than {DEPTH_MAX} levels deep, the limit")
 
 
 def describe_unsupported(value: Any, part: Any, declared: Set[str]) -> str:

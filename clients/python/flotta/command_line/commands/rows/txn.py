@@ -21,14 +21,12 @@ from flotta._sync.commits.value_conditions import commit
 from flotta._sync.ranges.range_counts import may_hold_queues
 from flotta._sync.scans import Pager
 from flotta.bulk.fields import BadInput
-from flotta.bulk.text_lines import encoding_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.support import Exit, as_json, fail
-from flotta.command_line.txn_files import txn_of, with_file_field_names
+from flotta.command_line.txn_files import read_txn_text, txn_of, with_file_field_names
 from flotta.errors import InvalidArgumentError, PreconditionFailedError
 
-BYTES_MAX = 128 << 20  # enough for 17 MiB of values with every byte written as \u0000
 FILE_HINT = 'for example: {"if": [{"key": "a", "exists": false}], "then": [{"put": "a", "value": "1"}]}'
 UNKNOWN_HINT = "the transaction may or may not have committed: read a key that it writes before retrying"
 CONDITION_HINT = "nothing was done; correct the problem above"
@@ -94,20 +92,11 @@ def _commit(calls: Calls, transaction: pb.Txn) -> pb.CommitResponse:
 def _text_of(source: Path) -> str:
     try:
         if str(source) == "-":
-            data = sys.stdin.buffer.read(BYTES_MAX + 1)
-        else:
-            with source.open("rb") as file:
-                data = file.read(BYTES_MAX + 1)
+            return read_txn_text(sys.stdin.buffer)
+        with source.open("rb") as file:
+            return read_txn_text(file)
     except OSError as error:
         raise BadInput(f"it cannot be read: {error.strerror}") from error
-    if len(data) > BYTES_MAX:
-        raise BadInput(f"it has more than {BYTES_MAX} bytes, the limit")
-    encoding = encoding_of(data[:4])
-    try:
-        return data.decode(encoding)
-    except UnicodeDecodeError as error:
-        name = encoding.removesuffix("-sig").upper()
-        raise BadInput(f"it is not valid {name} at byte {error.start}: save the file as UTF-8") from error
 
 
 def _facts(step: pb.Step, result: pb.StepResult) -> dict[str, Any]:
