@@ -8,13 +8,11 @@ after Excel's `sep=`, has the names of the columns, from which the separator is 
 from __future__ import annotations
 
 import base64
-import csv
 import io
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import BinaryIO
 
 from flotta_cluster.text_format import count
@@ -24,26 +22,24 @@ from flotta._core.plain_text import printable
 from flotta.bulk.fields import BadInput, UnknownColumns
 from flotta.bulk.json_text import parsed, syntax_hint
 from flotta.bulk.mangled_cells import is_mangled
+from flotta.bulk.records.csv_doubts import CsvRow, is_total
+from flotta.bulk.records.csv_layout import is_separator_line
 from flotta.bulk.rows import FIELDS, IGNORED, Row, checked_row, row_of
-from flotta.bulk.splitting import COMMENT, CsvSplitter, Dialect, Unquoted
+from flotta.bulk.splitting import COMMENT, SEPARATORS, CsvSplitter, Dialect, Unquoted, sniff_separator
 from flotta.bulk.text_lines import text_source
 from flotta.models import Entry, Page
 
 CSV_ROW_CHARS_MAX = 22_400_000  # enough for the largest value and key in base64
 UNQUOTED_CHARS_MAX = 1 << 16  # of a row in JSON, which has a few strings and numbers
-PREAMBLE_LINES_MAX = 20
-_JSON_ROW = re.compile(r'\s*\{\s*"')
 _PEEK_CHARS = 1 << 12
 _FIELD_NAME = re.compile(r'"(\w+)"\s*:')
 _ONE_PER_LINE = "; write one object per line: jq -c . FILE | flotta load -"
-_SEPARATORS = ",;\t|"
 _EXPORTED = ("key", "value", "key_base64", "value_base64", "expire_time_ms")
 _CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f]")  # spreadsheets cut a cell at such a character
 _UNNAMED = re.compile(r"^unnamed: \d+$")  # pandas' name for a column without one
 _QUOTED_CELL = re.compile(r'[",;\r\n\t|]|^\s|\s$')
 
 Lines = Iterator[tuple[int, str]]
-RowMaker = Callable[[Mapping[str, object], int], Row]
 
 
 def read_rows(file: io.BufferedReader, encoding: str = "utf-8", *, as_is: bool = False) -> Iterator[Row]:
@@ -62,12 +58,10 @@ def read_rows(file: io.BufferedReader, encoding: str = "utf-8", *, as_is: bool =
             if not content:
                 continue
             everything = chain([(number, line)], lines)
-            is_csv = not content.startswith("{")
-            make: RowMaker = row_of if as_is else partial(checked_row, is_csv=is_csv)
-            yield from (_csv_rows if is_csv else _json_rows)(everything, make)
+            yield from (_json_rows if content.startswith("{") else _csv_rows)(everything, as_is)
 
 
-def _json_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
+def _json_rows(lines: Lines, as_is: bool) -> Iterator[Row]:
     for number, line in lines:
         text = line.strip().lstrip("\ufeff")  # joined files may have further byte order marks
         if not text:
@@ -87,31 +81,39 @@ def _json_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
             raise BadInput(f"line {number} is not a JSON object: {error}") from error
         if not isinstance(fields, dict):
             raise BadInput(f"line {number} is not a JSON object")
-        yield make(fields, number)
+        yield row_of(fields, number) if as_is else checked_row(fields, number, is_csv=False)
 
 
-def _csv_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
+def _csv_rows(lines: Lines, as_is: bool) -> Iterator[Row]:
     reached, header = next(lines)
-    if re.fullmatch(r"sep=.", header.strip()):  # Excel's own first line
+    if is_separator_line(header.lstrip()):
         reached, header = next(lines, (reached + 1, ""))
-    names, separator = _columns(header, reached, lines)
+    names, separator = _columns(header, reached)
     dialect = Dialect(separator, is_spaced=f"{separator} " in header)
     body = (text for _, text in lines)
-    for begins, _, cells in CsvSplitter(body, reached + 1, dialect, chars_max=CSV_ROW_CHARS_MAX):
+    last = CsvRow(0, 0, [""])
+    for begins, ends, cells in CsvSplitter(body, reached + 1, dialect, chars_max=CSV_ROW_CHARS_MAX):
         if any(cells) and not (len(cells) == 1 and cells[0].isspace()):  # spreadsheets may end with empty rows
-            yield make(_fields(names, cells, begins), begins)
+            fields = _fields(names, cells, begins)
+            yield row_of(fields, begins) if as_is else checked_row(fields, begins, is_csv=True)
+            last = CsvRow(begins, ends, cells)
+    # A key such as `total` is an ordinary counter, and an export has no totals.
+    if is_total(last.cells) and not (as_is or last.cells[0].islower() or "key_base64" in names):
+        problem = f"line {last.line}: {last.cells[0][:40]!r} looks like a total"
+        raise BadInput(f"{problem}; remove the line, or add --as-is if it is a row")
 
 
-def _columns(header: str, line: int, rest: Lines) -> tuple[list[str], str]:
-    """The names of the columns, and the separator. `rest` is read only to explain a bad header."""
-    cells, separator = _header_cells(header, line)
-    names = list(map(_column_name, cells))
+def _columns(header: str, line: int) -> tuple[list[str], str]:
+    """The names of the columns, and the separator."""
+    separator = sniff_separator([header[:_PEEK_CHARS].replace('"', "")])
+    _, _, cells = next(iter(CsvSplitter([header], line, Dialect(separator, is_spaced=True), strict=False)))
+    names = [_UNNAMED.sub("", cell.strip().lower()) for cell in cells]
     known = {*FIELDS, *IGNORED, ""}
-    if missing := _missing(cells):
-        _check_preamble(line, rest)
+    if missing := [name for name in ("key", "value") if name not in names and f"{name}_base64" not in names]:
         problem = f"it has no {' or '.join(missing)} column: {printable(header.strip())[:60]!r}"
-        columns = [cell.strip(' "\r\n') for cell in re.split(f"[{_SEPARATORS}]", header[:_PEEK_CHARS])]
-        raise UnknownColumns(f"line {line} must be a header such as key,value, but {problem}", columns)
+        advice = "if it is a title or a comment, remove it"
+        columns = [cell.strip(' "\r\n') for cell in re.split(f"[{SEPARATORS}]", header[:_PEEK_CHARS])]
+        raise UnknownColumns(f"line {line} must be a header such as key,value, but {problem}; {advice}", columns)
     if unknown := [cell.strip() for cell, name in zip(cells, names, strict=True) if name not in known]:
         listed = ", ".join(repr(cell[:40]) for cell in unknown[:5]) + (", ..." if unknown[5:] else "")
         problem = f"unknown column{'s' * (len(unknown) > 1)} {listed}"
@@ -119,33 +121,6 @@ def _columns(header: str, line: int, rest: Lines) -> tuple[list[str], str]:
     if twice := [name for name in sorted(known - {""}) if names.count(name) > 1]:
         raise BadInput(f"line {line}: the column {twice[0]} appears twice")
     return names, separator
-
-
-def _header_cells(header: str, line: int) -> tuple[list[str], str]:
-    try:
-        separator = csv.Sniffer().sniff(header[:_PEEK_CHARS].replace('"', ""), _SEPARATORS).delimiter
-    except csv.Error:  # a single column
-        separator = ","
-    _, _, cells = next(iter(CsvSplitter([header], line, Dialect(separator, is_spaced=True), strict=False)))
-    return cells, separator
-
-
-def _column_name(cell: str) -> str:
-    return _UNNAMED.sub("", cell.strip().lower())
-
-
-def _missing(cells: list[str]) -> list[str]:
-    names = {_column_name(cell).removesuffix("_base64") for cell in cells}
-    return [name for name in ("key", "value") if name not in names]
-
-
-def _check_preamble(line: int, rest: Lines) -> None:
-    """BadInput if the real content begins a few lines later, below a comment or a title."""
-    for number, text in islice(rest, PREAMBLE_LINES_MAX):
-        if _JSON_ROW.match(text):
-            raise BadInput(f"line {line} is not JSON; remove the comments or titles above line {number}")
-        if not _missing(_header_cells(text, number)[0]):
-            raise BadInput(f"line {line} is not the header; remove the comments or titles above line {number}")
 
 
 def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:

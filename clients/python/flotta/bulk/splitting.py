@@ -1,11 +1,12 @@
-"""Measures a record of CSV or JSON before it is parsed, because parsing takes many times its size in memory. Pure."""
+"""Splits CSV into rows. Records of CSV and JSON are measured first, since parsing multiplies their size. Pure."""
 
 from __future__ import annotations
 
 import csv
 import re
 from array import array
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
@@ -16,6 +17,7 @@ from flotta_runtime import library_errors
 from flotta.bulk.fields import BadInput
 
 COLUMNS_MAX: Final = 16_384  # as in Excel
+SEPARATORS: Final = ",;\t|"
 BLOCK_CHARS: Final = 1 << 18
 COMMENT: Final = re.compile(r"(#|//)(?:\s|\Z)")
 """The start of a line that is probably a comment. `#1` and `#ff0000` are ordinary cells."""
@@ -78,6 +80,17 @@ class Dialect:
     no_quotes: bool = False
     comment: str = ""
     """The start of the lines that are omitted."""
+
+
+def sniff_separator(lines: Sequence[str], separators: str = SEPARATORS) -> str:
+    """The separator that two consecutive lines first agree on, or else the first one. The lines have no quotes.
+
+    `csv.Sniffer` wants nine lines in ten to agree, so it would give up on a short table with a title or a footer.
+    """
+    for start in range(len(lines)):
+        with suppress(csv.Error):
+            return csv.Sniffer().sniff("\n".join(lines[start : start + 2]), separators).delimiter
+    return separators[0]
 
 
 class CsvSplitter:

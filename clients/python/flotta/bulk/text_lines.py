@@ -24,17 +24,7 @@ _MARKS = (  # UTF-32 first, because its mark begins with that of UTF-16
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_PACKED = (
-    (b"PK\x03\x04", "the file is a workbook or a zip archive; save the sheet as CSV, or unpack the archive"),
-    (b"\x1f\x8b", "the file is compressed; unpack it: gunzip -c FILE | flotta load -"),
-    (b"\xfd7zXZ\0", "the file is compressed with xz; unpack it: xz -dc FILE | flotta load -"),
-    (b"\x28\xb5\x2f\xfd", "the file is compressed with zstd; unpack it: zstd -dc FILE | flotta load -"),
-    (b"BZh91AY&SY", "the file is compressed with bzip2; unpack it: bzip2 -dc FILE | flotta load -"),
-    (b"\xd0\xcf\x11\xe0", "the file is a workbook; save the sheet as CSV"),
-    (b"PAR1\x15", "the file is Parquet; save it as CSV or JSON Lines"),
-)
-_TAR_MAGIC = b"ustar"
-_TAR_MAGIC_OFFSET = 257
+_ADVICE = "if it is compressed or a workbook, unpack it or save it as CSV"
 _UNKNOWN_BYTE = re.compile("[\udc80-\udcff]")  # how "surrogateescape" marks invalid bytes
 
 
@@ -61,9 +51,9 @@ class TextSource:
             line = self._decode(self._text.readline, chars)
             if not line:
                 break
+            if "\0" in line and len(self._peeked) < 2:  # valid in most encodings, but no table begins with it
+                raise self._not_text("the file is", "utf-16-le")
             self._peeked += line
-        if "\0" in self._peeked[:2]:
-            raise BadInput(f"the file is not {_name(self._encoding)}; specify the encoding, e.g. --encoding utf-16-le")
         return self._peeked
 
     def lines(self) -> Iterator[tuple[int, str]]:
@@ -122,25 +112,17 @@ class TextSource:
             return
         line = self._line + text.count("\n", 0, unknown.start())
         byte = ord(unknown.group()) - 0xDC00
-        raise BadInput(
-            f"line {line} contains the byte 0x{byte:02x}, which is not {_name(self._encoding)}; specify the encoding, "
-            "e.g. --encoding cp1252"
-        )
+        raise self._not_text(f"line {line} contains the byte 0x{byte:02x}, which is", "cp1252")
+
+    def _not_text(self, subject: str, example: str) -> BadInput:
+        advice = f"specify the encoding, e.g. --encoding {example}; {_ADVICE}"
+        return BadInput(f"{subject} not {_name(self._encoding)}; {advice}")
 
 
 @contextmanager
 def text_source(file: io.BufferedReader, otherwise: str = "utf-8") -> Iterator[TextSource]:
-    """Open a binary file as text. Raises BadInput for a compressed file or an archive.
-
-    `otherwise` is the encoding of a file without a byte order mark.
-    """
-    begin = file.peek(4)
-    for mark, problem in _PACKED:
-        if begin.startswith(mark):
-            raise BadInput(problem)
-    if begin.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET) and b"\0" in begin[:_TAR_MAGIC_OFFSET]:
-        raise BadInput("the file is a tar archive; unpack it: tar -xOf FILE NAME | flotta load -")
-    encoding = encoding_of(begin, otherwise)
+    """Open a binary file as text. `otherwise` is the encoding of a file without a byte order mark."""
+    encoding = encoding_of(file.peek(4), otherwise)
     text = io.TextIOWrapper(file, encoding, errors="surrogateescape", newline="")
     try:
         yield TextSource(text, encoding)

@@ -71,12 +71,10 @@ def test_other_encodings_must_be_specified() -> None:
         rows_of(CSV.encode("cp1252"))
 
 
-@pytest.mark.parametrize(
-    ("begin", "words"), [(b"PK\x03\x04\x14\0", "save the sheet as CSV"), (b"\x1f\x8b\x08\0", "gunzip -c FILE")]
-)
-def test_compressed_file_is_not_an_encoding_error(begin: bytes, words: str) -> None:
-    with pytest.raises(BadInput, match=words):
-        rows_of(begin + b"\x98\xe4")
+@pytest.mark.parametrize("begin", [b"\xfd7zXZ\0", b"\xd0\xcf\x11\xe0", b"rows.csv" + bytes(249) + b"ustar"])
+def test_binary_file_is_refused(begin: bytes) -> None:
+    with pytest.raises(BadInput, match=r"not UTF-8; .* unpack it or save it as CSV"):
+        rows_of(begin + CSV.encode())
 
 
 @pytest.mark.parametrize(
@@ -133,6 +131,7 @@ def test_key_mangled_by_a_spreadsheet_is_rejected(key: str) -> None:
     ("text", "words"),
     [
         ("key,value\ntea,4.00638E+12\n", "line 2: value is '4.00638E"),
+        ("key,value\nTotal,11\n", "line 2: 'Total' looks like a total"),
         ("key,value\n# prices, net\n", "line 2 looks like a comment"),
         ("key,value,expire_time_ms\ntea,3,2000000000\n", "milliseconds since 1970, not seconds"),
         ('{"key": "tea", "value": "3", "expire_time_ms": 2000000000000000}', "milliseconds since 1970"),
@@ -177,6 +176,8 @@ def test_a_likely_mistake_gets_a_warning_and_is_read_unchanged(text: str, words:
 @pytest.mark.parametrize(
     "text",
     [
+        "key,value\nTotal,1\ntotal,2\n",
+        "key,value,key_base64,value_base64\nTotal,1,,\n",
         'key, value\n"green tea", "3,75"\n',
         "key,value,ttl_ms,expire_time_ms\na,1,1000,\nb,2,0,\nc,3,,2000000000000\n",
         '{"key_base64": "IGEg", "value": " indented\\n"}',
@@ -199,14 +200,14 @@ def test_spaces_in_keys_and_values_are_preserved() -> None:
     ("text", "words"),
     [
         ("id,name\n1,ada\n", "line 1 must be a header such as key,value, but it has no key or value column: 'id,name'"),
-        ("People\nkey,value\na,1\n", "line 1 is not the header; remove the comments or titles above line 2"),
-        ("# export\n\nkey;value\na;1\n", "line 1 is not the header; .* above line 3"),
+        ("People\nkey,value\na,1\n", "line 1 must be a header .*'People'; if it is a title or a comment, remove it"),
+        ("# export\n\nkey;value\na;1\n", "line 1 must be a header .* a comment, remove it"),
         ("key;price\na;1\n", "line 1 must be a header .* no value column"),
         ("key,value,Notes\na,1,x\n", "line 1: unknown column 'Notes'; the valid columns are key, "),
         ("ID\tkey\tvalue\tTTL\n", "line 1: unknown columns 'ID', 'TTL';"),
         ("key,value,\na,1,5\n", "line 2: the cell '5' is in a column that has no name"),
         ('key,value\n"a", "b,c"\n', "line 2 has 3 cells, .* no space before the opening quote"),
-        ('# dump\n{"key": "a", "value": "1"}\n', "line 1 is not JSON; remove the comments or titles above line 2"),
+        ('# dump\n{"key": "a", "value": "1"}\n', "line 1 must be a header .* a comment, remove it"),
         ('{"key": "a", "value": "1"}\n// more\n', "line 2 is not a JSON object: .*does not allow comments"),
         ('{"key": "a", "value": "1"} # one\n', "does not allow comments"),
         ('{"key": "a", "value": "1"},\n', "remove the trailing comma"),

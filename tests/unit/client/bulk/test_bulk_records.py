@@ -73,6 +73,8 @@ FORMS = {
     "sep-line": "sep=:\n" + PEOPLE_CSV.replace(",", ":"),
     "spaces": 'id, name, kg\n1, "Zoë", 61.5\n2, Bo, \n',
     "titles": "People by id\n\nSource: us\n" + PEOPLE_CSV,
+    "title-with-a-comma": "People, 2026\nid;name;kg\n1;Zoë;61,5\n2;Bo;\n",
+    "quoted-tabs": '"People, by id"\n"id"\t"name"\t"kg"\n1\t"Zoë"\t61.5\n2\t"Bo"\t\n',
     "title-in-brackets": "[People]\n" + PEOPLE_CSV,
     "padded": "People,,,\nid,,,\n,,,\nid,name,kg,\n1,Zoë,61.5,\n,,,\n2,Bo,\n",
     "gzip": gzip.compress(PEOPLE_CSV.encode(), mtime=0),
@@ -415,6 +417,13 @@ def test_comma_in_a_quoted_name_does_not_strip_cells() -> None:
     assert load('id,"Last, First"\n1,  indented\n') == {b"1": {"id": 1, "Last, First": "  indented"}}
 
 
+def test_separators_in_titles_and_cells_do_not_decide() -> None:
+    assert load("People, 2026\nBy us, in May\nid;a\n1;x\n") == {b"1": {"id": 1, "a": "x"}}
+    assert load("id;a\n1;'x','y'\n2;'z','z'\n")[b"1"] == {"id": 1, "a": "'x','y'"}
+    assert load('id;"a,b"\n1;"x,\ny"\n')[b"1"] == {"id": 1, "a,b": "x,\ny"}
+    assert load("1;x;2,5\n2;y;3,5\n", columns=("id", "a", "b"))[b"1"] == {"id": 1, "a": "x", "b": 2.5}
+
+
 def test_short_rows_are_accepted_on_request() -> None:
     assert load("id,a,b\n1,2\n", as_is=True) == {b"1": {"id": 1, "a": 2, "b": None}}
 
@@ -467,6 +476,8 @@ def test_json_may_be_cut_anywhere(read_chars: int, monkeypatch: pytest.MonkeyPat
         ('{"id": {"$oid": "5f1"}}', "name a field in it, as in id.FIELD"),
         ("id,a,id\n1,2,3\n", "line 1: columns 1 and 3 are both called 'id'"),
         ("id,a;id\n1,2;3\n", "line 1: the separator may be ',' or ';'; pass --separator"),
+        ("id;price, net\n1;2,5\n", "line 1: the separator may be ',' or ';'; pass --separator"),
+        ("id;a;b\n1\n", "line 1: the separator may be ',' or ';'; pass --separator"),
         ("id,a\n1,2\n3\n", "line 3 has 1 cell, but the header in line 1 has 2"),
         ("id,a\n1,2\n3,4,5\n", "line 3 has 3 cells, but the header in line 1 has 2; quote any cell"),
         ('id,a\n1,2\n3,"4\n', "line 3: the file ends inside a quoted cell"),

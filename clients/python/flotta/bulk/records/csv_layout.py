@@ -12,11 +12,14 @@ from flotta_cluster.text_format import count
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formulas import unescape
 from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
-from flotta.bulk.splitting import BadCsv, CsvSplitter, Dialect
+from flotta.bulk.splitting import SEPARATORS, BadCsv, CsvSplitter, Dialect, sniff_separator
 
-SEPARATORS = ",;\t|"
+SAMPLE_CHARS = 1 << 20
+_HEADER_CHARS = 1 << 12
 _SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\r?\n?')  # Excel's own first line
 _QUOTED = re.compile(r'"[^"]*"')
+_QUOTED_CELL = re.compile(rf'(?<![^{SEPARATORS}\r\n]) ?"(?:[^"]+|"")*+"?')
+_CELL = re.compile(rf"[^{SEPARATORS}\r\n]+")
 _UNINDEXABLE = re.compile(r"\.|^\$")  # in an index's path, a dot descends and `$` starts a built-in field
 
 
@@ -44,52 +47,70 @@ def find_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
     `sample` has the first lines of the file. The header is the line that names the key's columns. Without such a
     line, it is the first one that is as wide as most.
     """
-    separators = options.separator or _declared_separator(sample) or SEPARATORS
-    tables = [_split(sample, separator, options) for separator in separators]
-    tables = [rows for rows in tables if rows]
-    if options.columns:
-        return _given_header(sample, tables, options)
-    if not tables:
+    if separator := options.separator or _declared_separator(sample):
+        header = _header_for(separator, sample, options)
+    else:
+        header = _sniffed_header(sample, options)
+    return _with_given_names(header, sample, options) if options.columns else header
+
+
+def _sniffed_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
+    """BadInput if another separator fits too, because `csv.Sniffer` then chooses silently."""
+    lines = sample[_skipped_lines(sample, options) :]
+    start = next((number for number, line in enumerate(lines) if _names_key(line, options)), 0)
+    rows = _outline(lines[start:], options)
+    counts = Counter("".join(rows[:1]))
+    separators = "".join(mark for mark in SEPARATORS if 0 < counts[mark] == len(options.columns) - 1) or SEPARATORS
+    header = _header_for(sniff_separator(rows, separators), sample, options)
+    is_one_column = len(header.cells) == 1
+    if is_one_column:  # the separator was found in the text of its cells
+        header = _header_for(",", sample, options)
+    rows = _outline(sample[header.line - 1 :], options)[:2] or [""]
+    for other in separators.replace(header.separator, ""):
+        if other in rows[0] and (is_one_column or rows[0].count(other) == rows[-1].count(other)):
+            choices = f"{header.separator!r} or {other!r}"
+            raise BadInput(f"line {header.line}: the separator may be {choices}; pass --separator")
+    return header
+
+
+def _names_key(line: str, options: RecordOptions) -> bool:
+    """Whether the line is probably the header, whatever its separator. Titles above it may have other separators."""
+    cells = re.split(f"[{SEPARATORS}]", line[:_HEADER_CHARS].replace('"', ""))
+    return _key_names(options) <= {field_name(cell).lower() for cell in cells}
+
+
+def _key_names(options: RecordOptions) -> set[str]:
+    return {field_name(name).lower() for name in options.key_columns if name != ROW_NUMBER}
+
+
+def _outline(lines: Sequence[str], options: RecordOptions) -> list[str]:
+    """The rows with `x` for each cell. `csv.Sniffer` would take apostrophes for quotes, and is slow on long cells."""
+    text = "".join(line for line in lines if not (options.comment and line.startswith(options.comment)))[:SAMPLE_CHARS]
+    return [*filter(None, _CELL.sub("x", text if options.no_quotes else _QUOTED_CELL.sub("x", text)).splitlines())]
+
+
+def _header_for(separator: str, sample: Sequence[str], options: RecordOptions) -> CsvHeader:
+    """With --columns, this is the first record."""
+    rows = _split(sample, separator, options)
+    if not rows and options.columns:
+        return CsvHeader(len(sample) + 1, len(sample), list(options.columns), separator, False)
+    if not rows:
         where = f" in line {options.first_line} or below" if options.first_line else ""
         raise BadInput(f"the file has no header{where}")
-    wanted = {field_name(name).lower() for name in options.key_columns if name != ROW_NUMBER}
-    candidates: list[tuple[float, CsvHeader]] = []
-    for rows in tables:
-        eligible = rows[:1] if options.first_line else rows
-        header = _header_with(eligible, wanted) if wanted else None
-        if header is not None:
-            candidates.append((_regularity(rows, header), header))
-    if not candidates:
-        for rows in tables:
-            header = rows[0] if options.first_line else _first_full_row(rows)
-            candidates.append((_regularity(rows, header), header))
-    return _most_regular(candidates)
+    if options.first_line or options.columns:
+        return rows[0]
+    wanted = _key_names(options)
+    return (wanted and _header_with(rows, wanted)) or _first_full_row(rows)
 
 
-def _given_header(sample: Sequence[str], tables: Sequence[Sequence[CsvHeader]], options: RecordOptions) -> CsvHeader:
-    """For a file without a header. The separator is the one that gives the first record a cell for each name."""
-    names = list(options.columns)
-    skipped = _skipped_lines(sample, options)
-    if not tables:
-        return CsvHeader(skipped + 1, skipped, names, options.separator or ",", False)
-    candidates = [(_regularity(rows, rows[0]), rows[0]) for rows in tables if len(rows[0].cells) == len(names)]
-    widest = max((rows[0] for rows in tables), key=lambda row: len(row.cells))
-    if not candidates or len(names) == 1 < len(widest.cells):
-        problem = f"line {widest.line} has {count(len(widest.cells), 'cell')}, but --columns has {len(names)}"
+def _with_given_names(first: CsvHeader, sample: Sequence[str], options: RecordOptions) -> CsvHeader:
+    if len(first.cells) != len(options.columns):
+        problem = f"line {first.line} has {count(len(first.cells), 'cell')}, but --columns has {len(options.columns)}"
         raise BadInput(f"{problem}; name every column, or see --skip-first and --separator")
-    first = _most_regular(candidates)
+    skipped = _skipped_lines(sample, options)
     unquoted = _QUOTED.sub("_", "".join(sample[skipped:]))
     is_spaced = first.is_spaced and unquoted.count(first.separator) == unquoted.count(f"{first.separator} ")
-    return replace(first, last_line=skipped, cells=names, is_spaced=is_spaced)
-
-
-def _most_regular(candidates: Sequence[tuple[float, CsvHeader]]) -> CsvHeader:
-    best = max(regularity for regularity, _ in candidates)
-    headers = [header for regularity, header in candidates if regularity == best]
-    if len(headers) > 1 and len(headers[0].cells) > 1:
-        choices = " or ".join(repr(header.separator) for header in headers)
-        raise BadInput(f"line {headers[0].line}: the separator may be {choices}; pass --separator")
-    return headers[0]
+    return replace(first, last_line=skipped, cells=list(options.columns), is_spaced=is_spaced)
 
 
 def titles_above(header: CsvHeader, sample: Sequence[str], comment: str) -> list[int]:
@@ -155,7 +176,7 @@ def _split(sample: Sequence[str], separator: str, options: RecordOptions) -> lis
             if row.width:
                 rows.append(row)
     except BadCsv:
-        if not rows:  # a later row is checked once the separator is known
+        if not rows:  # a later row is reported when it is read
             raise
     return rows
 
@@ -190,11 +211,3 @@ def _first_full_row(rows: Sequence[CsvHeader]) -> CsvHeader:
 def _has_columns(rows: Sequence[CsvHeader]) -> bool:
     """False for a single column of which a few cells contain the separator."""
     return 2 * sum(len(row.cells) > 1 for row in rows) > len(rows)
-
-
-def _regularity(rows: Sequence[CsvHeader], header: CsvHeader) -> float:
-    """The share of all rows that have as many cells as the header, or 0 if the separator does not split it."""
-    if len(header.cells) == 1:
-        return 0
-    matching = sum(len(row.cells) == len(header.cells) for row in rows if row.line >= header.line)
-    return matching / len(rows)

@@ -8,27 +8,24 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from decimal import Decimal
-from itertools import filterfalse
 from json.encoder import encode_basestring
 from typing import NamedTuple
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import Lines
 from flotta.bulk.mangled_cells import is_mangled
-from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, ZoneError, json_encoder
 from flotta.bulk.records.chunks import Chunk, ScannedFile
 from flotta.bulk.records.csv_doubts import warn_about_escapes, warn_about_header
-from flotta.bulk.records.csv_layout import CsvHeader, field_name, field_names, find_header, titles_above
+from flotta.bulk.records.csv_layout import SAMPLE_CHARS, CsvHeader, field_name, field_names, find_header, titles_above
 from flotta.bulk.records.csv_rows import CsvRowReader, without_last
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
 from flotta.bulk.records.key_fields import NAMES_SHOWN, KeyField, encode_cells
-from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, RecordOptions
+from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
 from flotta.bulk.records.spellings import reject_twins
 from flotta.bulk.records.spool import ChunkSpool
 from flotta.bulk.row_warnings import WarningSummary
 
 SAMPLE_LINES = 100
-SAMPLE_CHARS = 1 << 20
 _JSON_LINE = re.compile(r'[\[ \t]*\{\s*"|\s*[\[{]+\s*\Z')
 
 
@@ -208,42 +205,10 @@ def _convert(
     members = [encode_basestring(column.name).replace("%", "%%") + ":%s" for column in columns.values()]
     template = "{" + ",".join(members) + "}"
     for places, cells, nested in spool:
-        encoded = {position: _encode(column, cells[position], places, nulls) for position, column in columns.items()}
+        encoded = {at: encode_cells(column, cells[at], places, "line", nulls) for at, column in columns.items()}
         values = [template % row for row in zip(*encoded.values(), strict=True)]
         key_cells = [
             encoded[position] if texts is None else encode_cells(column, texts, places, "line")
             for (position, column), texts in zip(key, nested, strict=True)
         ]
         yield Chunk(places, values, key_cells)
-
-
-def _encode(column: Column, cells: Sequence[str], places: Sequence[int], nulls: frozenset[str]) -> list[str]:
-    """The JSON of each cell. Each distinct cell is converted once, and plain numbers not at all."""
-    type_name = column.type.name
-    converted = dict.fromkeys(("", *nulls), "null")
-    if type_name == "str":
-        return list(map(converted.get, cells, map(encode_basestring, cells)))
-    unusual = iter(dict.fromkeys(cells))
-    if type_name == "float" and column.type.decimal_mark != ",":
-        unusual = filterfalse(PLAIN_FLOAT.fullmatch, unusual)
-    elif type_name in ("int", "float"):
-        unusual = filterfalse(PLAIN_INT.fullmatch, unusual)
-    encode = json_encoder(column.type)
-    for cell in unusual:
-        text = cell.strip()
-        try:
-            converted[cell] = "null" if text in MISSING or text in nulls else encode(cell)
-        except ValueError as error:
-            raise BadInput(f"line {places[cells.index(cell)]}: {_misfit(column, cell, error)}") from error
-    return list(map(converted.get, cells, cells))
-
-
-def _misfit(column: Column, cell: str, error: ValueError) -> str:
-    if isinstance(error, ZoneError):
-        return f"{column.name} is {cell[:40]!r}, which {error}"
-    problem = f"{column.name} is {cell[:40]!r}, which is not a valid {column.type.name}"
-    if column.type.time_format:
-        return f"{problem} in the format {column.type.time_format}"
-    if column.type.name in TIME_TYPES:
-        return f"{problem} in ISO 8601; add its format, as in --type COLUMN=date:%d/%m/%Y"
-    return f"{problem}; if it means that there is no value, pass it with --null"

@@ -1,17 +1,26 @@
-"""Extracts the parts of keys from JSON objects: from records, or from the cells of a CSV column."""
+"""Extracts the parts of keys from JSON objects, and converts them and the cells of CSV to the JSON of their type."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Sequence
 from decimal import Decimal
+from itertools import filterfalse
 from json.encoder import encode_basestring
 from typing import Any
 
 from flotta.bulk.fields import BadInput
-from flotta.bulk.records.cells import WHOLE_DIGITS_MAX, ZoneError, json_encoder, time_type_of
+from flotta.bulk.records.cells import (
+    MISSING,
+    PLAIN_FLOAT,
+    PLAIN_INT,
+    WHOLE_DIGITS_MAX,
+    ZoneError,
+    json_encoder,
+    time_type_of,
+)
 from flotta.bulk.records.inference import Column
-from flotta.bulk.records.options import ColumnType, RecordOptions
+from flotta.bulk.records.options import TIME_TYPES, ColumnType, RecordOptions
 
 NAMES_SHOWN = 30
 
@@ -61,19 +70,38 @@ class KeyField:
         return problem
 
 
-def encode_cells(column: Column, cells: list[str], places: Sequence[int], unit: str) -> list[str]:
-    if column.type.name == "str":
-        return list(map(encode_basestring, cells))
+def encode_cells(
+    column: Column, cells: Sequence[str], places: Sequence[int], unit: str, nulls: frozenset[str] = frozenset()
+) -> list[str]:
+    """The JSON of each cell. Each distinct cell is converted once, and plain numbers not at all."""
+    type_name = column.type.name
+    converted = dict.fromkeys(("", *nulls), "null")
+    if type_name == "str":
+        return list(map(converted.get, cells, map(encode_basestring, cells)))
+    unusual = iter(dict.fromkeys(cells))
+    if type_name == "float" and column.type.decimal_mark != ",":
+        unusual = filterfalse(PLAIN_FLOAT.fullmatch, unusual)
+    elif type_name in ("int", "float"):
+        unusual = filterfalse(PLAIN_INT.fullmatch, unusual)
     encode = json_encoder(column.type)
-    converted = {}
-    for cell in dict.fromkeys(cells):
+    for cell in unusual:
+        text = cell.strip()
         try:
-            converted[cell] = encode(cell)
+            converted[cell] = "null" if text in MISSING or text in nulls else encode(cell)
         except ValueError as error:
-            reason = str(error) if isinstance(error, ZoneError) else f"is not a valid {column.type.name}"
-            problem = f"{column.name} is {cell[:40]!r}, which {reason}"
-            raise BadInput(f"{unit} {places[cells.index(cell)]}: {problem}") from error
-    return [converted[cell] for cell in cells]
+            raise BadInput(f"{unit} {places[cells.index(cell)]}: {_misfit(column, cell, error)}") from error
+    return list(map(converted.get, cells, cells))
+
+
+def _misfit(column: Column, cell: str, error: ValueError) -> str:
+    if isinstance(error, ZoneError):
+        return f"{column.name} is {cell[:40]!r}, which {error}"
+    problem = f"{column.name} is {cell[:40]!r}, which is not a valid {column.type.name}"
+    if column.type.time_format:
+        return f"{problem} in the format {column.type.time_format}"
+    if column.type.name in TIME_TYPES:
+        return f"{problem} in ISO 8601; add its format, as in --type COLUMN=date:%d/%m/%Y"
+    return f"{problem}; if it stands for an empty cell of CSV, pass it with --null"
 
 
 def _nested_value(fields: dict[str, Any], path: str) -> Any:

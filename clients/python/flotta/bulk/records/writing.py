@@ -25,14 +25,14 @@ from flotta.bulk.formulas import escape
 from flotta.bulk.json_text import NumberText, parse_strictly
 from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, SHORT_OFFSET, Notation, json_encoder
 from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_total
-from flotta.bulk.records.csv_layout import SEPARATORS, field_name, is_separator_line
-from flotta.bulk.records.csv_records import SAMPLE_CHARS, find_csv_header, take_sample
+from flotta.bulk.records.csv_layout import SAMPLE_CHARS, field_name, is_separator_line
+from flotta.bulk.records.csv_records import find_csv_header, take_sample
 from flotta.bulk.records.csv_rows import repeats_header
 from flotta.bulk.records.inference import ColumnProfile, infer_columns
 from flotta.bulk.records.key_shapes import KeyFields
 from flotta.bulk.records.options import NUMBER_TYPES, ROW_NUMBER, TIME_TYPES, ColumnType, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool, temporary_space
-from flotta.bulk.splitting import COLUMNS_MAX
+from flotta.bulk.splitting import COLUMNS_MAX, SEPARATORS
 from flotta.models import Entry
 
 KEYS_SAMPLED = 100
@@ -168,7 +168,7 @@ class _CsvWriter:
         cells = self._escaped(names)
         line = io.StringIO()
         csv.writer(line, quoting=csv.QUOTE_ALL if _may_mislead(cells) else csv.QUOTE_MINIMAL).writerow(cells)
-        if is_separator_line(line.getvalue()) or "\0" in names[0][:2]:  # a load would take that for UTF-16
+        if is_separator_line(line.getvalue()) or "\0" in line.getvalue():  # a load would take that for binary data
             self._write_text(_SEPARATOR_LINE)
         self._write_text(line.getvalue())
 
