@@ -1,4 +1,4 @@
-"""Random changes of an embedded database's members, with nodes lost as soon as each call has returned."""
+"""Random changes of an embedded database's members, with nodes killed or closed as soon as each call has returned."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ import random
 
 import pytest
 from flotta_embedded import CommandError
+from flotta_embedded.database.async_database import GROUP
 from flotta_embedded.database.layout import FOUNDERS_MAX, MEMBERS
 from flotta_embedded.database.members import MemberList
 from flotta_embedded.testing import Cluster, NodeDatabase
 from flotta_embedded.testing.database_node import DatabaseNode
 from flotta_replica.node.group import Founders
+from flotta_replica.node.group_node import HAND_OVER_MS
 
 from tests.simulation.embedded_seeds import seeds
 
@@ -63,7 +65,26 @@ class ChangingCluster(Cluster):
         node = self._nodes[caller]
         await node.ask(lambda core: node.membership.remove(name, TIMEOUT_MS))
         self.members.remove(name)
-        self.power_cut(name)
+
+    async def stop(self, names, rng):
+        """Kill or close each node. A leader that is closed first tries to hand over, as `GroupNode.leave` does."""
+        closing = []
+        for name in names:
+            kill = rng.choice((self.crash, self.power_cut, None))
+            if kill is None and self[name].is_leader:
+                closing.append(name)
+            else:
+                (kill or self.crash)(name)
+        for name in closing:
+            await self._nodes[name].ask(lambda core: hand_over(core, rng))
+            self.crash(name)
+
+
+async def hand_over(core, rng):
+    core.groups.transfer_leader(GROUP, rng.choice(core.machine.members().voters))
+    until_ms = core.groups.now_ms() + HAND_OVER_MS
+    while core.role.is_leader and core.groups.now_ms() < until_ms:  # noqa: ASYNC110 - the role has no event
+        await asyncio.sleep(0.001)
 
 
 async def change_members(cluster, rng):
@@ -79,9 +100,7 @@ async def change_members(cluster, rng):
                 with pytest.raises(CommandError, match="NO_MAJORITY"):
                     await cluster.remove(caller, name)
         majority = rng.sample(cluster.members, len(cluster.members) // 2 + 1)
-        for name in cluster.members:
-            if name not in majority or rng.random() < 0.5:
-                rng.choice((cluster.crash, cluster.power_cut))(name)
+        await cluster.stop([name for name in cluster.names if name not in majority or rng.random() < 0.5], rng)
         for name in majority:
             if not cluster.is_up(name):
                 cluster.restart(name)
