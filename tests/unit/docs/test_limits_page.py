@@ -12,7 +12,7 @@ from flotta_cluster.indexes.values import INDEXED_BYTES_MAX
 from flotta_cluster.requests import request_limits, txn_checks
 from flotta_cluster.tables import table_names
 from flotta_coordinator.core import access_transitions, checks
-from flotta_embedded.database import async_database, values
+from flotta_embedded.database import async_database, epochs, values
 from flotta_embedded.database.commands import built_in_commands, command_client, command_txn
 from flotta_gateway.dispatch import reply_memory
 from flotta_gateway.faces.primatomic import keys as primatomic_keys
@@ -85,11 +85,14 @@ LIMITS = {
     "credentials": f"{access_transitions.CREDENTIALS_MAX:,}",
     "nodes": f"{built_in_commands.MEMBERS_MAX}, each with a full copy",
     "writes per command": f"{size(command_txn.WRITTEN_BYTES_MAX)}, {command_txn.WRITTEN_ROWS_MAX:,} rows",
+    "command arguments": f"{values.ARGUMENTS_BYTES_MAX:,} bytes, encoded; also the rows of one `put_many`",
+    "nesting of arguments and results": f"{values.DEPTH_MAX} levels; some versions of msgpack allow more",
     "command result": size(values.RESULT_BYTES_MAX),
     "command run time": f"{async_database.COMMAND_LIMIT_MS // 1_000} s; set by `command_limit_ms`",
     "commands per `command_many`": f"{command_client.MANY_MAX:,}",
     "watch history": (
-        f"{built_in_commands.HISTORY_MS_MAX // HOUR_MS} hour, {size(built_in_commands.HISTORY_BYTES_MAX)}"
+        f"{built_in_commands.HISTORY_MS_MAX // HOUR_MS} hour, {size(built_in_commands.HISTORY_BYTES_MAX)}, "
+        f"{epochs.EPOCHS_MAX} elections"
     ),
     "[Armada and Regatta](armada.md) value": size(armada_checks.ARMADA_VALUE_BYTES_MAX),
     "transaction response": size(chunks.ARMADA_MESSAGE_BYTES_MAX),
