@@ -185,9 +185,10 @@ class IndexWorld:
         workload.indexes[table].append(name)
         if name == STRICT:
             workload.once_strict.add(table)
+        strict = None if unique else name == STRICT  # the first extraction has unique indexes, but no strict ones
         create = partial(self._clients[1].table(table).create_index, name, list(INDEXES[name].fields))
         try:
-            await self._retry(partial(create, unique=unique, strict=unique or name == STRICT, exist_ok=True))
+            await self._retry(partial(create, unique=unique, strict=strict, exist_ok=True))
         except (DuplicateError, InvalidArgumentError) as error:
             history = workload.histories[table]
             has_duplicates = isinstance(error, DuplicateError)
