@@ -1229,8 +1229,9 @@ class FastPathLanes:
         stamp_ms: int,
         value_bytes_max: int,
         takes_parts: bool = False,
-        index_checks_writes: bool = False,
+        has_unique_index: bool = False,
         takes_extended_puts: bool = False,
+        strict_indexes: Sequence[IndexEncoder] = ...,
         shard_index: int = 0,
         shard_count: int = 0,
         has_tags: bool = False,
@@ -1245,8 +1246,9 @@ class FastPathLanes:
         Merges may have brought request ids that the host has not seen. So puts whose id has a time up to `ids_until_ms`
         are undecided. Writes whose id has a time before `promoted_ms` are left to Python. `takes_parts`: also take
         the prepares, decides and finishes of simple parts of transactions across shards, as undecided writes. With
-        `index_checks_writes`, all writes are undecided. Writes that use one of `reserved_keys` are left to Python, and
-        if there are any such keys, so are writes with a ticket."""
+        `has_unique_index`, all writes are undecided, and so is a put that does not fit one of `strict_indexes`. Writes
+        that use one of `reserved_keys` are left to Python, and if there are any such keys, so are writes with a
+        ticket."""
     def close_lane(self, shard_id: str) -> None:
         """Leave the shard's writes to Python until its lane is opened again."""
     def close_to_parts(self, shard_id: str) -> None:

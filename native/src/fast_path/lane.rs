@@ -1,9 +1,10 @@
 //! The host's copy of a shard's write gate (`flotta_storage/core/write_gate.py`), with the state it was computed in.
 
+use crate::kv::index::CurrentEncoder;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The values that apply to writes to a shard.
-#[derive(Debug)]
 pub struct Lane {
     pub group: u64,
     pub epoch: u64,
@@ -27,8 +28,10 @@ pub struct Lane {
     pub takes_extended_puts: bool,
     /// Whether Python would log any valid step of a two-phase commit as it is.
     pub takes_parts: bool,
-    /// A unique or strict index may refuse any put, so none is answered before it is applied.
-    pub index_checks_writes: bool,
+    /// A unique index may refuse any put, so none is answered before it is applied.
+    pub has_unique_index: bool,
+    /// They refuse a put by its key and value alone.
+    pub strict_indexes: Vec<Arc<CurrentEncoder>>,
     /// Python takes the writes that use these keys, and while there are any, the writes with a ticket.
     pub reserved_keys: BTreeSet<Vec<u8>>,
     /// The time of the cluster, and the clock stamp for entries, when the lane was opened.
@@ -42,5 +45,9 @@ impl Lane {
     /// Queries in transactions have a lower release level than extended puts.
     pub fn takes_queries(&self) -> bool {
         self.takes_extended_puts
+    }
+
+    pub fn fits_strict_indexes(&self, key: &[u8], value: &[u8]) -> bool {
+        self.strict_indexes.iter().all(|index| index.fits(key, value))
     }
 }

@@ -162,6 +162,7 @@ impl Lanes {
         });
         let payload = put.entry(lane.stamp_ms + age_ms);
         let put_txn = put.put_txn(lane);
+        let is_plain_put = || put.is_unconditional_put() && lane.fits_strict_indexes(put.key, put.value);
         Some(FastPathWrite {
             group: lane.group,
             ticket: Ticket::new(&self.in_work, payload.len()),
@@ -169,8 +170,8 @@ impl Lanes {
             asked: ClientCall { plan: plan.clone(), call: put.call },
             operation: raw(),
             put_txn,
-            is_certain: !lane.index_checks_writes
-                && (put.is_unconditional_put() || put_txn.is_some())
+            is_certain: !lane.has_unique_index
+                && (put_txn.is_some() || is_plain_put())
                 && put.may_be_new(lane.ids_until_ms),
         })
     }
@@ -239,7 +240,8 @@ mod tests {
             takes_txns: true,
             takes_extended_puts: true,
             takes_parts: true,
-            index_checks_writes: false,
+            has_unique_index: false,
+            strict_indexes: Vec::new(),
             reserved_keys: Default::default(),
             time_ms: 4_995,
             stamp_ms: 5_000,

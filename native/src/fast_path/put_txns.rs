@@ -7,7 +7,7 @@ use super::lane::Lane;
 use crate::hash::shard_index;
 use crate::limits::{MESSAGE_BYTES_MAX, READ_BYTES_MAX};
 use crate::proto::{bytes_in, put_message, put_number, Fields, Value};
-use crate::schema::{commit_response, step, txn, txn_item};
+use crate::schema::{commit_response, put_step, step, txn, txn_item};
 
 /// The rows that a transaction replaces count towards its read limit. This many stay below it, whatever their size.
 const PUTS_MAX: usize = READ_BYTES_MAX / MESSAGE_BYTES_MAX;
@@ -18,15 +18,20 @@ pub struct PutTxn {
 }
 
 impl PutTxn {
-    /// `simple_txn`: a message that `SimpleTxn` accepts. `None`: it does more, or has a key of another shard.
+    /// `simple_txn`: a message that `SimpleTxn` accepts. `None`: it does more, has a key of another shard, or an
+    /// invalid row.
     pub fn read(simple_txn: &[u8], lane: &Lane) -> Option<PutTxn> {
         let mut puts = 0;
         for field in Fields(simple_txn) {
             let (txn::SUCCESS, Value::Bytes(step)) = field? else { return None };
-            let key = bytes_in(bytes_in(step, step::PUT), txn_item::KEY);
+            let put = bytes_in(step, step::PUT);
+            let key = bytes_in(put, txn_item::KEY);
             let is_put = !key.is_empty();
             let is_owned = shard_index(key, lane.has_tags, lane.shard_count) == Some(lane.shard_index);
             if !is_put || !is_owned || puts == PUTS_MAX {
+                return None;
+            }
+            if !lane.fits_strict_indexes(key, bytes_in(put, put_step::VALUE)) {
                 return None;
             }
             puts += 1;

@@ -7,12 +7,13 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 type Fields = Vec<(String, usize, Vec<u8>)>;
 
 enum Extraction {
     First(Encoder),
-    Second(CurrentEncoder),
+    Second(Arc<CurrentEncoder>),
 }
 
 #[pyclass(frozen, module = "flotta_native")]
@@ -42,7 +43,7 @@ impl IndexEncoder {
         let field_count = fields.len();
         let encoder =
             CurrentEncoder::new(fields, is_unique, list_at, skips_queues).ok_or_else(unsupported)?;
-        Ok(IndexEncoder { prefix, field_count, extraction: Extraction::Second(encoder) })
+        Ok(IndexEncoder { prefix, field_count, extraction: Extraction::Second(Arc::new(encoder)) })
     }
 
     pub fn entries<'py>(
@@ -80,6 +81,14 @@ impl IndexEncoder {
 impl IndexEncoder {
     pub fn prefix(&self) -> &[u8] {
         &self.prefix
+    }
+
+    /// Only an index with the second extraction can be strict.
+    pub fn of_strict_index(&self) -> PyResult<Arc<CurrentEncoder>> {
+        match &self.extraction {
+            Extraction::First(_) => Err(unsupported()),
+            Extraction::Second(encoder) => Ok(encoder.clone()),
+        }
     }
 
     /// The user's key, with which an entry ends.

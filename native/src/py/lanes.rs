@@ -6,6 +6,7 @@
 
 use super::fatal_error;
 use super::host::RaftHost;
+use super::index::IndexEncoder;
 use super::link::LinkHub;
 use crate::fast_path::lane::Lane;
 use crate::fast_path::lanes::Lanes;
@@ -48,8 +49,9 @@ impl FastPathLanes {
 
     #[pyo3(signature = (
         shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns,
-        time_ms, stamp_ms, value_bytes_max, takes_parts=false, index_checks_writes=false, takes_extended_puts=false,
-        shard_index=0, shard_count=0, has_tags=false, reserved_keys=BTreeSet::new(), now_us=None
+        time_ms, stamp_ms, value_bytes_max, takes_parts=false, has_unique_index=false, takes_extended_puts=false,
+        strict_indexes=Vec::new(), shard_index=0, shard_count=0, has_tags=false, reserved_keys=BTreeSet::new(),
+        now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -68,14 +70,17 @@ impl FastPathLanes {
         stamp_ms: u64,
         value_bytes_max: usize,
         takes_parts: bool,
-        index_checks_writes: bool,
+        has_unique_index: bool,
         takes_extended_puts: bool,
+        strict_indexes: Vec<PyRef<'_, IndexEncoder>>,
         shard_index: u64,
         shard_count: u64,
         has_tags: bool,
         reserved_keys: BTreeSet<Vec<u8>>,
         now_us: Option<u64>,
-    ) {
+    ) -> PyResult<()> {
+        let strict_indexes =
+            strict_indexes.iter().map(|index| index.of_strict_index()).collect::<PyResult<_>>()?;
         let opened_us = now_us.unwrap_or_else(|| self.puts.now_us());
         let lane = Lane {
             group,
@@ -92,7 +97,8 @@ impl FastPathLanes {
             takes_txns,
             takes_extended_puts,
             takes_parts,
-            index_checks_writes,
+            has_unique_index,
+            strict_indexes,
             reserved_keys,
             time_ms,
             stamp_ms,
@@ -100,6 +106,7 @@ impl FastPathLanes {
             opened_us,
         };
         self.puts.lock().open(shard_id.as_bytes(), lane);
+        Ok(())
     }
 
     #[pyo3(signature = (shard_id, group, *, now_us=None))]

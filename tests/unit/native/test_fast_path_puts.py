@@ -33,6 +33,7 @@ from flotta_proto.flotta.storage_pb2 import (
     ReplyFrame,
 )
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
+from flotta_proto.kvdb.coordinator_pb2 import IndexField
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.machine import Machine
 from flotta_runtime.monitoring.metrics import Metrics
@@ -166,7 +167,7 @@ def test_put_with_a_provably_new_request_id_takes_the_fast_path(node: Node) -> N
     assert [reply.call for reply in node.answered()] == [11]
     node.applied(8)
     assert [one.call for one in node.undecided.values()][3:] == [10], "a merge brought ids"
-    node.open_lane(index_checks_writes=True)
+    node.open_lane(has_unique_index=True)
     node.send(put(12))
     node.applied(9)
     assert [one.call for one in node.undecided.values()][4:] == [12], "it may be a duplicate"
@@ -332,13 +333,35 @@ def test_transactions_that_may_have_another_result_are_undecided(node: Node) -> 
     ]
     node.send(put_txn(1, "{a}1 {a}2", NEW_ID), *uncertain)
     assert [reply.call for reply in node.answered()] == [1]
-    node.open_lane(shard_count=1, index_checks_writes=True)
+    node.open_lane(shard_count=1, has_unique_index=True)
     node.send(put_txn(11, "k"))
     node.applied(12)
     node.open_lane(shard_count=1, ids_until_ms=GROUP_MS + 60_004)
     node.send(put_txn(12, "k", NEW_ID + "merged"))
     node.applied(13)
     assert [request.call for request in node.undecided.values()] == list(range(2, 13))
+
+
+def test_only_rows_that_fit_the_strict_indexes_are_answered_early(node: Node) -> None:
+    by_age = native.IndexEncoder.second(b"", [("age", IndexField.INT, b"")], False, None, True)
+    by_time = native.IndexEncoder.second(b"", [("$created", IndexField.DATETIME, b"")], False, None, True)
+    node.open_lane(shard_count=1, has_tags=True, strict_indexes=[by_time, by_age])
+    fitting, invalid = b'{"age": 7}', b'{"age": "seven"}'
+
+    def txn(call: int, *rows: tuple[bytes, bytes]) -> Operation:
+        steps = [Step(put=PutStep(key=key, value=value)) for key, value in rows]
+        return write(TXN, call, value=Txn(success=steps).SerializeToString())
+
+    node.send(
+        write(PUT, 1, value=fitting),
+        write(PUT, 2, value=invalid),
+        write(PUT, 3, value=b"no JSON"),
+        txn(4, (b"k", fitting), (b"!q{mail}", b"a job")),
+        txn(5, (b"k", fitting), (b"l", invalid)),
+    )
+    node.applied(6)
+    assert [reply.call for reply in node.answered()] == [1, 4]
+    assert [request.call for request in node.undecided.values()] == [2, 3, 5]
 
 
 def test_transaction_whose_second_key_is_locked_is_left_to_python(node: Node) -> None:

@@ -75,6 +75,12 @@ impl CurrentEncoder {
         positions.into_iter().collect()
     }
 
+    /// Whether a row with this value is valid. Its times do not matter, since all have parts of one length.
+    pub fn fits(&self, key: &[u8], value: &[u8]) -> bool {
+        let row = Head { version: 0, create_ms: 0, update_ms: 0, expire_ms: 0 }.row(value);
+        !self.positions(key, &row).iter().any(|position| position.starts_with(&[INVALID]))
+    }
+
     /// Whether `positions` has this one. Queries ask for each row, so the usual case needs no memory besides `buffer`.
     pub fn has_position(&self, buffer: &mut Vec<u8>, key: &[u8], row: &[u8], position: &[u8]) -> bool {
         buffer.clear();

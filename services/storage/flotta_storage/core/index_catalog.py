@@ -149,6 +149,7 @@ class IndexCatalog:
         self.indexes = tuple(indexes)
         self.specs = tuple(index.spec for index in self.indexes)
         self.unique = tuple(spec for spec in self.specs if spec.unique)
+        self.strict = tuple(spec for spec in self.specs if spec.is_strict)
         self.checking = tuple(spec for spec in self.specs if spec.checks_writes)
         self.by_id = {index.spec.id: index for index in self.indexes}
 

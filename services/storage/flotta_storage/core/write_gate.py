@@ -17,6 +17,7 @@ from flotta_cluster.features import Feature
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_consensus.api import RoleChange
 
+from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.core.limits import Limits, Refusal, TableRule
 
 _NO_RULE: Final = TableRule("")
@@ -40,7 +41,7 @@ class GateFacts:
     level: int  # the release level that all replicas know; below 0: one has not reported any
     has_tags: bool
     has_unique_index: bool
-    index_checks_writes: bool  # a unique or strict index may refuse any put
+    strict_indexes: tuple[IndexSpec, ...]
     is_corrupt: bool  # conditional writes need a check (`requests/lost_rows.py`)
     is_paused: bool  # for a strict view
     is_draining: bool  # its open parts, before a split, a seal or a cut
@@ -55,7 +56,8 @@ class LaneRule(NamedTuple):
 
     takes_txns: bool
     takes_parts: bool
-    index_checks_writes: bool
+    has_unique_index: bool  # it may refuse any put
+    strict_indexes: tuple[IndexSpec, ...]
     takes_extended_puts: bool
     reserved_keys: frozenset[bytes]  # it takes no write that uses one of them
 
@@ -129,4 +131,6 @@ def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule | None:
     may_decline_parts = is_held or facts.has_claims or facts.has_locked_retries
     takes_parts = knows_parts and facts.has_group_time and not may_decline_parts
     takes_extended_puts = facts.level >= Feature.EXTENDED_PUTS.level
-    return LaneRule(takes_txns, takes_parts, facts.index_checks_writes, takes_extended_puts, facts.reserved_keys)
+    return LaneRule(
+        takes_txns, takes_parts, facts.has_unique_index, facts.strict_indexes, takes_extended_puts, facts.reserved_keys
+    )

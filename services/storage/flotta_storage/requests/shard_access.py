@@ -78,7 +78,7 @@ class ShardAccess:
             level=replica.level(self.levels),
             has_tags=has_tags(state.table),
             has_unique_index=bool(indexes.unique),
-            index_checks_writes=bool(indexes.checking),
+            strict_indexes=indexes.strict,
             is_corrupt=replica.is_corrupt,
             is_paused=holds.pause is not None,
             is_draining=holds.is_held(now_ms) or self.hints.is_sealing(replica.group),

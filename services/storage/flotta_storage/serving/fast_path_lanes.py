@@ -22,6 +22,7 @@ from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
 from flotta_replica.machine import Machine
 
 from flotta_storage.core.dedup import SKEW_MS
+from flotta_storage.core.index_catalog import encoder_of
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_gate import LaneRule, WriteGate
 from flotta_storage.replicas.replica_table import Replica
@@ -112,9 +113,10 @@ class FastPathControl:
             takes_txns=gate.lane.takes_txns,
             takes_extended_puts=gate.lane.takes_extended_puts,
             takes_parts=gate.lane.takes_parts,
-            index_checks_writes=gate.lane.index_checks_writes,
+            has_unique_index=gate.lane.has_unique_index,
             time_ms=stamps.now_ms,
             stamp_ms=stamp_ms,
+            strict_indexes=[encoder_of(spec) for spec in gate.lane.strict_indexes],
             value_bytes_max=gate.limits.value_bytes_max,
             shard_index=state.shard_index,
             shard_count=state.shard_count,
