@@ -17,6 +17,7 @@ from typing import Any
 
 from flotta_cluster.queue_rows import DELAY_MS_MAX
 
+from flotta._async.queues import job_values as async_values
 from flotta._async.queues.queues import AsyncQueue
 from flotta._core import arguments
 from flotta._core.queues.handlers import REGISTERED, JobHandler
@@ -25,6 +26,7 @@ from flotta._hooks.registry import HOOKS
 from flotta._hooks.repeated_setups import remove_earlier_setups
 from flotta._observers.observed_jobs import observe_job
 from flotta._queue_clock import QueueClock
+from flotta._sync.queues import job_values as sync_values
 from flotta._sync.queues.queues import Queue
 from flotta.errors import InvalidArgumentError
 from flotta.models import Duration
@@ -138,7 +140,7 @@ class InlineWorker:
     def _call_handler(self, handler: JobHandler, job: Any) -> None:
         if not handler.runs_in_tasks:
             with observe_job(job):
-                _decode(handler, job)
+                sync_values.decode_job(job, handler.queue._spec, job.value)
                 call_with_hooks(handler.function, job, self._run_on_loop)
         elif (error := self._run_on_loop(self._await_handler(handler, job))) is not None:
             raise error
@@ -150,7 +152,10 @@ class InlineWorker:
         self._handler_task = asyncio.current_task()
         try:
             with observe_job(job):
-                _decode(handler, job)
+                if handler.has_async_client:
+                    await async_values.decode_job(job, handler.queue._spec, job.value)
+                else:
+                    sync_values.decode_job(job, handler.queue._spec, job.value)
                 await await_with_hooks(handler.function, job)
         except SystemExit as error:
             return error
@@ -174,10 +179,6 @@ class InlineWorker:
             return await send()
 
         return self._run_on_loop(send_on_loop()) if handler.has_async_client else send()
-
-
-def _decode(handler: JobHandler, job: Any) -> None:
-    job.value = handler.queue._spec.decode(job.id, job.value)
 
 
 def _is_expected(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:

@@ -64,13 +64,14 @@ def around_job(function: _JobHook) -> _JobHook:
 
 
 def on_dead(function: _DeadHook) -> _DeadHook:
-    """Call `function(queue, job)`, with the queue's name and a JobInfo, after this worker has made a job dead.
+    """Call `function(queue, job)`, with the queue's name and a JobInfo, after a worker has made a job dead.
 
-    A job whose lease ends during its last attempt is made dead by the cluster, and fires no hook.
+    If the job's lease ends during its last attempt, or its worker dies before these hooks have run, a worker of the
+    queue calls them about `lease_ms` later. That takes a second longer for every 500 dead jobs in the queue.
 
     These hooks run for one job at a time, for up to 60 s, and their errors are only logged. While 100 dead jobs wait
-    for them, the worker takes no new jobs. If a process dies during them, they run again in another, so they can see a
-    job twice.
+    for them, the worker takes no new jobs. If a process dies during them, or an outage outlasts the lease, they run
+    again in another, so they can see a job twice.
     """
     check_plain_hook("on_dead", function, "queue", "job")
     HOOKS.dead.append(Hook(function, function))

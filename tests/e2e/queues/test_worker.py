@@ -1,5 +1,6 @@
 """`flotta worker` on a real server. The slow cases are in tests/campaigns/queues/test_worker_under_faults.py."""
 
+import json
 import os
 import re
 import shlex
@@ -12,7 +13,10 @@ from pathlib import Path
 
 import pytest
 import yaml
+from flotta._sync.queues import queues
 from flotta._workers.supervisor.main_loop import SAME_SIGNAL_S
+from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.queues.queue_txns import marker_in
 
 from tests.harness.cluster.dev_process import dev
 from tests.harness.queues.worker_site import has_exited, worker_site
@@ -172,6 +176,89 @@ def test_only_runners_run_the_applications_code(site):
     errors = (site.folder / "errors").read_text()
     assert f"reports {job_id} attempt 1/1 dead" in errors
     assert "the vault is down" in errors
+
+
+GENERATED_DEFAULT_MODULE = """
+import dataclasses, os, uuid
+from flotta import AsyncClient, Client, hooks
+
+@dataclasses.dataclass
+class Payment:
+    id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+
+def note(queue, job):
+    with open(queue, "a") as file:
+        print(job.value.id, file=file)
+
+def fail(job):
+    note(job.queue, job)
+    raise LookupError
+
+async def fail_in_task(job):
+    fail(job)
+
+hooks.on_dead(note)
+for name, kind, handler in (("threads", Client, fail), ("tasks", AsyncClient, fail_in_task)):
+    kind(timeout_ms=60_000).queue(name, Payment, table=os.environ["WORKER_TABLE"], backoff_ms=0).handler()(handler)
+"""
+
+
+def test_attempts_and_dead_hooks_see_one_generated_default(site):
+    (site.folder / "jobs.py").write_text(GENERATED_DEFAULT_MODULE)
+    attempts = {"threads": 2, "tasks": 1}
+    for queue, count in attempts.items():
+        site.queue(queue, count).put("{}")
+    site.burst(module="jobs")
+    for queue, count in attempts.items():
+        (dead,) = site.queue(queue).dead()
+        assert (site.folder / queue).read_text().split() == [json.loads(dead.body)["id"]] * (count + 1)
+
+
+def test_dead_hooks_run_although_the_jobs_worker_has_died(site):
+    def reported():
+        return (site.folder / "dead").read_text().split()[::2]
+
+    def list_due_hooks():
+        rows = site.client.table(site.table).scan(QueueKeys("threads").dead())
+        return [row for row in rows if marker_in(row).recovered]
+
+    site.put("pass")
+    abandoned = site.put("pass")
+    consumer = site.queue().consume()
+    jobs = consumer.take(2, timeout_ms=60_000)
+    jobs[0].bury()  # by a program without hooks
+    consumer.close(has_crashed=True)
+    interrupted = site.put("bury")
+    source = "import time, worker_jobs\nworker_jobs.hooks.on_dead(lambda queue, job: time.sleep(300))"
+    (site.folder / "jobs.py").write_text(source)
+    worker = site.start("--queue", "threads", module="jobs")
+    wait_until(lambda: (site.folder / "dead").exists() and reported() == [interrupted])
+    wait_until(lambda: len(list_due_hooks()) == 2)
+    worker.kill()
+    site.start("--queue", "threads", WORKER_LEASE_MS="1000")
+    wait_until(lambda: not list_due_hooks())
+    assert sorted(reported()) == sorted([abandoned, interrupted, interrupted])
+
+
+def test_worker_records_its_dead_hooks_before_it_exits(site):
+    site.put("bury")
+    site.put("fail")
+    site.burst("--queue", "threads")
+    rows = site.client.table(site.table).scan(QueueKeys("threads").dead())
+    assert [marker_in(row).recovered for row in rows] == [False, False]
+
+
+def test_redrive_includes_a_job_whose_hooks_end_meanwhile(site, monkeypatch):
+    def commit_after_a_worker(calls, rows, *arguments):
+        monkeypatch.undo()
+        site.client.table(site.table).put(rows[0].key, rows[0].value)
+        return queues.commit_unchanged(calls, rows, *arguments)
+
+    site.queue().put_many(["first", "second"])
+    with site.queue().consume() as consumer:
+        consumer.bury(consumer.take(2, timeout_ms=60_000))
+    monkeypatch.setattr(queues, "commit_unchanged", commit_after_a_worker)
+    assert (site.queue().redrive(), site.dead()) == (2, {})
 
 
 GEVENT_MODULE = """

@@ -10,6 +10,7 @@ import threading
 import time
 import uuid
 from contextlib import closing
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -62,6 +63,41 @@ def handle(request, address, queue):
         served.handler(run_ms_max=1)(function if request.param == "def" else in_task)
 
     return register
+
+
+@dataclass
+class Payment:
+    amount: int
+    id: uuid.UUID = field(default_factory=uuid.uuid4)
+
+
+@pytest.mark.parametrize("consumer", ["def", "async def", "AsyncClient", "loop"])
+def test_generated_default_is_the_same_in_each_attempt(address, client, consumer):
+    name = uuid.uuid4().hex
+    job_id = client.queue(name, attempts_max=2).put('{"amount": 7, "newer": true}')
+    queue = client.queue(name, Payment, backoff_ms=0)
+    enqueued_ms = queue.get(job_id).enqueued_ms
+    values = []
+
+    def fail(job):
+        values.append(job.value)
+        raise LookupError
+
+    async def fail_in_task(job):
+        fail(job)
+
+    if consumer == "loop":
+        for job in queue.consume(idle_ms=0):
+            with job:
+                fail(job)
+    else:
+        opener = AsyncClient(address, timeout_ms=60_000) if consumer == "AsyncClient" else client
+        opener.queue(name, Payment, backoff_ms=0).handler()(fail if consumer == "def" else fail_in_task)
+        run_jobs(retry_on=LookupError)
+    (dead,) = queue.dead()
+    assert values == [dead.value] * 2
+    assert (dead.value.amount, dead.enqueued_ms) == (7, enqueued_ms)
+    assert b"newer" in dead.body
 
 
 def test_ready_jobs_run_with_hooks_in_separate_contexts(queue, handle, run):

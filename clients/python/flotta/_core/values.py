@@ -142,7 +142,7 @@ class Values:
             self._raise_for_decoding(key, error)
 
     def decode_once(self, key: bytes, data: bytes) -> Any:
-        """Like `decode`, but generates missing defaults. For a job, or a row that is written again."""
+        """Like `decode`, but generates missing defaults. For a row that is written again, or a listed job."""
         if self.json is None:
             return self.decode(key, data)
         try:
@@ -192,6 +192,13 @@ UNREAD = _Unread()
 def values_of(kind: Any, by_alias: bool = False) -> Values | None:
     """None for plain bytes."""
     return None if kind is bytes else Values(kind, arguments.flag("by_alias", by_alias))
+
+
+def lacks_default(error: DecodeError) -> bool:
+    """Whether the value only lacks a field with a generated default."""
+    from flotta._core.typed.generated_defaults import MissingDefaultError  # it imports pydantic
+
+    return isinstance(error.__cause__, MissingDefaultError)
 
 
 def decode_change(change: Change, values: Values | None) -> Change[Any]:

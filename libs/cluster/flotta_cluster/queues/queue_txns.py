@@ -187,6 +187,32 @@ def rewrite_txn(key: bytes, version: int, marker: bytes) -> Txn:
     return txn
 
 
+def replace_body_txn(keys: QueueKeys, held_key: bytes, version: int, body: bytes) -> Txn:
+    """Replace the body of a job that is still held."""
+    txn = Txn(compares=[Compare(key=held_key, target=Compare.VERSION, version=version)])
+    _put(txn, keys.body(job_id_of(held_key)), body)
+    return txn
+
+
+def with_hooks_due(keys: QueueKeys, after: NextMarker) -> NextMarker:
+    """A dead marker is `recovered` until a worker has run its `on_dead` hooks. Other markers stay as they are."""
+    if not after.key.startswith(keys.dead()):
+        return after
+    marker = Marker.FromString(after.value)
+    marker.recovered = True
+    return NextMarker(after.key, marker.SerializeToString())
+
+
+def note_hooks_txn(rows: Iterable[QueueRow], *, are_due: bool) -> Txn:
+    """Write dead markers again, with the flag of `with_hooks_due` set or cleared."""
+    txn = Txn()
+    for row in rows:
+        marker = marker_in(row)
+        marker.recovered = are_due
+        txn.MergeFrom(rewrite_txn(row.key, row.version, marker.SerializeToString()))
+    return txn
+
+
 def move_txn(keys: QueueKeys, moves: Iterable[tuple[bytes, int, NextMarker]]) -> Txn:
     """Each move has the key and version of a marker, and its replacement."""
     txn = Txn()

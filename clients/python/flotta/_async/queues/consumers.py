@@ -24,6 +24,7 @@ from flotta._async.outside_checks import check_call
 from flotta._async.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._async.queues.job_polls import BUSY_POLL_MS, JobPoll, send_take
+from flotta._async.queues.job_values import decode_job
 from flotta._async.queues.jobs import AsyncJob
 from flotta._async.queues.shared_takes import AsyncSharedTakes, Sharer, shared_takes_for
 from flotta._core import arguments
@@ -32,7 +33,7 @@ from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.requests.attempts import Attempts, jitter
 from flotta._core.requests.retries import CLUSTER_FAILURES
-from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError
+from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
 
 POLL_S = 20.0
@@ -212,9 +213,9 @@ class AsyncConsumer(Generic[V]):
         decoded = []
         for job in jobs:
             try:
-                job.value = self._queue.decode(job.id, job.value)
+                await decode_job(job, self._queue, job.value)
                 decoded.append(job)
-            except DecodeError as error:
+            except FlottaError as error:
                 self._keeper.warn("cannot decode a job", error)
                 job._hold.started_s = now_s()  # so that the attempt counts
                 await self._keeper.settle_or_log([job._hold], partial(self._keeper.retried, str(error), None))

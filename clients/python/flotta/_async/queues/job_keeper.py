@@ -23,7 +23,7 @@ from typing import Any
 
 from flotta_cluster.queue_rows import DELAY_MS_MAX, LEASE_MS_MIN
 from flotta_cluster.queues.consumer_names import consumer_name, is_shared_lease
-from flotta_cluster.queues.queue_txns import NextMarker, failed, move_txn, recovered, released, snoozed
+from flotta_cluster.queues.queue_txns import NextMarker, failed, move_txn, recovered, released, snoozed, with_hooks_due
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
@@ -81,6 +81,7 @@ class AsyncJobKeeper:
         self.may_create_table = True
         self.may_extend_lease = True  # jobs run in this process, so they can block its renewals
         self.may_have_orphans = False
+        self.has_dead_hooks = False
         self.is_stopping = False
         self._flow: FlowKey | None = None  # that admitted it; renewals stay out of it, so they wait for no producer
         self._needed_until_s = 0.0
@@ -148,10 +149,14 @@ class AsyncJobKeeper:
             return self.released(hold)
         if delay_ms is None:
             delay_ms = self.queue.retry_delay_ms(hold.marker.attempts, jitter())
-        return failed(self._keys, hold.id, hold.marker, error, delay_ms)
+        return self._failed(error, delay_ms, hold)
 
     def buried(self, error: str, hold: JobHold) -> NextMarker:
-        return failed(self._keys, hold.id, hold.marker, error, None)
+        return self._failed(error, None, hold)
+
+    def _failed(self, error: str, delay_ms: int | None, hold: JobHold) -> NextMarker:
+        after = failed(self._keys, hold.id, hold.marker, error, delay_ms)
+        return with_hooks_due(self._keys, after) if self.has_dead_hooks else after
 
     async def settle(self, holds: list[JobHold], decision: Callable[[JobHold], NextMarker]) -> None:
         """Commit `decision` for each hold, or an earlier one that it has. Sets `is_lost` where that came too late."""

@@ -544,7 +544,13 @@ class AsyncQueue(Generic[V]):
 
         async def change(rows: list[Entry]) -> None:
             nonlocal count
-            count += len(await commit_unchanged(self._calls, rows, build, calls.attempts(timeout_ms)))
+            attempts = calls.attempts(timeout_ms)
+            while rows:
+                changed = {row.key for row in await commit_unchanged(self._calls, rows, build, attempts)}
+                count += len(changed)
+                # A worker rewrites a dead marker when its hooks have run.
+                missed = [row.key for row in rows if row.key not in changed and row.key.startswith(self._keys.dead())]
+                rows = list((await read_rows(self._calls, missed, attempts)).values()) if missed else []
 
         with suppress(NoTableError), in_steps():
             async for rows in pages:

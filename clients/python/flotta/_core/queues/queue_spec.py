@@ -15,8 +15,8 @@ from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
-from flotta._core.values import values_of
-from flotta.errors import InvalidArgumentError, PayloadTooLargeError
+from flotta._core.values import lacks_default, values_of
+from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration
 
 BACKOFF_MS = 1_000
@@ -124,3 +124,21 @@ class QueueSpec:
 
     def decode(self, job_id: str, body: bytes) -> Any:
         return body if self._values is None else self._values.decode_once(job_id.encode(), body)
+
+    def decode_for_attempt(self, job_id: str, body: bytes) -> tuple[Any, bytes]:
+        """The value, and a body that gives it again: `body`, with any defaults that were generated."""
+        if self._values is None:
+            return body, body
+        try:
+            return self._values.decode(job_id.encode(), body), body
+        except DecodeError as error:
+            if not lacks_default(error):
+                raise
+        return self._values.update(job_id.encode(), body, lambda value: value)
+
+    def is_complete(self, body: bytes) -> bool:
+        """False if an attempt stores generated defaults in this body."""
+        try:
+            return self._values is None or self._values.decode(b"", body) is not None
+        except DecodeError as error:
+            return not lacks_default(error)

@@ -31,9 +31,10 @@ from flotta._sync.outside_checks import check_call
 from flotta._sync.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta._sync.queues.job_polls import BUSY_POLL_MS, JobPoll, send_take
+from flotta._sync.queues.job_values import decode_job
 from flotta._sync.queues.jobs import Job
 from flotta._sync.queues.shared_takes import SharedTakes, Sharer, shared_takes_for
-from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError
+from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
 
 POLL_S = 20.0
@@ -209,9 +210,9 @@ class Consumer(Generic[V]):
         decoded = []
         for job in jobs:
             try:
-                job.value = self._queue.decode(job.id, job.value)
+                decode_job(job, self._queue, job.value)
                 decoded.append(job)
-            except DecodeError as error:
+            except FlottaError as error:
                 self._keeper.warn("cannot decode a job", error)
                 job._hold.started_s = now_s()  # so that the attempt counts
                 self._keeper.settle_or_log([job._hold], partial(self._keeper.retried, str(error), None))

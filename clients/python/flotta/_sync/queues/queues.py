@@ -543,7 +543,13 @@ class Queue(Generic[V]):
 
         def change(rows: list[Entry]) -> None:
             nonlocal count
-            count += len(commit_unchanged(self._calls, rows, build, calls.attempts(timeout_ms)))
+            attempts = calls.attempts(timeout_ms)
+            while rows:
+                changed = {row.key for row in commit_unchanged(self._calls, rows, build, attempts)}
+                count += len(changed)
+                # A worker rewrites a dead marker when its hooks have run.
+                missed = [row.key for row in rows if row.key not in changed and row.key.startswith(self._keys.dead())]
+                rows = list((read_rows(self._calls, missed, attempts)).values()) if missed else []
 
         with suppress(NoTableError), in_steps():
             for rows in pages:

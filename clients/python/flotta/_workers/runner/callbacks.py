@@ -23,7 +23,7 @@ from flotta._workers.messages import DeadJob, GetToken, LogLine, NoticeHandled, 
 from flotta._workers.runner.descriptions import list_clients, plain_text, spec_of
 from flotta._workers.runner.inboxes import ThreadInbox
 from flotta._workers.runner.signal_exits import exit_if_signalled
-from flotta.errors import DecodeError
+from flotta.errors import DecodeError, FlottaError
 from flotta.models import JobInfo
 
 
@@ -71,12 +71,26 @@ class ApplicationCallbacks:
         self._report(NoticeHandled(notice.number))
 
     def _call_dead_hooks(self, dead: DeadJob) -> None:
-        queue = spec_of(self._handlers[dead.handler_index])
+        handler = self._handlers[dead.handler_index]
+        queue = spec_of(handler)
         try:
+            if not queue.is_complete(dead.body):
+                dead = dead._replace(body=self._read_body(handler, dead))
             run_dead_hooks_as_request(queue.name, _describe(queue, dead), self._run_on_loop)
         except BaseException as error:
             exit_if_signalled(error)  # so that the hooks run again
             log_safely(logging.ERROR, f"an on_dead hook failed for job {dead.job_id} of queue {queue.name!r}", error)
+
+    def _read_body(self, handler: JobHandler, dead: DeadJob) -> bytes:
+        """The supervisor has the body from before the last attempt, which may have stored defaults in it."""
+        try:
+            job = handler.queue.get(dead.job_id)
+            if handler.has_async_client:
+                job = self._run_on_loop(job)
+        except FlottaError as error:
+            log_safely(logging.WARNING, f"cannot read the generated defaults of dead job {dead.job_id}", error)
+            return dead.body
+        return dead.body if job is None else bytes(job.body)
 
 
 def _log(line: LogLine) -> None:

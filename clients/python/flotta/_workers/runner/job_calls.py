@@ -16,6 +16,7 @@ from flotta_cluster.queues.queue_txns import FINISHED
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.queues import job_values as async_values
 from flotta._async.queues import jobs as async_jobs
 from flotta._async.queues.job_keeper import AsyncJobKeeper
 from flotta._core.lock_lease import now_s
@@ -23,8 +24,10 @@ from flotta._core.queues.handlers import JobHandler
 from flotta._core.queues.job_lease import ConsumerLease, JobHold
 from flotta._hooks.async_blocks import RunOnLoop
 from flotta._hooks.django_connections import await_as_request, call_as_request
+from flotta._hooks.registry import HOOKS
 from flotta._interruptions import is_signal_exit
 from flotta._observers.observed_jobs import observe_job
+from flotta._sync.queues import job_values as sync_values
 from flotta._sync.queues import jobs as sync_jobs
 from flotta._sync.queues.job_keeper import JobKeeper
 from flotta._workers.lease_deadlines import LeaseDeadlines
@@ -84,7 +87,10 @@ class JobCaller:
         try:
             with observe_job(received.job):  # outside the time limit, so that it sees an error and no cancellation
                 async with time_limit:
-                    received.job.value = self._queue.decode(delivery.job_id, delivery.body)
+                    if isinstance(received.job, sync_jobs.Job):
+                        sync_values.decode_job(received.job, self._queue, delivery.body)
+                    else:
+                        await async_values.decode_job(received.job, self._queue, delivery.body)
                     await await_as_request(self._handler.function, received.job)
         except BaseException as error:
             if time_limit.expired() and isinstance(error, TimeoutError):
@@ -94,9 +100,10 @@ class JobCaller:
 
     def _call(self, delivery: JobDelivery) -> Finished:
         received = self._receive(delivery)
+        assert isinstance(received.job, sync_jobs.Job)  # an AsyncClient's handler runs in tasks
         try:
             with observe_job(received.job):
-                received.job.value = self._queue.decode(delivery.job_id, delivery.body)
+                sync_values.decode_job(received.job, self._queue, delivery.body)
                 call_as_request(self._call_function, received.job, self._run_on_loop)
         except BaseException as error:
             return self._conclude(received, error)
@@ -116,6 +123,7 @@ class JobCaller:
 
     def _receive(self, delivery: JobDelivery) -> _ReceivedJob:
         keeper = self._keeper
+        keeper.has_dead_hooks = bool(HOOKS.dead)
         lease = _SharedLease(delivery.lease_name, self._deadlines, delivery.slot)
         taken = TakenJob(id=delivery.job_id, token=delivery.token, marker=Marker.FromString(delivery.marker))
         with keeper.lock:

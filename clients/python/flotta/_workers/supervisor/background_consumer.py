@@ -165,11 +165,12 @@ class BackgroundConsumer:
                 try:
                     call()
                 except Exception as error:
-                    self._post(partial(_raise, error))
+                    self._post(partial(raise_error, error))
 
         Thread(target=run, name=name, daemon=True).start()
         return calls
 
 
-def _raise(error: Exception) -> None:
+def raise_error(error: Exception) -> None:
+    """For `Post`, so that a thread's error ends the supervisor."""
     raise error

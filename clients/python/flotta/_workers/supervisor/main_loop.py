@@ -16,6 +16,7 @@ from flotta._workers.signals import FORCING_SIGNALS, catch_stop_signals
 from flotta._workers.supervisor.background_consumer import BackgroundConsumer
 from flotta._workers.supervisor.clients import SupervisorClient
 from flotta._workers.supervisor.database_limits import warn_of_many_connections
+from flotta._workers.supervisor.dead_job_sweeps import DeadJobSweeper
 from flotta._workers.supervisor.feeds import FeedPhase, QueueFeed
 from flotta._workers.supervisor.health import WorkerHealth, serve_probes
 from flotta._workers.supervisor.notices import NoticeOutbox, forwarded_logs
@@ -44,12 +45,12 @@ class _Supervisor:
         self._on_start = on_start
         # One event for each job or request in flight. `put` is safe in a signal handler.
         self._events: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self._outbox = NoticeOutbox()
+        self._outbox = NoticeOutbox(self._on_hooks_end)
         self._pool = RunnerPool(options, self._outbox, self._events.put, self)
         self._health = WorkerHealth()
         self._clients: list[SupervisorClient] = []
         self._feeds: list[QueueFeed] = []
-        self._has_dead_hooks = False
+        self._sweepers: list[DeadJobSweeper] = []  # one for each feed, if there are hooks for dead jobs
         self._has_started = False
         self._is_forced = False
         self._stopped_s = math.inf
@@ -66,6 +67,8 @@ class _Supervisor:
                 self._handle_events()
                 self._advance()
             if self._are_feeds_closed():
+                for sweeper in self._sweepers:
+                    sweeper.close()
                 for client in self._clients:
                     client.connections.close()
             else:
@@ -78,7 +81,6 @@ class _Supervisor:
         if self._is_stopping:
             return
         post = self._events.put
-        self._has_dead_hooks = application.has_dead_hooks
         warn_of_many_connections(application, self._options.processes)
         for index, spec in enumerate(application.clients):
             self._clients.append(SupervisorClient(spec, partial(post, partial(self._pool.request_token, index))))
@@ -86,6 +88,10 @@ class _Supervisor:
             consumer = BackgroundConsumer(handler, self._clients[handler.client_index], post)
             feed = QueueFeed(index, handler, consumer, self._options, self._on_dead, self.on_error)
             self._feeds.append(feed)
+            if application.has_dead_hooks:
+                consumer.keeper.has_dead_hooks = True
+                sweeper = DeadJobSweeper(index, consumer.keeper, post, self._on_found, is_burst=self._options.burst)
+                self._sweepers.append(sweeper)
             feed.check()
 
     def on_token(self, reply: TokenReply) -> None:
@@ -149,6 +155,8 @@ class _Supervisor:
         if not self._has_started:
             self._has_started = True
             self._health.note_serving()
+            for sweeper in self._sweepers:
+                sweeper.start()
             self._on_start(list(dict.fromkeys(feed.handler.queue.name for feed in self._feeds)))
         if all(feed.has_reached_cluster for feed in self._feeds):
             self._health.note_cluster_reached()
@@ -164,13 +172,22 @@ class _Supervisor:
         has been empty since the last one finished."""
         changed_s = max(self._outbox.hooks_ran_s, *(feed.changed_s for feed in self._feeds))
         unfinished = [feed for feed in self._feeds if feed.empty_s <= changed_s]
-        if not unfinished and not self._outbox.has_dead_jobs and all(feed.is_idle for feed in self._feeds):
+        are_hooks_done = not self._outbox.has_dead_jobs and all(sweeper.has_swept for sweeper in self._sweepers)
+        if not unfinished and are_hooks_done and all(feed.is_idle for feed in self._feeds):
             self._stop()
         return [feed for feed in unfinished if feed.empty_s == -math.inf or changed_s <= now_s()]
 
     def _on_dead(self, dead: DeadJob) -> None:
-        if self._has_dead_hooks:
+        if self._sweepers:
+            self._sweepers[dead.handler_index].note_pending(dead.job_id)
             self._outbox.add_dead_job(dead)
+
+    def _on_found(self, dead: DeadJob) -> None:
+        if not self._is_stopping:  # otherwise another worker finds it
+            self._outbox.add_dead_job(dead)
+
+    def _on_hooks_end(self, dead: DeadJob) -> None:
+        self._sweepers[dead.handler_index].note_handled(dead.job_id)
 
     def _on_signal(self, number: int, time_s: float) -> None:
         if self._signalled_s == math.inf:

@@ -44,10 +44,12 @@ class _SentNotice:
 class NoticeOutbox:
     """Delivers the supervisor's log records and dead jobs to a live runner.
 
-    One dead job is in flight at a time, so a hook that crashes or hangs affects no other job's.
+    One dead job is in flight at a time, so a hook that crashes or hangs affects no other job's. `on_hooks_end` gets
+    each dead job whose hooks have run, or are not tried again.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, on_hooks_end: Callable[[DeadJob], None]) -> None:
+        self._on_hooks_end = on_hooks_end
         self.hooks_ran_s = 0.0  # a hook may enqueue jobs
         self._records: deque[_PendingNotice] = deque()
         self._dead_jobs: deque[_PendingNotice] = deque()
@@ -89,6 +91,12 @@ class NoticeOutbox:
             self._hook_number = self._send(self._dead_jobs.popleft(), runner)
 
     def note_handled(self, number: int) -> None:
+        sent = self._sent.get(number)
+        self._forget(number)
+        if sent is not None and isinstance(sent.pending.event, DeadJob):
+            self._on_hooks_end(sent.pending.event)
+
+    def _forget(self, number: int) -> None:
         self._sent.pop(number, None)
         if number == self._hook_number:
             self._hook_number = None
@@ -98,10 +106,12 @@ class NoticeOutbox:
         for number, sent in reversed(list(self._sent.items())):
             if sent.runner is not runner:
                 continue
-            self.note_handled(number)
             if sent.pending.deliveries >= DELIVERIES_MAX:
+                self.note_handled(number)
                 self._give_up(sent.pending)
-            elif isinstance(sent.pending.event, LogLine):
+                continue
+            self._forget(number)
+            if isinstance(sent.pending.event, LogLine):
                 self._records.appendleft(sent.pending)
             else:
                 self._dead_jobs.appendleft(sent.pending)

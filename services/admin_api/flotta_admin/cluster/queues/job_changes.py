@@ -14,6 +14,7 @@ from flotta.models import JobState
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.queues.queue_txns import cancel_txn, redrive_txn
 from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
 from flotta_admin.cluster.queues.markers import MarkedJob, MarkerPage, OpenQueue, with_prefix
 
@@ -86,8 +87,13 @@ class BulkChange:
                 self._changed += len(jobs)
                 return
             stored = await self._queue.read(job.row.key for job in jobs)
-            versions = {key: row.version for key, row in stored.items()}
-            jobs = [job for job in jobs if versions.get(job.row.key) == job.row.version]
+            jobs = [
+                job._replace(row=row) for job in jobs if (row := stored.get(job.row.key)) and self._is_same(job, row)
+            ]
+
+    def _is_same(self, job: MarkedJob, row: KeyValue) -> bool:
+        """A worker rewrites a dead marker when its hooks have run."""
+        return bool(row.version == job.row.version or row.key.startswith(self._queue.keys.dead()))
 
     def _check_time(self) -> None:
         if self._is_late():
