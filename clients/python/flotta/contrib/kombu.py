@@ -40,15 +40,13 @@ import flotta
 from flotta._core.transactions.outside_calls import refuse_in_transaction
 from flotta._observers.observed_jobs import ticket_of
 from flotta._observers.registry import is_tracing
-from flotta._sync.queues.jobs import hold_of
 from flotta._threads import new_waiter, wake
 from flotta.contrib._celery_groups import declared_group
-from flotta.contrib._kombu_declarations import Declaration
+from flotta.contrib._kombu_declarations import Declaration, QueueArguments
 from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
 from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox, JobMessage
 from flotta.contrib._kombu_options import DEFAULTS, check_options, name_prefix
 from flotta.contrib._kombu_prefixes import warn_of_stranded_tasks
-from flotta.contrib._kombu_queue_arguments import QueueArguments
 from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table
 from flotta.urls import parse_url
 
@@ -75,12 +73,9 @@ def _due_s(eta: Any) -> float:
     return due.replace(tzinfo=due.tzinfo or EARLIEST_ZONE).timestamp()
 
 
-def _has_outlived_ttl(message: JobMessage) -> bool:
+def _has_outlived_ttl(message: JobMessage, envelope: dict[str, Any]) -> bool:
     """RabbitMQ delivers a task before its ETA, so the wait for that does not count."""
-    if message.inbox.message_ttl_s == math.inf:
-        return False
-    ready_s = max(hold_of(message.job).enqueued_ms / 1000, _due_s(message.headers.get("eta")))
-    if time.time() <= ready_s + message.inbox.message_ttl_s:
+    if time.time() <= envelope.get("ready_s", math.inf) + message.inbox.message_ttl_s:
         return False
     logger.warning("job %s is discarded, because it has outlived its queue's message_ttl", message.job.id)
     return True
@@ -225,7 +220,9 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             # The cluster makes dead letters without a worker. One more delivery lets a worker record the failure.
             message["attempts_max"] = attempts_max
             attempts_max += 1
-        body = json.dumps(message)
+        sent_s = time.time()
+        ready_s = max(sent_s, _due_s(headers.get("eta")))
+        body = json.dumps({**message, "ready_s": ready_s})
         queues = {routing_key}
         was_sent = False
         if exchange == EVENTS:
@@ -240,7 +237,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         if not queues and not was_sent and "task" in headers:
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
         options: dict[str, Any] = {
-            "delay_ms": max(0, math.ceil((_due_s(headers.get("eta")) - time.time()) * 1000)),
+            "delay_ms": math.ceil((ready_s - sent_s) * 1000),
             "priority": self._get_message_priority(message),
             "group": "" if headers.get(JOB_GROUP) is None else headers[JOB_GROUP],
         }
@@ -318,7 +315,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 message.inbox = inbox
                 message.job = job
                 message.is_exhausted = job.attempt > envelope.get("attempts_max", math.inf)
-                has_expired = envelope.get("expires_s", math.inf) < time.time() or _has_outlived_ttl(message)
+                has_expired = envelope.get("expires_s", math.inf) < time.time() or _has_outlived_ttl(message, envelope)
             except Exception as error:  # the body can be anything
                 logger.error("job %s failed, because it is not a kombu message: %r", job.id, error)
                 inbox.retry(tag, f"not a kombu message: {error!r}")
