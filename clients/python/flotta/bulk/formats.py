@@ -21,11 +21,9 @@ from flotta_runtime import library_errors
 from flotta._core.plain_text import printable
 from flotta.bulk.fields import BadInput, UnknownColumns
 from flotta.bulk.json_text import parsed, syntax_hint
-from flotta.bulk.mangled_cells import is_mangled
-from flotta.bulk.records.csv_doubts import CsvRow, is_total
-from flotta.bulk.records.csv_layout import is_separator_line
+from flotta.bulk.mangled_cells import is_mangled, is_total
 from flotta.bulk.rows import FIELDS, IGNORED, Row, checked_row, row_of
-from flotta.bulk.splitting import COMMENT, SEPARATORS, CsvSplitter, Dialect, Unquoted, sniff_separator
+from flotta.bulk.splitting import COMMENT, SEPARATOR_LINE, SEPARATORS, CsvSplitter, Dialect, Unquoted, sniff_separator
 from flotta.bulk.text_lines import text_source
 from flotta.models import Entry, Page
 
@@ -86,20 +84,22 @@ def _json_rows(lines: Lines, as_is: bool) -> Iterator[Row]:
 
 def _csv_rows(lines: Lines, as_is: bool) -> Iterator[Row]:
     reached, header = next(lines)
-    if is_separator_line(header.lstrip()):
+    if SEPARATOR_LINE.fullmatch(header.lstrip()):
         reached, header = next(lines, (reached + 1, ""))
     names, separator = _columns(header, reached)
     dialect = Dialect(separator, is_spaced=f"{separator} " in header)
     body = (text for _, text in lines)
-    last = CsvRow(0, 0, [""])
-    for begins, ends, cells in CsvSplitter(body, reached + 1, dialect, chars_max=CSV_ROW_CHARS_MAX):
+    last_line = 0
+    last = [""]
+    for begins, _, cells in CsvSplitter(body, reached + 1, dialect, chars_max=CSV_ROW_CHARS_MAX):
         if any(cells) and not (len(cells) == 1 and cells[0].isspace()):  # spreadsheets may end with empty rows
             fields = _fields(names, cells, begins)
             yield row_of(fields, begins) if as_is else checked_row(fields, begins, is_csv=True)
-            last = CsvRow(begins, ends, cells)
+            last_line = begins
+            last = cells
     # A key such as `total` is an ordinary counter, and an export has no totals.
-    if is_total(last.cells) and not (as_is or last.cells[0].islower() or "key_base64" in names):
-        problem = f"line {last.line}: {last.cells[0][:40]!r} looks like a total"
+    if is_total(last) and not (as_is or last[0].islower() or "key_base64" in names):
+        problem = f"line {last_line}: {last[0][:40]!r} looks like a total"
         raise BadInput(f"{problem}; remove the line, or add --as-is if it is a row")
 
 

@@ -1,4 +1,4 @@
-"""Recognises CSV cells that a spreadsheet or pandas has changed because they looked like numbers.
+"""Recognises CSV cells that a spreadsheet or pandas has changed because they looked like numbers, and its totals.
 
 Example: a long number such as a bar code becomes 4.00638E+12, so several keys become one.
 
@@ -9,7 +9,10 @@ only with three or more digits before the point, because shorter keys are often 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
+TOTAL = re.compile(r"\s*(?:(?:grand |sub-?)?total[set]?|sum(?:me|ma)?|(?:ins)?gesamt)\s*(?:[:(*].*)?", re.IGNORECASE)
+_DIGIT = re.compile(r"\d")
 _ROUNDED = re.compile(r"[+-]?\d(?:[.,]\d+)?[eE]\+\d{2,3}")
 _FAILED = re.compile(r"#{3,}|#N/[AD]|#NV|#¡?[A-Z]+(?:/0)?[!?]")  # from a column that is too narrow, or a formula
 _FLOAT = re.compile(r"\d{3,}\.0")  # shorter ones are often versions, such as 1.0
@@ -21,6 +24,11 @@ def is_mangled(text: str) -> bool:
     if "+" not in text and not text.startswith("#"):  # the usual case, decided without the slow patterns
         return False
     return bool(_ROUNDED.fullmatch(text) or _FAILED.fullmatch(text))
+
+
+def is_total(cells: Sequence[str]) -> bool:
+    """Whether the row has a label such as "Total" and a number. A list of words may contain that word."""
+    return bool(TOTAL.fullmatch(cells[0])) and any(_DIGIT.search(cell) for cell in cells[1:])
 
 
 def is_float_key(key: str) -> bool:

@@ -21,6 +21,7 @@ SEPARATORS: Final = ",;\t|"
 BLOCK_CHARS: Final = 1 << 18
 COMMENT: Final = re.compile(r"(#|//)(?:\s|\Z)")
 """The start of a line that is probably a comment. `#1` and `#ff0000` are ordinary cells."""
+SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?[,;\t]*\r?\n?')  # Excel's own first line
 _DEPTH_CHANGES = bytes.maketrans(b"{}", b"\x01\xff")
 _NOT_BRACES = bytes(byte for byte in range(256) if byte not in b"{}")
 

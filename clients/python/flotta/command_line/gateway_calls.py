@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from flotta._core.arguments import tls_of
+from flotta._core.arguments import tls_of, token_of
 from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
@@ -22,7 +22,8 @@ def gateway_calls(
     timeout_ms = duration_ms(timeout, "--timeout")
     with explained(gateway_hint(where), unknown_hint, condition_hint):
         tls = tls_of(where.tls)
-        calls = Calls(Connections(lambda: Gateways(where.gateway, tls, where.token), where.gateway), timeout_ms, ids)
+        token = token_of(where.token)
+        calls = Calls(Connections(lambda: Gateways(where.gateway, tls, token), where.gateway), timeout_ms, ids)
         try:
             yield calls
         finally:

@@ -212,6 +212,8 @@ def test_comment_lines_are_omitted_on_request() -> None:
     assert load(f"# a, b, c\n{content}", comment="# ") == {b"#1": {"id": "#1", "text": "a\n# b"}}
     zones = "# zones\n#\nAD\tEurope/Andorra\n#@AQ\nAE\tAsia/Dubai\n"
     assert [*load(zones, columns=("id", "zone"), comment="#")] == [b"AD", b"AE"]
+    loaded = load(f"{zones}AQ,AR\tEtc/UTC\tfar\n", columns=("id", "zone", "note"), comment="#", as_is=True)
+    assert [record["note"] for record in loaded.values()] == [None, None, "far"]
 
 
 @pytest.mark.parametrize(

@@ -146,6 +146,13 @@ def test_common_file_variants_are_parsed(tmp_path: Path, data: bytes, said: str)
     assert f"{file}: {said}" in ended.stderr.replace("\n        ", " ")
 
 
+def test_long_token_is_refused_before_it_is_sent() -> None:
+    environ = {"FLOTTA_TOKEN": "t" * 70_000}
+    ended = CliRunner().invoke(command_line(), ["txn", "-"], input='{"then": [{"get": "a"}]}', env=environ)
+    assert ended.exit_code == 2
+    assert "token has 70000 characters; the limit is 8185" in ended.stderr
+
+
 def test_missing_file_is_reported(tmp_path: Path) -> None:
     ended = CliRunner().invoke(command_line(), ["txn", str(tmp_path / "none")])
     assert ended.exit_code == 2

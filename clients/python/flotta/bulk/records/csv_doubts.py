@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from flotta.bulk.formulas import ESCAPED
+from flotta.bulk.mangled_cells import TOTAL
 from flotta.bulk.records.cells import MISSING, shape_of
 from flotta.bulk.records.csv_layout import CsvHeader
 from flotta.bulk.records.inference import ColumnProfile
@@ -16,9 +17,7 @@ from flotta.bulk.row_warnings import WarningSummary
 from flotta.bulk.splitting import COMMENT
 
 FOOTER_ROWS: Final = 20
-_TOTAL = re.compile(r"\s*(?:(?:grand |sub-?)?total[set]?|sum(?:me|ma)?|(?:ins)?gesamt)\s*(?:[:(*].*)?", re.IGNORECASE)
 _FOOTNOTE = re.compile(r"[#*©(\[]|[\w ]{1,30}:(?:\s|\Z)|(?:\S+\s+){3}\S")
-_DIGIT = re.compile(r"\d")
 _COLUMNS_ADVICE = "if the file has no header, name its columns with --columns"
 
 
@@ -50,11 +49,6 @@ def warn_about_header(
         warnings.add(header.line, ("no-header", f"{problem}; {_COLUMNS_ADVICE}"))
 
 
-def is_total(cells: Sequence[str]) -> bool:
-    """Whether the row has a label such as "Total" and a number. A list of words may contain that word."""
-    return bool(_TOTAL.fullmatch(cells[0])) and any(_DIGIT.search(cell) for cell in cells[1:])
-
-
 def comment_mark(cells: Sequence[str]) -> str:
     """Empty unless the row looks like a comment."""
     match = COMMENT.match(cells[0])
@@ -70,7 +64,7 @@ def footer_start(rows: Sequence[CsvRow]) -> CsvRow | None:
             continue
         is_set_apart = row.line > previous.last_line + 1
         is_footnote = bool(_FOOTNOTE.match(filled[0]))
-        if _TOTAL.fullmatch(filled[0]):
+        if TOTAL.fullmatch(filled[0]):
             start = row
         elif len(filled) > 1:
             break

@@ -12,11 +12,10 @@ from flotta_cluster.text_format import count
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formulas import unescape
 from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
-from flotta.bulk.splitting import SEPARATORS, BadCsv, CsvSplitter, Dialect, sniff_separator
+from flotta.bulk.splitting import COLUMNS_MAX, SEPARATOR_LINE, SEPARATORS, BadCsv, CsvSplitter, Dialect, sniff_separator
 
 SAMPLE_CHARS = 1 << 20
 _HEADER_CHARS = 1 << 12
-_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\r?\n?')  # Excel's own first line
 _QUOTED = re.compile(r'"[^"]*"')
 _QUOTED_CELL = re.compile(rf'(?<![^{SEPARATORS}\r\n]) ?"(?:[^"]+|"")*+"?')
 _CELL = re.compile(rf"[^{SEPARATORS}\r\n]+")
@@ -86,7 +85,8 @@ def _key_names(options: RecordOptions) -> set[str]:
 def _outline(lines: Sequence[str], options: RecordOptions) -> list[str]:
     """The rows with `x` for each cell. `csv.Sniffer` would take apostrophes for quotes, and is slow on long cells."""
     text = "".join(line for line in lines if not (options.comment and line.startswith(options.comment)))[:SAMPLE_CHARS]
-    return [*filter(None, _CELL.sub("x", text if options.no_quotes else _QUOTED_CELL.sub("x", text)).splitlines())]
+    rows = _CELL.sub("x", text if options.no_quotes else _QUOTED_CELL.sub("x", text)).splitlines()
+    return [row[: 2 * COLUMNS_MAX] for row in rows if row]
 
 
 def _header_for(separator: str, sample: Sequence[str], options: RecordOptions) -> CsvHeader:
@@ -104,9 +104,11 @@ def _header_for(separator: str, sample: Sequence[str], options: RecordOptions) -
 
 
 def _with_given_names(first: CsvHeader, sample: Sequence[str], options: RecordOptions) -> CsvHeader:
-    if len(first.cells) != len(options.columns):
+    missing = len(options.columns) - len(first.cells)
+    if missing < 0 or (missing and not options.as_is):
         problem = f"line {first.line} has {count(len(first.cells), 'cell')}, but --columns has {len(options.columns)}"
-        raise BadInput(f"{problem}; name every column, or see --skip-first and --separator")
+        advice = "add --as-is if its last cells are empty" if missing > 0 else "name every column"
+        raise BadInput(f"{problem}; {advice}, or see --skip-first and --separator")
     skipped = _skipped_lines(sample, options)
     unquoted = _QUOTED.sub("_", "".join(sample[skipped:]))
     is_spaced = first.is_spaced and unquoted.count(first.separator) == unquoted.count(f"{first.separator} ")
@@ -117,7 +119,7 @@ def titles_above(header: CsvHeader, sample: Sequence[str], comment: str) -> list
     """The numbers of the lines above the header that have content."""
     above = enumerate(sample[: header.line - 1], start=1)
     lines = [(number, line) for number, line in above if not (comment and line.startswith(comment))]
-    return [number for number, line in lines if line.strip(f"{SEPARATORS} \r\n") and not is_separator_line(line)]
+    return [number for number, line in lines if line.strip(f"{SEPARATORS} \r\n") and not SEPARATOR_LINE.fullmatch(line)]
 
 
 def field_name(cell: str) -> str:
@@ -146,12 +148,8 @@ def field_names(header: CsvHeader) -> list[str]:
     return names
 
 
-def is_separator_line(line: str) -> bool:
-    return bool(_SEPARATOR_LINE.fullmatch(line))
-
-
 def _declared_separator(sample: Sequence[str]) -> str:
-    declared = _SEPARATOR_LINE.fullmatch(sample[0]) if sample else None
+    declared = SEPARATOR_LINE.fullmatch(sample[0]) if sample else None
     return declared[1] if declared else ""
 
 

@@ -12,8 +12,9 @@ from flotta_cluster.text_format import count
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import Lines
 from flotta.bulk.formulas import unescape
+from flotta.bulk.mangled_cells import is_total
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS
-from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_total
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start
 from flotta.bulk.records.csv_layout import CsvHeader
 from flotta.bulk.records.options import RecordOptions
 from flotta.bulk.row_warnings import WarningSummary

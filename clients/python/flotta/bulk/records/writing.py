@@ -23,21 +23,22 @@ from flotta_cluster.text_format import count
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formulas import escape
 from flotta.bulk.json_text import NumberText, parse_strictly
+from flotta.bulk.mangled_cells import is_total
 from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, SHORT_OFFSET, Notation, json_encoder
-from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_total
-from flotta.bulk.records.csv_layout import SAMPLE_CHARS, field_name, is_separator_line
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start
+from flotta.bulk.records.csv_layout import SAMPLE_CHARS, field_name
 from flotta.bulk.records.csv_records import find_csv_header, take_sample
 from flotta.bulk.records.csv_rows import repeats_header
 from flotta.bulk.records.inference import ColumnProfile, infer_columns
 from flotta.bulk.records.key_shapes import KeyFields
 from flotta.bulk.records.options import NUMBER_TYPES, ROW_NUMBER, TIME_TYPES, ColumnType, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool, temporary_space
-from flotta.bulk.splitting import COLUMNS_MAX, SEPARATORS
+from flotta.bulk.splitting import COLUMNS_MAX, SEPARATOR_LINE, SEPARATORS
 from flotta.models import Entry
 
 KEYS_SAMPLED = 100
 _KEY_COLUMNS_TRIED = 8
-_SEPARATOR_LINE = "sep=,\r\n"  # Excel's own first line
+_COMMA_DECLARATION = "sep=,\r\n"  # Excel's own first line
 _MISLEADING_CELL = re.compile(rf"[{SEPARATORS}]|^[\s\[{{]|^\ufeff(?!\w)")
 _NO_OPTIONS = RecordOptions(key=())
 _JSON_TYPES = {NumberText: "number", str: "str", bool: "bool", list: "json", dict: "json"}
@@ -168,8 +169,10 @@ class _CsvWriter:
         cells = self._escaped(names)
         line = io.StringIO()
         csv.writer(line, quoting=csv.QUOTE_ALL if _may_mislead(cells) else csv.QUOTE_MINIMAL).writerow(cells)
-        if is_separator_line(line.getvalue()) or "\0" in line.getvalue():  # a load would take that for binary data
-            self._write_text(_SEPARATOR_LINE)
+        if (
+            SEPARATOR_LINE.fullmatch(line.getvalue()) or "\0" in line.getvalue()
+        ):  # a load would take that for binary data
+            self._write_text(_COMMA_DECLARATION)
         self._write_text(line.getvalue())
 
     def write(self, rows: Iterable[Sequence[str]]) -> None:
@@ -212,7 +215,7 @@ class _CsvWriter:
         if self._has_doubtful_row or footer_start(self._tail):
             warnings.append("to load the records that look like totals or comments, add --as-is")
         if self._header and not self._is_layout_found():
-            line = 2 if self._sample.startswith(_SEPARATOR_LINE) else 1
+            line = 2 if self._sample.startswith(_COMMA_DECLARATION) else 1
             warnings.append(f"to load this file with the same columns, add --separator , --header-line {line}")
         return warnings
 
