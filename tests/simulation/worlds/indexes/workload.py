@@ -68,6 +68,9 @@ class IndexWorkload:
         document = draw_document(self._rng) | {"code": code, "serial": next(self._serials)}
         return json.dumps(document, ensure_ascii=self._rng.random() < 0.5).encode()
 
+    def broken_value(self) -> bytes:
+        return self._rng.choice(BROKEN_VALUES) % next(self._serials)
+
     def _neighbours(self, table: str, key: bytes = b"") -> list[bytes]:
         """A key, and another one with its tag."""
         key = key or self._rng.choice(KEYS[table])
@@ -78,7 +81,7 @@ class IndexWorkload:
         rng = self._rng
         key, code = rng.choice(KEYS[table]), f"c{next(self._serials)}" if rng.random() < 0.9 else None
         if rng.random() < 0.04:
-            return key, rng.choice(BROKEN_VALUES) % next(self._serials)
+            return key, self.broken_value()
         if table in self.contested and self._hot[table] and rng.random() < reuse:
             holder, code = rng.choice(self._hot[table])
             key = self._neighbours(table, holder)[1]

@@ -207,7 +207,10 @@ class IndexWorld:
         if self._is_directed:
             await self._query_before_finish(table, name)
         if self._is_directed and unique:
-            await self._put_duplicates_without_ids(table)
+            await self._put_without_ids(table, [workload.value("once") for _ in TWIN_KEYS])
+            await self._scan_all(table, name)
+        if self._is_directed and name == STRICT:
+            await self._put_without_ids(table, [workload.value(), workload.broken_value()])
             await self._scan_all(table, name)
 
     async def _scan_all(self, table: str, name: str) -> None:
@@ -251,11 +254,11 @@ class IndexWorld:
         self._transcript.count("queries_over_open_parts", bool(node and any(map(_has_locked_twins, node.table))))
         await self._scan_all(table, name)
 
-    async def _put_duplicates_without_ids(self, table: str) -> None:
+    async def _put_without_ids(self, table: str, values: list[bytes]) -> None:
         """A run is too short for the fast path to know that a request id is new."""
         async with AsyncClient(self._cluster.gateways[0].address, idempotent_writes=False) as client:
-            for key in TWIN_KEYS:
-                await self._workload.put(client, table, key, self._workload.value("once"))
+            for key, value in zip(TWIN_KEYS, values, strict=True):
+                await self._workload.put(client, table, key, value)
 
     async def _drop(self, table: str, name: str) -> None:
         if name == self._workload.unique[table]:
