@@ -73,7 +73,7 @@ def _request_with_sessions_in(cache: object) -> Any:
 
 
 def _merge(read: Mapping[Any, Any], saved: Mapping[Any, Any], stored: Mapping[Any, Any]) -> dict[Any, Any]:
-    """`stored`, with the changes from `read` to `saved`. Pickles also compare objects without `__eq__`."""
+    """Apply the changes from `read` to `saved` to `stored`. Pickles also compare objects without `__eq__`."""
     removed = read.keys() - saved.keys()
     unchanged = {name for name in read.keys() - removed if pickle.dumps(saved[name]) == pickle.dumps(read[name])}
     kept = {name: value for name, value in stored.items() if name not in removed}
