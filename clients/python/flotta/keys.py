@@ -15,10 +15,10 @@ from uuid import UUID
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.values import decode_part, encode_part
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta._core import arguments
-from flotta._core.omitted import OMITTED
 from flotta.errors import InvalidArgumentError
 from flotta.models import Data
 

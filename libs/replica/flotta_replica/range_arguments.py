@@ -7,9 +7,10 @@ function, whose bounds may be `b""` and None. The checks run before anything is 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from flotta_cluster.requests.bound_types import Probe, bound_types_of
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.range_rules import KeyRange, RangeRules, is_resumed
 
 from flotta_replica.api import Row
@@ -17,15 +18,6 @@ from flotta_replica.api import Row
 _RULES: Final = RangeRules("low", "high", ValueError)
 UncheckedScan = Callable[[bytes, bytes | None, bytes, bool, int], Iterator[Row]]
 """Takes low, high, prefix, reverse and limit."""
-
-
-class _Omitted:
-    def __repr__(self) -> str:
-        return "..."
-
-
-OMITTED: Final[Any] = _Omitted()
-"""The default of an argument that widens a call when it is omitted, but not when it is None or empty."""
 
 
 class CheckedRange(NamedTuple):

@@ -12,6 +12,7 @@ import secrets
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self
 
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.tables.namespaces import table_of_namespace
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, RequestContext, WriteOptions
 from flotta_proto.primatomic import kv_pb2 as pb
@@ -28,7 +29,6 @@ from flotta._core import arguments, plaintext
 from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
-from flotta._core.omitted import OMITTED
 from flotta._core.primatomic_arguments import checked
 from flotta._core.requests.attempts import Attempts
 from flotta.errors import FlottaError

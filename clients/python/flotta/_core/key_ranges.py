@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.range_rules import KeyRange, RangeRules, is_resumed
 
 from flotta._core import arguments
-from flotta._core.omitted import OMITTED
 from flotta.errors import InvalidArgumentError
 from flotta.models import Data
 

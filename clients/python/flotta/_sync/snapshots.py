@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.request_limits import SNAPSHOT_KEYS_MAX
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import txn_pb2 as pb
@@ -17,7 +18,6 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta._core import arguments
 from flotta._core.key_ranges import checked_limit, checked_range
 from flotta._core.messages import scan_request, sizes
-from flotta._core.omitted import OMITTED
 from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
 from flotta._core.paging.queue_filter import queue_filter_for

@@ -8,12 +8,12 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.omitted import OMITTED
 
 from flotta._core.arguments import callback, data, flag, touched_ttl_ms
 from flotta._core.error_fields import in_steps, raise_failures
 from flotta._core.key_ranges import checked_deletion, checked_limit, checked_prefix, checked_range, checked_rewrite
 from flotta._core.messages import page_token, scan_request, sizes
-from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._observers.running_calls import note_keys, note_rows
 from flotta._sync.calls import Calls

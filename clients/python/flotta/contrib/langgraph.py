@@ -17,11 +17,11 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from flotta_cluster.requests.omitted import OMITTED
 from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, CheckpointTuple, get_checkpoint_metadata
 
 from flotta import AsyncTable, AsyncTransaction, Entry, InvalidArgumentError, Table, Transaction
 from flotta._core import arguments
-from flotta._core.omitted import OMITTED
 from flotta.contrib._tables import fit_key, shared_table
 
 if TYPE_CHECKING:

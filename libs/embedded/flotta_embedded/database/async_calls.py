@@ -8,7 +8,8 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from flotta_replica.range_arguments import OMITTED, checked_prefix
+from flotta_cluster.requests.omitted import OMITTED
+from flotta_replica.range_arguments import checked_prefix
 
 from flotta_embedded.database.commands.command_batches import stored_outcome
 from flotta_embedded.database.commands.command_txn import checked_key, checked_table, checked_value

@@ -17,7 +17,8 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, Generic, Self, TypeVar
 
-from flotta_replica.range_arguments import OMITTED, checked_prefix
+from flotta_cluster.requests.omitted import OMITTED
+from flotta_replica.range_arguments import checked_prefix
 from flotta_replica.registry import Registry
 from flotta_runtime.rpc.server import GrpcService
 from flotta_runtime.tls.process_tls import TlsFiles

@@ -6,9 +6,10 @@ import weakref
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal, NoReturn, Self
 
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_replica.api import FrozenView, Row
 from flotta_replica.keys import prefix_end
-from flotta_replica.range_arguments import OMITTED, check_scanned_types, checked_scan
+from flotta_replica.range_arguments import check_scanned_types, checked_scan
 
 from flotta_embedded.database.commands.command_txn import bounds, checked_table, stripped
 from flotta_embedded.database.epochs import decode_epochs

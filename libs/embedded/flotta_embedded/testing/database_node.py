@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_consensus.api import Members, ReadReady, replica_id
 from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta import database_pb2_grpc
@@ -19,7 +20,7 @@ from flotta_replica.generations import current
 from flotta_replica.machine import Machine
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group import Founders, Role
-from flotta_replica.range_arguments import OMITTED, checked_prefix
+from flotta_replica.range_arguments import checked_prefix
 from flotta_runtime.process.tasks import Supervisor
 from flotta_sim.clock import US_PER_S
 from flotta_sim.cluster_node import ClusterContext, ClusterNode, supervised

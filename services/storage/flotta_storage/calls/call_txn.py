@@ -16,12 +16,13 @@ from typing import Final
 
 from flotta_cluster.hashing import has_tags, is_within_one_tag
 from flotta_cluster.ranges import after_prefix
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX, VALUE_BYTES_MAX
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import RANGES_MAX, STEPS_MAX
 from flotta_proto.flotta.calls_pb2 import CallRound, ReadRange
 from flotta_replica.api import View
-from flotta_replica.range_arguments import OMITTED, checked_prefix
+from flotta_replica.range_arguments import checked_prefix
 from flotta_replica.scanned_rows import ScannedRows
 from flotta_replica.view import Row
 

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final, Generic, Literal, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -27,7 +28,6 @@ from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
 from flotta._core.key_ranges import checked_limit
 from flotta._core.messages import page_token, scan_request, sizes
-from flotta._core.omitted import OMITTED
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
 from flotta.errors import DecodeError, DuplicateError, InvalidArgumentError, UnavailableError

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Generic, NamedTuple
 
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._async.calls import AsyncCalls
@@ -24,7 +25,6 @@ from flotta._core import arguments
 from flotta._core.indexes.index_fields import index_name
 from flotta._core.indexes.index_queries import only_entry, query_of
 from flotta._core.indexes.invalid_rows import refuse_missed_puts
-from flotta._core.omitted import OMITTED
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.txn_accesses import RunAccesses

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.indexes.queries import ANY_OF_MAX, check_any_of, set_prefix
 from flotta_cluster.indexes.values import NULL, decode_field_part
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 
 from flotta._core import arguments
 from flotta._core.indexes.index_fields import client_errors, part_of
 from flotta._core.key_ranges import RANGE_RULES
-from flotta._core.omitted import OMITTED
 from flotta.any_of import AnyOf
 from flotta.errors import DuplicateError, InvalidArgumentError
 from flotta.models import Entry, V

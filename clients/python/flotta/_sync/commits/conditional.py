@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Literal, Self, overload
 
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.range_rules import KeyRange
 from flotta_proto.flotta import txn_pb2 as pb
 
@@ -13,7 +14,6 @@ from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.error_fields import as_partial
 from flotta._core.key_ranges import checked_deletion, checked_limit, checked_range
-from flotta._core.omitted import OMITTED
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.queue_gaps import QueueGaps

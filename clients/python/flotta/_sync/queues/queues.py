@@ -21,12 +21,12 @@ from flotta_cluster.queues.queue_txns import (
     redrive_txn,
 )
 from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps
-from flotta._core.omitted import OMITTED
 from flotta._core.queues.handlers import handler_decorator
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.queues.schedule_spec import (

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Generic, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.bound_types import bound_types_of
+from flotta_cluster.requests.omitted import OMITTED
 
 from flotta._core import arguments
 from flotta._core.entry_drafts import with_value
 from flotta._core.key_ranges import RANGE_RULES, checked_range
 from flotta._core.messages import entry_of, get_request, scan_request
-from flotta._core.omitted import OMITTED
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.txn_accesses import written_entry

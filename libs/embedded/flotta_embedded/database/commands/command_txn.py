@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from flotta_replica.api import Row
 from flotta_replica.keys import DATA, prefix_end
 from flotta_replica.overlay import Layer
 from flotta_replica.range_arguments import (
-    OMITTED,
     check_bound_types,
     check_scanned_types,
     checked_clear,
