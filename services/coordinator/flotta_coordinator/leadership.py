@@ -46,6 +46,7 @@ from flotta_coordinator.core.planner.plan_memory import PlanMemory
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import ClusterState, Node, NodeStart, NodeStatus
+from flotta_coordinator.core.tables.logged_rules import RuleWaits
 from flotta_coordinator.core.upgrades.upgrade_rules import LevelReport
 from flotta_coordinator.group_skip import GroupSkip
 from flotta_coordinator.pipeline import Pipeline, expect_applied
@@ -71,6 +72,7 @@ class LeaderSession:
         self.sizes = SizeReports()
         self.copy_reservations = CopyReservations(self.sizes)
         self.indexes = IndexReports()
+        self.rule_waits = RuleWaits()
         self.level_reports: dict[str, LevelReport] = {}  # of storage nodes, from their heartbeats
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.tls_modes: dict[str, str] = {}  # the `tls_mode` of each storage node, from its heartbeats

@@ -75,6 +75,7 @@ from flotta_storage.upkeep.heartbeat import Heartbeats
 from flotta_storage.upkeep.leader_duties import LeaderDuties
 from flotta_storage.upkeep.repairs import ReplicaRepairs
 from flotta_storage.upkeep.replica_manager import ReplicaManager, open_machines
+from flotta_storage.upkeep.rule_log import RuleLog
 
 ENGINE_DIR = "rocks"
 FIRST_MAP_MS = 2_000
@@ -128,6 +129,7 @@ class Backend:
         self.recovery = PartRecovery(parts, host)
         self.indexes = IndexBuilder(parts, host, self._report_soon)
         self._write_drain = WriteDrain(parts.model, parts.replicas, host, self._report_changes)
+        self._rule_log = RuleLog(parts, host, self._report_soon)
 
         rocks = engine if isinstance(engine, RocksEngine) else None  # other engines have no files
         self.stats = None if rocks is None else EngineStats(rocks)
@@ -188,6 +190,8 @@ class Backend:
             splits=self.copies.reports,
             advice=self.notices.advice,
             indexes=self.indexes.reports,
+            logged_rules=self._rule_log.begin_heartbeat,
+            on_accepted=self._rule_log.heartbeat_accepted,
         )
 
     def _subscribe(self) -> None:

@@ -18,6 +18,7 @@ from flotta_storage.calls.calls_command import CALLS, apply_calls
 from flotta_storage.core import keys
 from flotta_storage.core.commands import apply_members, apply_writes
 from flotta_storage.core.log_commands import Effect, LogCommand
+from flotta_storage.core.logged_rule import RULE, log_rule
 from flotta_storage.core.named_terms import TERM, end_term, name_term
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.unsafe_recovery import RECOVERY, apply_recoveries
@@ -93,6 +94,7 @@ COMMANDS: Final = (
     LogCommand(WRITE, 1, Feature.BASE, Effect.RECORDS_IDS, apply_writes),
     LogCommand(TXN, 1, Feature.TRANSACTIONS, Effect.RECORDS_IDS, apply_txns),
     LogCommand(TXN, 2, Feature.EXTENDED_PUTS, Effect.RECORDS_IDS, apply_txns),
+    LogCommand(TXN, 3, Feature.CREATION_TIMES, Effect.CHANGES_SHARD, apply_txns),  # too rare for the fast path
     LogCommand(CALLS, 1, Feature.CALLS, Effect.RECORDS_IDS, apply_calls),
     LogCommand(TAKE, 1, Feature.QUEUES, Effect.RECORDS_IDS, one_by_one(apply_take)),
     LogCommand(CLEAR, 1, Feature.CLEARS, Effect.CLEARS_RANGES, apply_clears),
@@ -117,6 +119,8 @@ COMMANDS: Final = (
     LogCommand(DEFINE, 2, Feature.EXTENDED_INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
     LogCommand(DEFINE, 3, Feature.DECLARED_INDEXES, Effect.CHANGES_SHARD, one_by_one(tighten_indexes)),
     LogCommand(BUILD, 1, Feature.INDEXES, Effect.NONE, one_by_one(build_index)),
+    # Options of the table
+    LogCommand(RULE, 1, Feature.LOGGED_RULES, Effect.CHANGES_SHARD, one_by_one(log_rule)),
     # Restores and recovery
     LogCommand(LOAD, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(load_rows)),
     LogCommand(RECOVERY, 1, Feature.BASE, Effect.CHANGES_SHARD, apply_recoveries),
@@ -156,6 +160,7 @@ _KEPT_ROWS: Final = (
     keys.MERGED_TERMS_KEY,
     keys.NAMED_TERMS_KEY,
     keys.INDEXES_KEY,
+    keys.RULE_KEY,
 )
 
 

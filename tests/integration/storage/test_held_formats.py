@@ -19,6 +19,8 @@ from flotta_coordinator.core import codec
 from flotta_coordinator.core.transitions import COMMANDS
 from flotta_proto.flotta.mirror_pb2 import KeepRowsRequest, RejoinMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
+from flotta_proto.flotta.txn_pb2 import CommitRequest, Txn
+from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_runtime.security.method_access import token_metadata
 from flotta_storage import command_registry
 
@@ -138,6 +140,11 @@ async def work(sites, name, *, is_finished=False):
     site = rome if is_finished else sites.paris  # only the first grant to `anonymous` stores its initial permissions
     grant = {"table": name, "right": "admin"}
     (await site.web.post("/admin/credentials/anonymous/grants", json=grant)).raise_for_status()
+    restore = Txn(success=[{"restore": {"key": b"restored", "value": b"{}", "create_time_ms": 1}}])
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{rome.gateway.port}") as channel:
+        restored = await TransactionsStub(channel).Commit(CommitRequest(table=f"{name}-copy", txn=restore))
+    assert restored.succeeded == is_finished, restored.status
+    await client.set_table_options(f"{name}-copy", read_only=True)
     await client.drop_table(f"{name}-copy")
     await until(lambda: any((rome.backup_dir / "archive").glob("full-*/manifest.json")))
     refusal = await keep_rows(sites.paris, name)

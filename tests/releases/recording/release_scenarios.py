@@ -593,6 +593,23 @@ def tightened_indexes(random: Random, folder: Path) -> Recorded:
     yield "tightened-indexes", shard.finish()
 
 
+def rules_and_restored_rows(random: Random, folder: Path) -> Recorded:
+    """Rules arrive in any order, also while a split is open. Rows get creation times of the past and the future."""
+    shard = Shard(random, Clock(), start_of(0, 1, VOTERS, 50_000), folder / "rules")
+    clients = Clients(random, 12)
+    for number in range(60):
+        if number == 40:
+            shard.do(wire.split(shard.stamp(), 2, shard.record.conf_index, VOTERS, [wire.Child("shard-1", 40, 1, 9)]))
+        map_version = number + random.randrange(4)
+        shard.do(wire.command("kv.rule", 0, map_version.to_bytes(8, "big") + bytes([random.randrange(8)])))
+        key = clients.key(shard)
+        times = {"ttl_ms": random.choice((0, 300)), "create_time_ms": random.choice((5, 1 << 60))}
+        txn = Txn(success=[{"restore": {"key": key, "value": b"old", **times}}]).SerializeToString()
+        restore = wire.txn(shard.stamp(), shard.record.epoch, key, b"restore-%d" % number, txn, version=3)
+        shard.do(clients.write(shard), restore, restore)
+    yield "rules-and-restored-rows", shard.finish()
+
+
 def queues(random: Random, folder: Path) -> Recorded:
     """Takes meet changed markers, ended leases, locks and their own retries, and at last a merge."""
     clock = Clock()
@@ -710,5 +727,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     280: merged_terms,
     320: named_terms,
     360: tightened_indexes,
+    370: rules_and_restored_rows,
 }
 """By seed."""

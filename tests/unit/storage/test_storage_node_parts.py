@@ -63,6 +63,7 @@ def test_table_options_survive_restart_and_are_rewritten_only_when_changed() -> 
         "t10003": TableRule("notes", value_bytes_max=9),
         "t10004": TableRule("parts", read_only=True, mirror_copy=3),
         "t10005": TableRule("ns/jobs", read_only=True, moved=True),
+        "t10006": TableRule("carts", read_only=True, mirror_copy=1, mirror_stopped=True),
     }
     open_records(engine).remember_rules(rules, 7)
     engine.crash()

@@ -32,7 +32,8 @@ _TARGETS: Final = frozenset(Compare.Target.values())
 _RELATIONS: Final = frozenset(Compare.Relation.values())
 _EXACT: Final = frozenset((Compare.EQUAL, Compare.NOT_EQUAL))
 _EXTENDED_PUTS: Final = frozenset(("rewrite", "put_unless"))
-PUT_KINDS: Final = _EXTENDED_PUTS | {"put"}
+_PUTS_ACROSS_SHARDS: Final = _EXTENDED_PUTS | {"put"}
+PUT_KINDS: Final = _PUTS_ACROSS_SHARDS | {"restore"}
 _ROW_MAKERS: Final = PUT_KINDS | {"add", "touch"}
 _WRITES: Final = _ROW_MAKERS | {"delete"}
 
@@ -44,6 +45,7 @@ class TxnEffects:
     writes: bool
     makes_rows: bool  # or rewrites existing ones
     has_extended_puts: bool = False  # see `Feature.EXTENDED_PUTS`
+    restores: bool = False  # see `Feature.CREATION_TIMES`
 
 
 def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
@@ -76,7 +78,9 @@ def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
     if range_count > RANGES_MAX:
         info = ErrorInfo(ErrorReason.TOO_MANY_ITEMS, "txn", range_count, RANGES_MAX)
         raise InvalidArgument(f"txn has {range_count} ranges; the limit is {RANGES_MAX}", info)
-    return TxnEffects(bool(kinds & _WRITES), bool(kinds & _ROW_MAKERS), bool(kinds & _EXTENDED_PUTS))
+    return TxnEffects(
+        bool(kinds & _WRITES), bool(kinds & _ROW_MAKERS), bool(kinds & _EXTENDED_PUTS), "restore" in kinds
+    )
 
 
 def check_part(txn: Txn, limits: RequestLimits, *, has_queries: bool = False) -> TxnEffects:
@@ -92,7 +96,7 @@ def check_part(txn: Txn, limits: RequestLimits, *, has_queries: bool = False) ->
     for field, step in _named("success", txn.success):
         is_plain_delete = step.HasField("delete") and not step.delete.HasField("range_end")
         returns_row = step.put.previous or step.rewrite.previous or step.delete.previous
-        if not (step.WhichOneof("step") in PUT_KINDS or is_plain_delete) or returns_row:
+        if not (step.WhichOneof("step") in _PUTS_ACROSS_SHARDS or is_plain_delete) or returns_row:
             text = "must be a put or a delete of one key, without `previous`, in a transaction across shards"
             raise InvalidArgument(f"{field} {text}")
     return effects
@@ -196,6 +200,8 @@ def _check_unless_keys(name: str, steps: Sequence[Step]) -> None:
 def _check_sizes(field: str, step: Step, kind: str, limits: RequestLimits) -> None:
     if kind in PUT_KINDS:
         check_value_size(f"{field}.value", len(getattr(step, kind).value), limits.value_bytes_max)
+    if kind == "restore" and not step.restore.create_time_ms:
+        raise InvalidArgument(f"{field}.create_time_ms must be at least 1")
     if kind == "add" and limits.value_bytes_max < NUMBER_BYTES_MAX:
         text = f"{field}.value may need {NUMBER_BYTES_MAX} bytes, and the limit is {limits.value_bytes_max}"
         raise PayloadTooLarge(text, ErrorInfo(ErrorReason.VALUE_TOO_LARGE, f"{field}.value"))

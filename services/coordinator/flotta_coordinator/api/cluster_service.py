@@ -125,6 +125,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.roster_versions[node.node_id] = reported_version(request)
         session.advice[node.node_id] = wire.notices(request.advice)
         session.indexes.take(node.node_id, request.indexes)
+        session.rule_waits.take(request.rules)
         self._take_links(LinkEnd(node.node_id, node.address), request)
         place = wire.place(request, self._member.level())
         planned = request.planned_restart and self._member.level() >= Feature.PLANNED_RESTARTS.level
@@ -138,6 +139,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         state = self._member.store.state()
         answer = session.exchange_disks(state, node.node_id, request.disk)
         answer.accepted = True
+        answer.awaited_rules.update(session.rule_waits.versions())
         answer.used_level = self._member.stored_levels.used
         answer.map_version = state.map_version
         answer.leader_address = self._member.role.leader_address or ""

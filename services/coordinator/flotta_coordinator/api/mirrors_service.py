@@ -34,6 +34,7 @@ from flotta_coordinator.api.tables_service import (
     living_nodes,
     wait_for_leaders,
     wait_for_nodes_to_follow,
+    wait_for_writes_to_stop,
 )
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
@@ -166,7 +167,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         reply_of(apply(trial.state, command_in(trial.state), now_ms) if isinstance(trial, Applied) else trial)
         done = reply_of(await member.pipeline.submit(stop))
         command = command_in(member.store.state())
-        await wait_for_nodes_to_follow(member, table.table_id, done, context)
+        await wait_for_writes_to_stop(member, table.table_id, done, context)
         return command
 
     @at_leader()

@@ -9,8 +9,9 @@ undo a change that another caller made meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from flotta_cluster import deprecated
@@ -39,6 +40,7 @@ from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
+from flotta_coordinator.core.tables.logged_rules import RuleWait
 from flotta_coordinator.core.tables.table_transitions import drop_progress
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.member import (
@@ -151,7 +153,10 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
             check_nodes(member, living_nodes(state), Feature.TABLE_OPTIONS)
         done = reply_of(await member.pipeline.submit(command))
         about_split = await self._cancel_automatic_split(table) if command.grow is False else ""
-        await wait_for_nodes_to_follow(member, table.table_id, done, context)
+        if command.read_only:
+            await wait_for_writes_to_stop(member, table.table_id, done, context)
+        else:
+            await wait_for_nodes_to_follow(member, table.table_id, done, context)
         state = member.store.state()
         table = state.tables.get(table.table_id, table)
         return pb.SetTableOptionsResponse(
@@ -186,16 +191,34 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
 async def wait_for_nodes_to_follow(member: CoordinatorMember, table_id: str, done: Reply, context: Context) -> None:
     """Return once the nodes of a table, or of `ALL_TABLES`, use the map that a change made. Unfinished if some node
     does not in time."""
+    await _wait_for_all(member, partial(_late_nodes, member, table_id, done), done, context)
+
+
+async def wait_for_writes_to_stop(member: CoordinatorMember, table_id: str, done: Reply, context: Context) -> None:
+    """Like `wait_for_nodes_to_follow`, and also until each shard has logged that the table is read-only."""
+    if member.level() < Feature.LOGGED_RULES.level:
+        await wait_for_nodes_to_follow(member, table_id, done, context)
+        return
+    wait = RuleWait(table_id, done.map_version)
+
+    def find_late() -> list[str]:
+        return _late_nodes(member, table_id, done) or wait.late_shards(member.store.state())
+
+    with member.leadership.require().rule_waits.waiting(wait):
+        await _wait_for_all(member, find_late, done, context)
+
+
+def _late_nodes(member: CoordinatorMember, table_id: str, done: Reply) -> list[str]:
+    versions = member.leadership.require().map_versions
+    node_ids = nodes_of_table(member.store.state(), table_id)
+    return [node_id for node_id in node_ids if versions.get(node_id, 0) < done.map_version]
+
+
+async def _wait_for_all(
+    member: CoordinatorMember, find_late: Callable[[], list[str]], done: Reply, context: Context
+) -> None:
     give_up_ms = member.clock.monotonic_ms() + time_left_ms(context) - ANSWER_MS
-    while True:
-        versions = member.leadership.require().map_versions
-        late = [
-            node_id
-            for node_id in nodes_of_table(member.store.state(), table_id)
-            if versions.get(node_id, 0) < done.map_version
-        ]
-        if not late:
-            return
+    while late := find_late():
         if member.clock.monotonic_ms() >= give_up_ms:
             raise Unfinished(f"{done.message}, but {name_some(late)} did not confirm it in time: retry to keep waiting")
         await member.leadership.wait_turn(LOOK_AGAIN_MS)

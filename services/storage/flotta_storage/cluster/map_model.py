@@ -6,6 +6,7 @@ Values are replaced, never changed, so a view stays as it was when it was handed
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
@@ -29,6 +30,8 @@ class MapModel:
         self._sources: Mapping[str, list[MappedShard]] = {}
         self.preparing: Mapping[int, MappedShard] = {}  # shards that are to copy the rows of their children, by group
         self.connected_until_ms = 0  # until this monotonic time, the last heartbeat shows that coordinators respond
+        # Until this time of the Raft host, the coordinators finish no change of the rules without this node.
+        self.awaited_until_ms = math.inf  # `RuleLog` limits it
         self.view = EMPTY_MAP
         self._known = asyncio.Event()
         self.rules: Mapping[str, TableRule] = {}  # by table id; most tables have none
@@ -42,6 +45,11 @@ class MapModel:
     @property
     def version(self) -> int:
         return self.map.version
+
+    @property
+    def rules_known_version(self) -> int:
+        """The newest version of the map at which `rules` are known to hold. After a restart there may be no map yet."""
+        return max(self.map.version, self.rules_version)
 
     async def known(self, timeout_ms: int) -> bool:
         await wait_for_event(self._known, timeout_ms / 1000)
@@ -93,6 +101,10 @@ class MapModel:
 
     def address_of_number(self, node_num: int) -> str:
         return self.address(self.view.numbers.get(node_num, ""))
+
+    def is_dead(self, node_id: str) -> bool:
+        record = self.map.nodes.get(node_id)
+        return record is None or record.status == pb.DEAD
 
     def is_abandoned(self, node_num: int) -> bool:
         """Whether the node is DEAD and an operator drains it, so that nothing waits for its return."""

@@ -13,6 +13,7 @@ index) and `n` (named records). A shard has these rows:
 - as a shard of a mirror, or of a promoted one, how far it has copied its source, in `MIRROR_KEY`
 - as the source of a mirror, its latest Raft terms in `NAMED_TERMS_KEY`; releases up to 0.9.0 write `TERMS_KEY` and
   `MERGED_TERMS_KEY` instead
+- which writes its table refused at a version of the map, in `RULE_KEY`, if it was ever made read-only or stopped
 - for transactions across shards, its ledger in `LEDGER_KEY`, and rows for open parts, their locks, and decisions
 - for secondary indexes, its catalog in `INDEXES_KEY`, entries under `i`, and the pending entries of open parts
 
@@ -38,6 +39,7 @@ MIRROR_KEY = space_keys.table_prefix("flotta.mirror")
 TERMS_KEY = space_keys.table_prefix("flotta.terms")
 MERGED_TERMS_KEY = space_keys.table_prefix("flotta.merged_terms")
 NAMED_TERMS_KEY = space_keys.table_prefix("flotta.named_terms")
+RULE_KEY = space_keys.table_prefix("flotta.rule")
 CHANGE_PREFIX = space_keys.table_prefix("flotta.touched")
 CHANGE_END = space_keys.prefix_end(CHANGE_PREFIX)
 LEDGER_KEY = space_keys.table_prefix("flotta.ledger")

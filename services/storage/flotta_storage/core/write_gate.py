@@ -36,6 +36,7 @@ class GateFacts:
 
     role: RoleChange | None
     rule: TableRule | None
+    may_lack_rule: bool  # a newer one may be in entries of earlier terms that are not applied (`logged_rule.py`)
     node_limits: Limits
     disk_shortage: str  # why this node, or a majority of the voters, has no space; empty if they have
     level: int  # the release level that all replicas know; below 0: one has not reported any
@@ -82,7 +83,7 @@ class WriteGate(NamedTuple):
 
 def decide_gate(facts: GateFacts) -> WriteGate:
     rule = facts.rule or _NO_RULE
-    is_leader = facts.role is not None and facts.role.is_leader
+    is_leader = facts.role is not None and facts.role.is_leader and not facts.may_lack_rule
     is_held = facts.is_paused or facts.is_draining
     read_only = read_only_refusal(rule) if rule.read_only else None
     no_space = Refusal("table", facts.disk_shortage, no_space=True) if facts.disk_shortage else None

@@ -6,7 +6,7 @@ taken because the shard is elsewhere: the gateway compares. So a gateway may ret
 Invariant: a shard takes steps only if no client ever wrote to it before the first one. A node refuses clients' writes
 once its map calls the table a mirror. An entry that makes the shard part of a mirror follows all writes that were under
 way, and finds out whether there were any. The exception is a table that has rejoined: its shards are reopened.
-Once the map says that a mirror has stopped for a rollback, no step changes its rows or its witnesses.
+Once the map or the log says that a mirror has stopped for a rollback, no step changes its rows or its witnesses.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, gate:
     if rule is None or rule.mirror_copy < step.after.copy:
         text = f"this node does not know yet that {request.shard_id} takes copy {step.after.copy} of another table"
         return replies.unavailable(request, text)
-    if rule.mirror_stopped and not (step.reopens or _only_ends(step)):
+    if gate.rule.mirror_stopped and not (step.reopens or _only_ends(step)):
         return replies.unavailable(request, STOPPED.format(rule.name))
     if step.reopens and replica.level(shards.levels) < Feature.REJOINS.level:
         text = f"a node of the shard runs a release that does not know {Feature.REJOINS.label}"

@@ -26,6 +26,7 @@ _ADDRESSES = b"addresses"
 _RULES = b"rules"
 _MIRRORS = b"mirrors"
 _MOVED = b"moved"
+_STOPPED = b"stopped"
 _REPLICA = b"replica/"
 _TOMBSTONE = b"tombstone/"
 
@@ -114,18 +115,15 @@ class NodeRecords:
     def rules(self) -> tuple[dict[str, TableRule], int]:
         """The last known rules of tables, by table id, and the version of the map that they are from.
         Records of release 0.2.0 lack `closed` and `restoring`, which are then False."""
-        row, mirrors, moves = self._engine.view(SPACE).multi_get([_RULES, _MIRRORS, _MOVED])
+        row, *later_rows = self._engine.view(SPACE).multi_get([_RULES, _MIRRORS, _MOVED, _STOPPED])
         if row is None:
             return {}, 0
         version, rules = decode_value(row)
-        copies_version, copies = decode_value(mirrors) if mirrors is not None else (version, {})
-        if copies_version != version:  # an earlier release wrote the rules since
-            copies = {}
-        moved_version, moved = decode_value(moves) if moves is not None else (version, ())
-        if moved_version != version:
-            moved = ()
+        copies, moved, stopped = (_later_rules(later_row, version) for later_row in later_rows)
         table_rules = {
-            name: replace(TableRule(*rule), mirror_copy=copies.get(name, 0), moved=name in moved)
+            name: replace(
+                TableRule(*rule), mirror_copy=copies.get(name, 0), moved=name in moved, mirror_stopped=name in stopped
+            )
             for name, rule in rules.items()
         }
         return table_rules, version
@@ -139,7 +137,9 @@ class NodeRecords:
                 for table_id, rule in rules.items()
             }
             copies = {table_id: rule.mirror_copy for table_id, rule in rules.items() if rule.mirror_copy}
-            later = {_MIRRORS: copies, _MOVED: [table_id for table_id, rule in rules.items() if rule.moved]}
+            moved = [table_id for table_id, rule in rules.items() if rule.moved]
+            stopped = [table_id for table_id, rule in rules.items() if rule.mirror_stopped]
+            later = {_MIRRORS: copies, _MOVED: moved, _STOPPED: stopped}
             puts = [(_RULES, encode_value([map_version, encoded_rules]))]
             puts += [(key, encode_value([map_version, value])) for key, value in later.items() if value]
             self._engine.write(SPACE, puts, [key for key, value in later.items() if not value])
@@ -159,6 +159,14 @@ class NodeRecords:
         self._engine.flush(SPACE)
         self.state = state
         self.begun = self.begun.difference(groups).union(_begun(state, groups))
+
+
+def _later_rules(row: bytes | None, map_version: int) -> Any:
+    """The value of a row that adds to the rules; empty if an earlier release has written the rules since."""
+    if row is None:
+        return {}
+    version, value = decode_value(row)
+    return value if version == map_version else {}
 
 
 def _begun(state: LocalState, groups: Iterable[int]) -> frozenset[int]:

@@ -23,10 +23,12 @@ from flotta_storage.core.keys import (
     MERGE_KEY,
     MIRROR_KEY,
     NAMED_TERMS_KEY,
+    RULE_KEY,
     SHARD_KEY,
     SPLIT_KEY,
 )
 from flotta_storage.core.ledger import Ledger, decode_ledger
+from flotta_storage.core.logged_rule import LoggedRule, decode_rule
 from flotta_storage.core.mirror_progress import MirrorProgress, decode_progress, witnesses_in
 from flotta_storage.core.named_terms import current_term_id
 from flotta_storage.core.resharding.open_merges import OpenMerge, decode_open_merge
@@ -67,6 +69,10 @@ class Replica:
     def indexes(self) -> IndexCatalog:
         """The shard's secondary indexes, as applied here."""
         return decode_catalog(self.machine.kept_row(INDEXES_KEY))
+
+    def logged_rule(self) -> LoggedRule:
+        """The newest rule of the table in the shard's log, as applied here."""
+        return decode_rule(self.machine.kept_row(RULE_KEY))
 
     def has_invalid_rows(self, spec: IndexSpec, table_id: str) -> bool:
         """Whether the index lists any, as applied here. Every query asks, so an unchanged shard is not read again."""

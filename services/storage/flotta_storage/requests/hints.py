@@ -10,6 +10,7 @@ from flotta_runtime.process.disk_account import DiskAccount
 
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import TableRule
+from flotta_storage.core.logged_rule import LoggedRule
 
 
 class Hints:
@@ -27,6 +28,18 @@ class Hints:
     def rules(self) -> Mapping[str, TableRule]:
         """The rules for tables, by table id. Most tables have no rule."""
         return self._model.rules
+
+    def rule_of(self, table_id: str, logged: LoggedRule) -> TableRule | None:
+        """The rule for a shard of the table, with the restrictions in its log if those are newer than the map."""
+        model = self._model
+        rule = model.rules.get(table_id)
+        if not logged.restrictions or logged.map_version <= model.rules_known_version:
+            return rule
+        return logged.applied_to(rule or TableRule(model.table_name(table_id)))
+
+    def may_miss_rules(self, now_ms: int) -> bool:
+        """Whether the coordinators may have changed a rule without waiting for this node."""
+        return now_ms >= self._model.awaited_until_ms
 
     @property
     def nodes(self) -> Iterable[int]:

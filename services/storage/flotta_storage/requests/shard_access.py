@@ -72,7 +72,8 @@ class ShardAccess:
         now_ms = self.groups.now_ms()
         facts = GateFacts(
             role=self.groups.role(replica.group),
-            rule=self.hints.rules.get(state.table),
+            rule=self.hints.rule_of(state.table, replica.logged_rule()),
+            may_lack_rule=self.hints.may_miss_rules(now_ms) and not replica.has_applied_term(self.groups),
             node_limits=self.limits,
             disk_shortage=self._disk_shortage_of(replica),
             level=replica.level(self.levels),
@@ -140,6 +141,10 @@ class ShardAccess:
         feature = kind.feature
         if feature is None or gate.knows(feature):
             return OpenShard(replica, state, gate)
+        return self.refuse_feature(request, gate, feature)
+
+    def refuse_feature(self, request: Operation, gate: WriteGate, feature: Feature) -> Reply:
+        """The reply to a request that needs a feature which the gate does not know."""
         if feature.level > UNRECORDED_LEVEL and self.levels(()) < feature.level:  # this node's own limit
             return replies.needs_finish(request, feature.label)
         if feature.level >= Feature.CROSS_SHARD.level and gate.level >= 0:

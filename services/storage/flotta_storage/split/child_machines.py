@@ -25,10 +25,12 @@ from flotta_storage.core.keys import (
     MERGED_TERMS_KEY,
     MIRROR_KEY,
     NAMED_TERMS_KEY,
+    RULE_KEY,
     SHARD_KEY,
     SPLIT_KEY,
     TERMS_KEY,
 )
+from flotta_storage.core.logged_rule import row_at_split
 from flotta_storage.core.mirror_progress import row_for_children
 from flotta_storage.core.replica_decisions import LocalReplica
 from flotta_storage.core.resharding.open_splits import OpenSplit, decode_open_split
@@ -66,6 +68,8 @@ def complete_children(
         inherited.append((NAMED_TERMS_KEY, terms))
     indexes = copy.parent.kept_row(INDEXES_KEY)
     inherited += [] if indexes is None else [(INDEXES_KEY, decode_catalog(indexes).row_for_children())]
+    if rule := row_at_split(copy.parent.kept_row(RULE_KEY) or b"", open_split.revision):
+        inherited.append((RULE_KEY, rule))
     children = [copy.children[record.shard_index] for record in records]
     has_timed_ids = decode_state(copy.parent.kept_row(SHARD_KEY) or b"").has_timed_ids
     for child, child_record in zip(children, records, strict=True):

@@ -1,5 +1,5 @@
 """The command `kv.txn`: compares, and then one of two lists of steps. All changes happen at one revision, or none
-does. Version 2 adds the steps `rewrite` and `put_unless`. Pure.
+does. Version 2 adds the steps `rewrite` and `put_unless`, and version 3 `restore`. Pure.
 
 The entry has the bytes of a `flotta.txn.v1.Txn`. Each step sees the changes of those before it. A transaction that
 cannot be done (a value is not a number, or there are too many rows, or the answer is too large) changes nothing, and
@@ -42,7 +42,7 @@ TXN: Final = "kv.txn"
 _HEADER = struct.Struct(">BQHH")  # flags, epoch, bytes of the key, bytes of the request id
 _AGAIN = 1  # flag of calls that earlier releases logged: if the compares fail, the leader runs the function again
 _OUTCOME = struct.Struct(">BQ")
-_ENCODERS: Final = {version: command_encoder(TXN, version) for version in (1, 2)}
+_ENCODERS: Final = {version: command_encoder(TXN, version) for version in (1, 2, 3)}
 
 
 class TxnKind(enum.IntEnum):

@@ -15,7 +15,7 @@ from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.features import Feature
 from flotta_cluster.requests.queue_checks import only_consumes
 from flotta_cluster.requests.request_checks import RequestLimits
-from flotta_cluster.requests.txn_checks import check_label, check_txn
+from flotta_cluster.requests.txn_checks import TxnEffects, check_label, check_txn
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
@@ -198,12 +198,12 @@ class Transactions:
             return replies.refused(request, refusal)
         if gate.no_space and effects.makes_rows and not only_consumes(txn):
             return replies.refused(request, gate.no_space)
-        if effects.has_extended_puts and not gate.knows(Feature.EXTENDED_PUTS):
-            return replies.needs_upgrade(request, Feature.EXTENDED_PUTS.label)
+        version, feature = _command_for(effects)
+        if not gate.knows(feature):
+            return self._shards.refuse_feature(request, gate, feature)
         if needs_lost_row(replica, txn):
             return replies.unreadable(request, replica)
         request.value = txn.SerializeToString()
-        version = 2 if effects.has_extended_puts else 1
         return _CheckedTxn(replica, effects.writes or bool(request.request_id), version)
 
     def _reply(self, request: Operation, outcome: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
@@ -232,6 +232,15 @@ class Transactions:
             taken += size
         if answers:
             answer(answers, taken)
+
+
+def _command_for(effects: TxnEffects) -> tuple[int, Feature]:
+    """The oldest version of `kv.txn` that has all steps of a transaction, and its feature."""
+    if effects.restores:
+        return 3, Feature.CREATION_TIMES
+    if effects.has_extended_puts:
+        return 2, Feature.EXTENDED_PUTS
+    return 1, Feature.TRANSACTIONS
 
 
 def _if_locked(replica: Replica, request: Operation) -> Footprint | None:

@@ -19,6 +19,7 @@ from flotta_proto.flotta.txn_pb2 import (
     GetStep,
     PutStep,
     PutUnlessStep,
+    RestoreStep,
     StepResult,
     TouchStep,
 )
@@ -125,11 +126,11 @@ class TxnRows:
             raise StepRefused(StepFailure.TOO_MUCH_READ)
         self.put(key, value, ttl_ms)
 
-    def put(self, key: bytes, value: bytes, ttl_ms: int) -> None:
+    def put(self, key: bytes, value: bytes, ttl_ms: int, *, restored_create_ms: int = 0) -> None:
         now_ms = self._command.now_ms
-        self.write(key, value, now_ms + ttl_ms if ttl_ms else 0)
+        self.write(key, value, now_ms + ttl_ms if ttl_ms else 0, restored_create_ms=restored_create_ms)
 
-    def write(self, key: bytes, value: bytes, expire_ms: int) -> None:
+    def write(self, key: bytes, value: bytes, expire_ms: int, *, restored_create_ms: int = 0) -> None:
         """Replace the row, and its entry in the expiry index."""
         layer = self._layer
         command = self._command
@@ -141,6 +142,8 @@ class TxnRows:
                 layer.delete(keys.expiry_key(before.expire_ms, key))
             if not before.expired(command.now_ms):
                 create_ms = before.create_ms
+        if restored_create_ms:
+            create_ms = min(restored_create_ms, command.now_ms)
         if expire_ms:
             layer.put(keys.expiry_key(expire_ms, key), b"")
         layer.put(keys.data_key(key), encode_row(command.revision, create_ms, command.now_ms, expire_ms, value))
@@ -260,6 +263,12 @@ def _put_unless(rows: TxnRows, step: Any) -> StepResult:
     return StepResult(count=1)
 
 
+def _restore(rows: TxnRows, step: Any) -> StepResult:
+    restore: RestoreStep = step.restore
+    rows.put(restore.key, restore.value, restore.ttl_ms, restored_create_ms=restore.create_time_ms)
+    return StepResult()
+
+
 def _delete(rows: TxnRows, step: Any) -> StepResult:
     delete: DeleteStep = step.delete
     result = StepResult()
@@ -317,4 +326,5 @@ STEPS: Final[dict[str | None, Callable[[TxnRows, Any], StepResult]]] = {
     # Leaders log these only in `kv.txn@2`, `kv.prepare@4` and `kv.decide@4`.
     "rewrite": _rewrite,
     "put_unless": _put_unless,
+    "restore": _restore,  # only in `kv.txn@3`
 }

@@ -137,6 +137,8 @@ class Heartbeats:
         splits: Callable[[], Sequence[pb.SplitReadiness]] = tuple,
         advice: Callable[[], Sequence[NodeNotice]] = tuple,
         indexes: Callable[[], Sequence[pb.IndexReport]] = tuple,
+        logged_rules: Callable[[], Sequence[pb.RuleReport]] = tuple,
+        on_accepted: Callable[[pb.NodeHeartbeatResponse], None] = lambda answer: None,
     ) -> None:
         self._parts = parts
         self._replicas = parts.replicas
@@ -150,6 +152,8 @@ class Heartbeats:
         self._map_version = map_version
         self._splits = splits
         self._indexes = indexes
+        self._logged_rules = logged_rules
+        self._on_accepted = on_accepted
         self._heartbeat_ms = parts.settings.heartbeat_ms
         self._book = ReportSchedule(parts.settings.report_ms)
         self._seen: dict[int, tuple[_FactInputs, Facts]] = {}  # by group, as it was at the last beat
@@ -229,6 +233,7 @@ class Heartbeats:
             release=release(),
             splits=self._splits(),
             indexes=self._indexes(),
+            rules=self._logged_rules(),
             advice=self._advice(),
             unreachable=self._parts.unreachable(),
             reached_coordinators=self._parts.reached_coordinators(),
@@ -261,6 +266,7 @@ class Heartbeats:
             self._logged_failure = ""
             self.on_failure("")
             self.accepted += 1
+            self._on_accepted(answer)
         else:
             self._log_failure(answer.message)
         self._on_version(answer.map_version)
