@@ -2,12 +2,13 @@
 
 Log entries take such a row for absent, so that a put can replace it. They cannot fail instead, because the replay after
 a restart would then drop writes that were acknowledged before the corruption. So the leader reads the rows before it
-proposes the write. It does that only once the replica is known to be corrupt, since it doubles the reads.
+proposes the write. It reads ranges only once the replica is known to be corrupt, since that doubles the work. Until
+then, too, writes may bypass this check through a lane (`core/write_gate.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.txn_pb2 import Txn
@@ -19,18 +20,20 @@ from flotta_storage.replicas.replica_table import Replica
 
 
 def is_lost(replica: Replica, key: bytes) -> bool:
-    return _has_lost_rows(replica) and not _is_readable(replica.machine.view(), key, None)
+    return _is_alone(replica) and not _are_readable(replica.machine.view(), [key], [])
 
 
 def needs_lost_row(replica: Replica, txn: Txn) -> bool:
-    if not _has_lost_rows(replica):
+    if not _is_alone(replica):
         return False
-    view = replica.machine.view()
-    return not all(_is_readable(view, key, end) for key, end in _needed_rows(txn))
+    needed = list(_needed_rows(txn))
+    single_keys = [key for key, end in needed if end is None]
+    ranges = [(key, end) for key, end in needed if end is not None and replica.is_corrupt]
+    return not _are_readable(replica.machine.view(), single_keys, ranges)
 
 
-def _has_lost_rows(replica: Replica) -> bool:
-    return replica.is_corrupt and len(replica.machine.members().voters) == 1
+def _is_alone(replica: Replica) -> bool:
+    return len(replica.machine.members().voters) == 1
 
 
 def _needed_rows(txn: Txn) -> Iterator[tuple[bytes, bytes | None]]:
@@ -48,12 +51,12 @@ def _needed_rows(txn: Txn) -> Iterator[tuple[bytes, bytes | None]]:
             yield action.key, None
 
 
-def _is_readable(view: View, key: bytes, end: bytes | None) -> bool:
+def _are_readable(view: View, single_keys: Sequence[bytes], ranges: Sequence[tuple[bytes, bytes]]) -> bool:
     try:
-        if end is None:
+        for key in single_keys:  # one at a time, so that long rows do not stay in memory
             view.get(keys.data_key(key))
-        else:
-            for _ in view.scan(*keys.data_bounds(key, end), limit=RANGE_ROWS_MAX):
+        for start, end in ranges:
+            for _ in view.scan(*keys.data_bounds(start, end), limit=RANGE_ROWS_MAX):
                 pass
     except StateCorrupt:
         return False

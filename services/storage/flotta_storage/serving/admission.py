@@ -133,7 +133,7 @@ class Admission:
                 result.refused.append(reply)
             elif gate.no_space is not None and kind == PUT:
                 result.refused.append(replies.refused(request, gate.no_space))
-            elif replica.is_corrupt and (request.if_version_equals or request.if_not_exists) and is_lost(replica, key):
+            elif (request.if_version_equals or request.if_not_exists) and is_lost(replica, key):
                 result.refused.append(replies.unreadable(request, replica))
             elif not shards.budget.take(size):
                 result.refused.append(replies.rate_limited(request))
