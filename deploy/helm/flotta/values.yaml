@@ -11,7 +11,7 @@ image:
 
 # A Secret with the keys internal-grpc-token, admin-api-key, operator-token and app-token. Empty: the chart creates one
 # on install, and keeps it. The optional keys internal-grpc-token-also and admin-api-key-also are for rotating a secret.
-# If it has the key metrics-token, as a generated one does, /metrics requires that token.
+# /metrics requires its key metrics-token. If the chart finds none there, it creates one in the Secret NAME-metrics.
 existingSecret: ""
 
 # Names of additional Secrets for all services.

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from flotta_runtime.clock import Clock
 from flotta_runtime.monitoring.metrics import Metrics
+from flotta_runtime.security.metrics_access import MetricsAccess
 from flotta_runtime.stats.recorder import StatsRecorder
 
 from flotta_admin.backups.archiver.archiver import Archiver
@@ -40,7 +41,7 @@ class Context:
     figures: StatsRecorder  # of this service
     archiver: Archiver | None = None  # None: this service archives nothing
     backups: BackupFolder | None = None  # None: this service has no `backup_dir`
-    metrics_token: str | None = field(default=None, repr=False)  # None: anybody may read /metrics
+    metrics_access: MetricsAccess = field(default_factory=MetricsAccess)
 
 
 async def check_disk(context: Context) -> None:

@@ -123,11 +123,11 @@ class AdminService:
             clock=SYSTEM_CLOCK,
             readiness=lambda: self._readiness,
             known_map=known_map,
-            status=StatusReader(dial_without_token, own, self._tls, self._coordinators, probe, known_map, SYSTEM_CLOCK),
+            status=StatusReader(dial, own, self._tls, self._coordinators, probe, known_map, SYSTEM_CLOCK),
             figures=StatsRecorder(),
             archiver=self._archiver,
             backups=backups,
-            metrics_token=settings.token_for_metrics(),
+            metrics_access=settings.metrics_access(settings.listen),
         )
         per_minute = settings.rate_limit_per_minute
         rates = RequestRates(per_minute / 60, per_minute) if settings.rate_limit_enabled else None

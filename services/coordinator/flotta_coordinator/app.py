@@ -29,6 +29,7 @@ from flotta_runtime.process.log_sync_metrics import LogSyncMetrics
 from flotta_runtime.readiness import follow_readiness
 from flotta_runtime.rpc.server import GrpcService, service_of
 from flotta_runtime.security import exposure
+from flotta_runtime.security.method_access import Access
 from flotta_runtime.security.token_file_watch import TokenFileWatch
 from flotta_runtime.stats.log_disk import LogDiskStats
 from flotta_runtime.stats.recorder import StatsRecorder
@@ -175,6 +176,7 @@ class CoordinatorApp:
             clock,
             wait_limits or WaitLimits(),
             self._level,
+            Access(*options.tokens).accepts,
             checker=self.checker,
         )
         self._recorder = StatsRecorder(clock)
@@ -196,13 +198,9 @@ class CoordinatorApp:
             )
             server = await self.node.listen(services, self.settings.listen, waiting=waiting, metrics=self.metrics)
             http_tls = self._tls if self.settings.http_tls else None
-            http = status_server(
-                self.metrics,
-                self.readiness,
-                self.settings.http_address(server.port),
-                http_tls,
-                self.settings.token_for_metrics(),
-            )
+            http_listen = self.settings.http_address(server.port)
+            access = self.settings.metrics_access(http_listen)
+            http = status_server(self.metrics, self.readiness, http_listen, http_tls, access)
             self._http = http
             await http.start()
             plain_http = "" if self.settings.has_chosen_http_tls else http.listen

@@ -21,6 +21,7 @@ from flotta_cluster.errors import (
     NotLeader,
     PermissionDenied,
     PreconditionFailed,
+    ServiceError,
     Timeout,
     Unavailable,
 )
@@ -32,11 +33,13 @@ from flotta_replica.node.forwarding import Forwarder, is_forwarded
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import described
+from flotta_runtime.security.credentials import Metadata, authorization_of, digest_in
 from flotta_runtime.security.requested_by import REQUESTED_BY, author_of
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from flotta_coordinator import wire
+from flotta_coordinator.core.health import map_readers
 from flotta_coordinator.core.health.failure_detector import ReportedNotice
 from flotta_coordinator.core.health.process_runs import ProcessRuns
 from flotta_coordinator.core.machines.inventory import ServerMachine, machines_of
@@ -68,10 +71,11 @@ def at_leader(*, reads: bool = False, check: Callable[[Any], None] | None = None
     def decorated(method: Call[R]) -> Call[R]:
         @wraps(method)
         async def call(self: Any, request: Message, context: Context) -> R:
+            member: CoordinatorMember = self._member
             if check is not None:
+                member.require_reader(context)
                 check(request)
             REQUESTED_BY.set(author_of(context.invocation_metadata()))
-            member: CoordinatorMember = self._member
             _, service = described(self)
             reply: type[Any] = GetMessageClass(service.methods_by_name[method.__name__].output_type)
             path = f"/{service.full_name}/{method.__name__}"
@@ -109,6 +113,7 @@ class CoordinatorMember:
     clock: Clock
     wait_limits: WaitLimits
     level: Callable[[], int]  # the release level that is in use, and that all coordinators know
+    has_internal_token: Callable[[Metadata | None], bool]
     notices: Callable[[], Iterable[ReportedNotice]] = tuple  # problems of this process
     unreachable: Callable[[], Iterable[str]] = tuple  # addresses of the peers that it cannot connect to
     explain_failures: Callable[[Iterable[str]], Iterable[ConnectFailure]] = lambda _: ()  # for `unreachable`
@@ -136,9 +141,11 @@ class CoordinatorMember:
             while True:
                 try:
                     if self.role.is_leader:
+                        await self._require_current_reader(context)
                         return await local()
                     hint = self.role.leader_address
                     if hint is not None and not once:
+                        await self._require_current_reader(context)  # the leader sees only this process's token
                         answer = await self.forwarder.call(hint, method, request, reply, time_left_ms(context))
                         context.set_trailing_metadata(((LEADER_HINT, hint),))
                         return answer
@@ -148,6 +155,27 @@ class CoordinatorMember:
                 if once or self.clock.monotonic_ms() >= give_up_ms:
                     raise NotLeader(self.role.leader_address or hint)
                 await self.leadership.wait_turn(LOOK_AGAIN_MS)
+
+    def refusal_of_reader(self, context: Context) -> ServiceError | None:
+        """Why the caller may not read the shard map and the status, by the local state; None if it may."""
+        metadata = context.invocation_metadata()
+        if self.has_internal_token(metadata):
+            return None
+        presented = authorization_of(metadata)
+        digest = None if presented is None else digest_in(presented)
+        now_ms = max(self.clock.wall_ms(), self.store.group_time_ms())
+        return map_readers.refusal_of(self.store.state(), digest, now_ms)
+
+    def require_reader(self, context: Context) -> None:
+        """For the methods that do not need the internal token. `at_leader` calls it for its own."""
+        if (refusal := self.refusal_of_reader(context)) is not None:
+            raise refusal
+
+    async def _require_current_reader(self, context: Context) -> None:
+        """A coordinator that is still catching up may not know that the cluster is closed."""
+        if self.leadership.session is None and not self.has_internal_token(context.invocation_metadata()):
+            await self.fresh(context)
+        self.require_reader(context)
 
     async def fresh(self, context: Context) -> ClusterState:
         """The state, with everything that was acknowledged before this call."""

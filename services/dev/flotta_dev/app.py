@@ -19,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
+from flotta.command_line.endpoints import INTERNAL_TOKEN_FILE
 from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, SERVER_FILE, publish
 from flotta_admin.service import start as start_admin
 from flotta_admin.settings import AdminSettings
@@ -59,9 +60,8 @@ EXPOSED = (
     "change and delete all data. There is only one replica, so do not use this in production."
 )
 BACKUPS = "backups"
-TOKEN_FILE = "internal-grpc-token"
 API_KEY_FILE = "admin-api-key"
-OUR_FILES = (TOKEN_FILE, API_KEY_FILE, ENDPOINT_FILE, COORDINATOR_ID, NODE_ID, BACKUPS)
+OUR_FILES = (INTERNAL_TOKEN_FILE, API_KEY_FILE, ENDPOINT_FILE, COORDINATOR_ID, NODE_ID, BACKUPS)
 
 
 class DevCluster:
@@ -93,7 +93,7 @@ class DevCluster:
             _keep_out_of_git(directory)
         except OSError as error:
             raise StartupError(f"data directory {directory} cannot be created: {error.strerror}") from error
-        token = SecretStr(read_or_make(directory / TOKEN_FILE))
+        token = SecretStr(read_or_make(directory / INTERNAL_TOKEN_FILE))
         api_key = SecretStr(read_or_make(directory / API_KEY_FILE))
         try:
             async with contextlib.AsyncExitStack() as stack:
@@ -113,7 +113,6 @@ class DevCluster:
         """Leaves out the port for Armada's clients if another program uses it."""
         settings = self._settings
         given = {"listen": self._listen_address(settings.gateway_port), "http_listen": ANY_PORT, **shared}
-        given["allow_anonymous"] = True  # `--host` says so
         given["locks_need_session"] = False  # Primatomic's own calls have none
         given["cross_shard_transactions"] = settings.cross_shard_transactions
         if not ports.is_taken(str(settings.host), settings.regatta_port):
@@ -165,6 +164,7 @@ class DevCluster:
         coordinators = (self.coordinator_address,)
         files = {name: getattr(settings, name) for name in TlsSettings.model_fields if name.startswith("tls_")}
         shared: dict[str, Any] = {**files, "internal_token": token}
+        shared["allow_anonymous"] = True  # beyond loopback, `--host` says so
         # The coordinator locks its directory, so a second process on the same data ends here.
         coordinator = await start_coordinator(
             CoordinatorSettings(

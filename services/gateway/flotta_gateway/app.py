@@ -196,13 +196,9 @@ class Gateway:
             self.port = await self._server.start(waiting=self._server.services)
             self.other_ports = tuple([await server.start() for server in self._face_servers])
             http_tls = self._tls if self._settings.http_tls else None
-            http = status_server(
-                self.metrics,
-                self._readiness,
-                self._settings.http_address(self.port),
-                http_tls,
-                self._settings.token_for_metrics(),
-            )
+            http_listen = self._settings.http_address(self.port)
+            access = self._settings.metrics_access(http_listen)
+            http = status_server(self.metrics, self._readiness, http_listen, http_tls, access)
             self.http_port = await http.start()
             self._http = http
             plain_http = "" if self._settings.has_chosen_http_tls else http.listen

@@ -20,7 +20,6 @@ from flotta_runtime.config.setting_types import (
     Retention,
     SizeBytes,
     StringList,
-    env,
 )
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.texts import secret_in, trimmed
@@ -65,12 +64,6 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         description="Second port of the client API, on the host of `listen`, that the gateways of one machine "
         "share (SO_REUSEPORT). Linux gives each new connection to one of them. They must run as the same user, and "
         "each needs its own `listen` and `advertise`.",
-    )
-    allow_anonymous: bool = Field(
-        default=False,
-        description="Let clients without a token use all tables, as on loopback, although other hosts can reach this "
-        "gateway. Permissions that the cluster has stored for `anonymous` take precedence.",
-        json_schema_extra=env("FLOTTA_ALLOW_ANONYMOUS"),
     )
     coordinators: AddressList = COORDINATORS
     zone: str = Field(

@@ -188,13 +188,9 @@ class StorageNode:
     async def _bind_ports(self) -> None:
         self.port = await self._server.start(waiting=DATA_SERVICES)
         http_tls = self._network.tls if self._settings.http_tls else None
-        http = status_server(
-            self.metrics,
-            self._readiness,
-            self._settings.http_address(self.port),
-            http_tls,
-            self._settings.token_for_metrics(),
-        )
+        http_listen = self._settings.http_address(self.port)
+        access = self._settings.metrics_access(http_listen)
+        http = status_server(self.metrics, self._readiness, http_listen, http_tls, access)
         self.http_port = await http.start()
         self._http = http
         plain_http = "" if self._settings.has_chosen_http_tls else http.listen

@@ -10,17 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-import grpc.aio
 from flotta import AsyncClient, PermissionDeniedError
-from google.protobuf.descriptor_pool import DescriptorPool
-from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 from tests.harness.cluster.process_cluster import ROOT, ProcessCluster, running, until
+from tests.harness.network.grpc_methods import unauthenticated_answers
 
 PAGE = (
     (ROOT / "docs/reference/security.md").read_text().partition("## Unauthenticated endpoints")[2].partition("\n## ")[0]
 )
-REFUSED = (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED)
 TABLES = ("default", "orders")
 
 
@@ -57,21 +54,8 @@ async def order(cluster: ProcessCluster, path: str, body: object, method: str = 
 
 
 def open_methods(address: str) -> set[str]:
-    """Those that answer an unauthenticated client with anything but a refusal."""
-    names = set()
     with grpc.insecure_channel(address) as channel:
-        database = ProtoReflectionDescriptorDatabase(channel)
-        pool = DescriptorPool(database)
-        for service in database.get_services():
-            for method in pool.FindServiceByName(service).methods:
-                call: Any = channel.stream_stream(f"/{service}/{method.name}")
-                try:
-                    next(call(iter([b""]), timeout=5), None)
-                except grpc.RpcError as error:
-                    if error.code() in REFUSED:  # type: ignore[attr-defined]  # it is a call as well
-                        continue
-                names.add(f"{service}/{method.name}")
-    return names
+        return set(unauthenticated_answers(channel))
 
 
 async def test_closing_under_load_leaves_only_documented_endpoints_open(

@@ -9,6 +9,8 @@ import grpc
 import grpc.aio
 from flotta_runtime.rpc.server import GrpcService
 from flotta_runtime.security.method_access import RULES, Access, AllowedCaller
+from google.protobuf.descriptor_pool import DescriptorPool
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 NAME = "test.Bytes"
 
@@ -45,3 +47,23 @@ async def failure(call: Any) -> grpc.aio.AioRpcError:
     except grpc.aio.AioRpcError as error:
         return error
     raise AssertionError(f"it answered {answer!r}")
+
+
+def unauthenticated_answers(channel: grpc.Channel) -> dict[str, bytes]:
+    """Sends an empty request without a token to every method that reflection lists. Returns, by method, each first
+    answer or error text that is not a refusal."""
+    answers = {}
+    database = ProtoReflectionDescriptorDatabase(channel)
+    pool = DescriptorPool(database)
+    for service in database.get_services():
+        for method in pool.FindServiceByName(service).methods:
+            name = f"{service}/{method.name}"
+            invoke: Any = channel.stream_stream(f"/{name}")
+            call = invoke(iter([b""]), timeout=20)
+            try:
+                answers[name] = next(call, b"")
+            except grpc.RpcError:
+                if call.code() not in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
+                    answers[name] = call.details().encode()
+            call.cancel()
+    return answers

@@ -219,8 +219,9 @@ def test_metrics_need_the_token_that_the_monitor_sends(tmp_path: Path) -> None:
     for endpoint in found["ServiceMonitor", "flotta"]["spec"]["endpoints"]:
         assert endpoint["authorization"] == {"credentials": {"name": "flotta-secrets", "key": "metrics-token"}}
     for component, (kind, _) in WORKLOADS.items():
-        variables = variables_of(found[kind, f"flotta-{component}"])
-        assert variables["FLOTTA_METRICS_TOKEN_FILE"] == "/run/flotta/metrics-token"
+        (container,) = pod_of(found[kind, f"flotta-{component}"])["spec"]["containers"]
+        source = {"secretKeyRef": {"name": "flotta-secrets", "key": "metrics-token", "optional": True}}
+        assert {"name": "FLOTTA_METRICS_TOKEN", "valueFrom": source} in container["env"]
 
 
 def test_only_clients_are_kept_from_pods_that_are_not_ready(tmp_path: Path) -> None:
@@ -300,8 +301,8 @@ def test_chart_is_open_only_where_its_values_say_so(tmp_path: Path) -> None:
     closed, opened = rendered(tmp_path), rendered(tmp_path, {"allowPlaintext": True, "allowAnonymous": True})
     assert "--close" in job_of(closed) and "--close" not in job_of(opened)
     assert ("Secret", "flotta-certificate") in closed.keys() - opened.keys()
-    assert "FLOTTA_GATEWAY_ALLOW_ANONYMOUS" not in variables_of(closed["Deployment", "flotta-gateway"])
-    assert variables_of(opened["Deployment", "flotta-gateway"])["FLOTTA_GATEWAY_ALLOW_ANONYMOUS"] == "true"
+    assert "FLOTTA_ALLOW_ANONYMOUS" not in variables_of(closed["Deployment", "flotta-gateway"])
+    assert variables_of(opened["Deployment", "flotta-gateway"])["FLOTTA_ALLOW_ANONYMOUS"] == "true"
     for name, (kind, _) in WORKLOADS.items():
         variables = variables_of(opened[kind, f"flotta-{name}"])
         assert variables["FLOTTA_ALLOW_PLAINTEXT"] == "true" and "FLOTTA_TLS_CERT_FILE" not in variables

@@ -44,7 +44,7 @@ class Pods:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         secrets = folder / "secrets"
         secrets.mkdir()
-        for name in ("internal-grpc-token", "admin-api-key", "app-token", "metrics-token"):
+        for name in ("internal-grpc-token", "admin-api-key", "app-token"):
             (secrets / name).write_text("of-this-test")
         authority = Authority(folder / "authority")
         pair = authority.sign("server", "IP:127.0.0.1,DNS:flotta-admin.data.svc")

@@ -27,6 +27,7 @@ from tests.harness.deploy.helm_chart import CHART, Refused, helm
 PODS, SECRET = "/api/v1/namespaces/flotta/pods", "/api/v1/namespaces/flotta/secrets/flotta-secrets"
 CERTIFICATE = "/api/v1/namespaces/flotta/secrets/flotta-certificate"
 APPLICATION = "/api/v1/namespaces/flotta/secrets/flotta-app"
+METRICS = "/api/v1/namespaces/flotta/secrets/flotta-metrics"
 CONFIG = """apiVersion: v1
 kind: Config
 clusters: [{{name: here, cluster: {{server: "https://127.0.0.1:{port}", insecure-skip-tls-verify: true}}}}]
@@ -145,11 +146,17 @@ def test_upgrades_keep_secrets_and_refuse_breaking_changes(tmp_path: Path, api_s
     run_without_chart("uninstall")
     api("DELETE", SECRET)
     earlier = shutil.copytree(CHART, tmp_path / "earlier")
-    for name, line in (("templates/secrets.yaml", "helm.sh/hook:.*"), ("values.yaml", "(mode|spoolGiB):.*")):
+    removed = {"templates/secrets.yaml": "(helm.sh/hook|metrics-token):.*", "values.yaml": "(mode|spoolGiB):.*"}
+    for name, line in removed.items():
         (earlier / name).write_text(re.sub(line, "", (earlier / name).read_text()))
     helm("install", "flotta", earlier, "--namespace", "flotta", values={"tls": tls}, folder=tmp_path)
     first = api("GET", SECRET)["data"]
     run("upgrade", "--reuse-values")
     assert api("GET", SECRET)["data"] == first
+    metrics = api("GET", METRICS)["data"]
+    assert metrics.keys() == {"metrics-token"}
+    run("upgrade", "--reuse-values")
+    assert api("GET", METRICS)["data"] == metrics
+    assert "flotta-metrics" in json.dumps(api("GET", "/apis/apps/v1/namespaces/flotta/statefulsets/flotta-storage"))
     run_without_chart("rollback", "1")
     assert api("GET", SECRET)["data"] == first

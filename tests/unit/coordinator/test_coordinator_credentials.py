@@ -15,8 +15,10 @@ from flotta_coordinator.core.commands.access_commands import (
     RotateCredential,
     SetGrant,
 )
+from flotta_coordinator.core.commands.coordinator_commands import FinishUpgrade
 from flotta_coordinator.core.commands.table_commands import DropTable, ReplaceTable, SetTableOptions, UnstageTable
 from flotta_coordinator.core.credentials import Token
+from flotta_coordinator.core.health import map_readers
 from flotta_coordinator.core.results import Applied, RejectCode
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 
@@ -198,6 +200,44 @@ def test_twice_closed_table_stays_closed_when_others_are_opened(world: World) ->
     )
     grant(world, ANONYMOUS, ALL_TABLES, Right.WRITE)
     assert world.state.tables[recreated.table_id].options.closed and not world.state.tables["default"].options.closed
+
+
+@pytest.mark.parametrize(
+    ("grants", "is_public"),
+    [
+        ([], True),
+        ([("default", Right.NONE)], True),
+        ([(ALL_TABLES, Right.READ)], True),
+        ([(ALL_TABLES, Right.NONE)], False),
+        ([(ALL_TABLES, Right.NONE), ("default", Right.WRITE)], False),
+        ([(ALL_TABLES, Right.NONE), (CLUSTER, Right.READ)], True),
+        ([(CLUSTER, Right.NONE)], False),
+    ],
+)
+def test_map_is_public_while_anonymous_may_read_the_cluster(world: World, grants, is_public) -> None:
+    world.do(FinishUpgrade(Feature.PRIVATE_MAP.level, derives_grants=True))
+    for scope, right in grants:
+        grant(world, ANONYMOUS, scope, right)
+    assert map_readers.is_public(world.state) == is_public
+
+
+def test_map_is_public_until_the_upgrade_is_finished(world: World) -> None:
+    for scope in (ALL_TABLES, CLUSTER):
+        grant(world, ANONYMOUS, scope, Right.NONE)
+    assert map_readers.is_public(world.state)
+    world.do(FinishUpgrade(Feature.PRIVATE_MAP.level, derives_grants=True))
+    assert not map_readers.is_public(world.state)
+
+
+def test_replaced_token_reads_the_map_until_it_expires(world: World) -> None:
+    world.do(FinishUpgrade(Feature.PRIVATE_MAP.level, derives_grants=True))
+    grant(world, ANONYMOUS, CLUSTER, Right.NONE)
+    create(world, "viewer")
+    grant(world, "viewer", CLUSTER, Right.READ)
+    world.do(RotateCredential("viewer", OTHER, 60_000, ""))
+    until_ms = world.state.credentials["viewer"].tokens[0].until_ms
+    assert map_readers.refusal_of(world.state, DIGEST, until_ms - 1) is None
+    assert "expired" in str(map_readers.refusal_of(world.state, DIGEST, until_ms))
 
 
 def test_sso_user_names_are_valid_credential_names(world: World) -> None:

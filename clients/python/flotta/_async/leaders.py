@@ -43,14 +43,13 @@ from flotta._core.requests.routing import (
     next_frame,
     settle,
 )
-from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
-from flotta.transport.calls import Kind, Metadata, Rpc
+from flotta.errors import CertificateError, InvalidArgumentError, PermissionDeniedError, UnavailableError
+from flotta.transport.calls import TOKEN_HEADER, Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError, lost, not_sent
 
 ATTEMPT_TIMEOUT_S = 1.5  # for a request that may be sent again
-TOKEN_HEADER = "x-kvdb-internal-token"
 CHECKS = ("x-flotta-checks", "credentials")
 """Without this, nodes refuse tables that `anonymous` may not write. A smart client has no credential to check: its
 internal token gives it all permissions."""
@@ -162,7 +161,7 @@ class AsyncLeaders(ClientState):
         self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
-        self.map = AsyncMapWatch(coordinators, self._channels)
+        self.map = AsyncMapWatch(coordinators, self._channels, secrets=self._metadata)
 
     async def close(self) -> None:
         """Close the connections; calls that wait fail."""
@@ -225,6 +224,8 @@ class AsyncLeaders(ClientState):
         if not (await self.map.known.wait(attempts.left_s()) and self.map.current.version):
             if self.map.mixed:
                 raise InvalidArgumentError(self.map.mixed)
+            if self.map.refusal:
+                raise PermissionDeniedError("the coordinators refuse this internal_token; it must be the cluster's")
             if self.map.certificate:
                 raise CertificateError(f"there is no shard map: {self.map.certificate}")
             raise UnavailableError(f"there is no shard map: {self.map.trouble}")

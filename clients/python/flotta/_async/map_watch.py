@@ -46,7 +46,8 @@ _LOG = logging.getLogger("flotta")
 
 
 class AsyncMapWatch:
-    """Follows the coordinators' shard map, for a smart client. `on_change` is called with the old and the new map."""
+    """Follows the coordinators' shard map, for a smart client. `on_change` is called with the old and the new map.
+    `secrets` go with every call."""
 
     def __init__(
         self,
@@ -54,16 +55,19 @@ class AsyncMapWatch:
         channels: AsyncChannels,
         on_change: Callable[[ShardMap, ShardMap], object] | None = None,
         grace_s: float = GRACE_S,
+        secrets: Metadata = (),
     ) -> None:
         self._coordinators = tuple(coordinators)
         self._channels = channels
         self._on_change = on_change
+        self._secrets = secrets
         self._preferred = self._coordinators[0]
         self._choice = ClusterChoice(self._coordinators, grace_s)
         self._named: set[str] = set()  # coordinators that other coordinators name
         self._is_decided = False  # whether it is known which cluster's map to follow
         self._logged: set[str] = set()  # coordinators of other clusters
         self.mixed = ""  # the error for a list with coordinators of two clusters
+        self.refusal = ""  # a coordinator's reason for not accepting the secrets
         self._fetching = Lock()
         self._fetched_s = float("-inf")
         self.asked_s = float("-inf")  # `current` is at least as new as this moment
@@ -159,6 +163,7 @@ class AsyncMapWatch:
 
     async def _request(self, address: str, name: str, request: Message, metadata: Metadata = ()) -> Any:
         method = _COORDINATOR[name]
+        metadata = (*self._secrets, *metadata)
         call = Rpc(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
         return method.parse((await self._channels.call(address, call)).reply or b"")
 
@@ -169,6 +174,9 @@ class AsyncMapWatch:
         hint = ""
         if isinstance(error, RpcError):
             self.certificate = error.certificate
+            if error.code in (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED):
+                self.refusal = error.details
+                self.known.set()
             hint = error.trailers.get("x-leader-hint", "")
             reason = error.details if error.trailers.get("x-flotta-error") == OtherCluster.name else ""
         if reason and address not in self._logged:
@@ -190,6 +198,7 @@ class AsyncMapWatch:
         except OtherClusterMapError as error:
             return self._note_failure(address, error, f"{address}: {error}")
         self.asked_s = asked_s
+        self.refusal = ""
         return None
 
     async def _follow(self) -> None:
@@ -210,7 +219,7 @@ class AsyncMapWatch:
     async def _watch(self, address: str) -> str:
         """Follow one watch until it ends. Returns the address of the leader, if the coordinator named one."""
         request = pb.WatchShardMapRequest(from_version=self.current.version, all_tables=True, tags=True)
-        metadata = (*RECORDS_METADATA, *cluster_metadata(self.current.cluster_id))
+        metadata = (*self._secrets, *RECORDS_METADATA, *cluster_metadata(self.current.cluster_id))
         method = _COORDINATOR["WatchShardMap"]
         call = Rpc(Kind.STREAM, method.path, request.SerializeToString(), math.inf, metadata)
         try:

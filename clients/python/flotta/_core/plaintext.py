@@ -28,8 +28,14 @@ def hosts_of(addresses: Iterable[str]) -> list[str]:
     return [target_of(address).host for address in addresses]
 
 
+def forbidden_host(hosts: Iterable[str], environ: Mapping[str, str] = os.environ) -> str | None:
+    """The first of these hosts that must get no secret without TLS."""
+    if is_set(environ, PLAINTEXT_VARIABLE):
+        return None
+    return next((host for host in hosts if not is_loopback(host)), None)
+
+
 def require_loopback(secret: str, hosts: Iterable[str], remedies: str, environ: Mapping[str, str] = os.environ) -> None:
     """For a secret that would be sent without TLS. `secret` is its name, for the message."""
-    remote = next((host for host in hosts if not is_loopback(host)), None)
-    if remote is not None and not is_set(environ, PLAINTEXT_VARIABLE):
+    if (remote := forbidden_host(hosts, environ)) is not None:
         raise InvalidArgumentError(f"{secret} would be sent to {remote} without TLS; {remedies}")

@@ -44,14 +44,13 @@ from flotta._sync.channels import CLOSED, Channels, Stream
 from flotta._sync.map_watch import MapWatch
 from flotta._sync.primitives import Background, Event, Lock, run_all
 from flotta._sync.scheduling.client_state import ClientState
-from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
-from flotta.transport.calls import Kind, Metadata, Rpc
+from flotta.errors import CertificateError, InvalidArgumentError, PermissionDeniedError, UnavailableError
+from flotta.transport.calls import TOKEN_HEADER, Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError, lost, not_sent
 
 ATTEMPT_TIMEOUT_S = 1.5  # for a request that may be sent again
-TOKEN_HEADER = "x-kvdb-internal-token"
 CHECKS = ("x-flotta-checks", "credentials")
 """Without this, nodes refuse tables that `anonymous` may not write. A smart client has no credential to check: its
 internal token gives it all permissions."""
@@ -163,7 +162,7 @@ class Leaders(ClientState):
         self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
-        self.map = MapWatch(coordinators, self._channels)
+        self.map = MapWatch(coordinators, self._channels, secrets=self._metadata)
 
     def close(self) -> None:
         """Close the connections; calls that wait fail."""
@@ -226,6 +225,8 @@ class Leaders(ClientState):
         if not (self.map.known.wait(attempts.left_s()) and self.map.current.version):
             if self.map.mixed:
                 raise InvalidArgumentError(self.map.mixed)
+            if self.map.refusal:
+                raise PermissionDeniedError("the coordinators refuse this internal_token; it must be the cluster's")
             if self.map.certificate:
                 raise CertificateError(f"there is no shard map: {self.map.certificate}")
             raise UnavailableError(f"there is no shard map: {self.map.trouble}")

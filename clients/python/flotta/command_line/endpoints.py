@@ -8,6 +8,8 @@ stopped `flotta server` counts too, if it names other machines.
 The key of the admin service is found in the same order. The key in a local cluster's data directory is used only if the
 address of the service comes from there, or is the default. The token of a credential comes from FLOTTA_TOKEN,
 FLOTTA_TOKEN_FILE or the configuration file. That of `flotta server` is sent only to the addresses in its directory.
+
+Coordinators get that token too, and the internal token if the environment or a local cluster's directory has it.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, GRPC_TARGETS,
 from flotta._core.arguments import secret
 from flotta.command_line import config as files
 from flotta.command_line.config import Config, EndpointError, expand_home
-from flotta.errors import InvalidArgumentError
+from flotta.errors import InvalidArgumentError, PermissionDeniedError
 from flotta.local_cluster import (
     DATA_VARIABLE,
     ENDPOINT_FILE,
@@ -44,9 +46,11 @@ from flotta.local_cluster import (
     look,
     no_cluster,
 )
+from flotta.transport.calls import TOKEN_HEADER, Metadata
 
 ADMIN_KEY_FILE = "admin-api-key"
 OPERATOR_TOKEN_FILE = "operator-token"
+INTERNAL_TOKEN_FILE = "internal-grpc-token"
 ADDRESS_KINDS = ("gateway", "coordinators", "admin")
 LOCAL_DATA_DIR = "data"  # data of a cluster that `make up` started
 GATEWAY_DEFAULT = ("localhost:7000",)
@@ -58,6 +62,7 @@ PLAINTEXT_REMEDIES = (
     f"{plaintext.PLAINTEXT_VARIABLE}=true"
 )
 KEY_VARIABLES = ("FLOTTA_ADMIN_API_KEY", "KVDB_ADMIN_SECURITY_API_KEY")
+INTERNAL_TOKEN_VARIABLES = ("FLOTTA_INTERNAL_TOKEN", "KVDB_INTERNAL_GRPC_TOKEN")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +91,29 @@ NO_GUESSES = Guesses()
 
 
 @dataclass(frozen=True, slots=True)
+class CoordinatorSecrets:
+    """The tokens for the shard map and the status. An open cluster needs none, so a token that cannot be read or sent
+    is reported only after a refusal."""
+
+    metadata: Metadata = field(default=(), repr=False)
+    may_leave_machine: bool = False
+    problem: str = ""  # why a token could not be read
+
+    def for_addresses(self, *addresses: str) -> Metadata:
+        is_allowed = self.may_leave_machine or plaintext.forbidden_host(plaintext.hosts_of(addresses)) is None
+        return self.metadata if is_allowed else ()
+
+    def error(self, refusal: str, *addresses: str) -> PermissionDeniedError:
+        """The error for a refusal by the coordinators at these addresses."""
+        if self.metadata and not self.for_addresses(*addresses):
+            return PermissionDeniedError(f"{refusal}; no token is sent without TLS: {PLAINTEXT_REMEDIES}")
+        return PermissionDeniedError(f"{refusal}; {self.problem}" if self.problem else refusal)
+
+
+NO_SECRETS = CoordinatorSecrets()
+
+
+@dataclass(frozen=True, slots=True)
 class Endpoints:
     """The addresses, their sources for error messages, and the secrets and certificates for them."""
 
@@ -100,6 +128,8 @@ class Endpoints:
     find_key: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
     is_on_machine: bool = False  # the addresses are those of this machine's `flotta server`
     allow_plaintext: bool = False  # secrets may be sent to other hosts without TLS
+    find_coordinator_token: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
+    find_internal_token: Callable[[], str] = field(default=lambda: "", repr=False, compare=False)
 
     @property
     def guesses(self) -> Guesses:
@@ -127,6 +157,21 @@ class Endpoints:
     def admin_token(self) -> str:
         """The admin service gets the token only if there is no key."""
         return "" if self.admin_key else self.find_token()
+
+    def coordinator_secrets(self) -> CoordinatorSecrets:
+        sources = (
+            ("authorization", "Bearer ", self.find_coordinator_token),
+            (TOKEN_HEADER, "", self.find_internal_token),
+        )
+        metadata = []
+        problem = ""
+        for header, scheme, find_secret in sources:
+            try:
+                if token := secret("the token", find_secret()):
+                    metadata.append((header, scheme + token))
+            except (EndpointError, InvalidArgumentError) as error:
+                problem = str(error)
+        return CoordinatorSecrets(tuple(metadata), bool(self.tls) or self.allow_plaintext, problem)
 
 
 def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[str] = ()) -> Endpoints:
@@ -173,15 +218,23 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         tls = TlsFiles(ca_file=Path(written["tls_ca"]))
     if not is_named and directory != SERVER_DATA_DIR:
         _require_local(path, written, {"gateway": gateway_from, "coordinators": coordinators_from, "admin": admin_from})
-    local_dir = {str(path): path.parent, FROM_DEFAULT: Path(LOCAL_DATA_DIR)}.get(admin_from)
+    local_dirs = {str(path): path.parent, FROM_DEFAULT: Path(LOCAL_DATA_DIR)}
+
+    # Cached, because a file may be a pipe that can be read only once.
+    configured_token = cache(lambda: _secret(environ, config, "token", ("FLOTTA_TOKEN",)))
 
     def find_token() -> str:
         if url.token is not None:
             return url.token
-        token = _secret(environ, config, "token", ("FLOTTA_TOKEN",))
+        token = configured_token()
         if not token and is_server and gateway_from == admin_from == str(path):
             return _read_key(directory / OPERATOR_TOKEN_FILE, "the local server's token")
         return token
+
+    def find_coordinator_token() -> str:
+        if is_server and coordinators_from == str(path):
+            return _read_key(directory / OPERATOR_TOKEN_FILE, "the local server's token")
+        return url.token or configured_token()
 
     return Endpoints(
         parse_addresses(gateway, gateway_from, GATEWAY_PORT) if gateway else (),
@@ -191,11 +244,12 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         tls,
         parse_url(admin, admin_from) if admin else "",
         admin_from,
-        # Cached, because a file may be a pipe that can be read only once.
-        cache(find_token),
-        cache(lambda: _admin_key(flags, environ, config, local_dir)),
+        find_token,
+        cache(lambda: _admin_key(flags, environ, config, local_dirs.get(admin_from))),
         is_on_machine=is_server and gateway_from == coordinators_from == str(path),
         allow_plaintext=url.allow_plaintext or bool(config.get("allow_plaintext")),
+        find_coordinator_token=find_coordinator_token,
+        find_internal_token=cache(lambda: _internal_token(environ, local_dirs.get(coordinators_from))),
     )
 
 
@@ -326,14 +380,25 @@ def _admin_key(flags: Flags, environ: Mapping[str, str], config: Config, local_d
         return _read_key(flags.admin_key_file, "--admin-key-file")
     if key := _secret(environ, config, "admin_key", KEY_VARIABLES):
         return key
+    return _local_secret(local_dir, ADMIN_KEY_FILE, "the local cluster's key")
+
+
+def _local_secret(local_dir: Path | None, name: str, source: str) -> str:
+    """A secret in a local cluster's data directory, or an empty text if there is none."""
     if local_dir is None:
         return ""
-    path = local_dir / ADMIN_KEY_FILE
+    path = local_dir / name
     try:
         has_key = path_checks.exists(path)
     except OSError as error:
-        raise EndpointError(f"the local cluster's key: {path} cannot be read: {error.strerror}") from error
-    return _read_key(path, "the local cluster's key") if has_key else ""
+        raise EndpointError(f"{source}: {path} cannot be read: {error.strerror}") from error
+    return _read_key(path, source) if has_key else ""
+
+
+def _internal_token(environ: Mapping[str, str], local_dir: Path | None) -> str:
+    if token := _secret(environ, Config(), "internal_token", INTERNAL_TOKEN_VARIABLES):
+        return token
+    return _local_secret(local_dir, INTERNAL_TOKEN_FILE, "the local cluster's internal token")
 
 
 def _secret(environ: Mapping[str, str], config: Config, name: str, variables: Sequence[str]) -> str:

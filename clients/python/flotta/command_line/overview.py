@@ -35,7 +35,7 @@ from flotta._core.fixtures import cluster_guard
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.certificates import own_certificate_findings
 from flotta.command_line.config import EndpointError
-from flotta.command_line.endpoints import NO_GUESSES, Endpoints, Guesses
+from flotta.command_line.endpoints import NO_GUESSES, NO_SECRETS, CoordinatorSecrets, Endpoints, Guesses
 from flotta.command_line.process_health import ask_coordinator, ask_gateway
 from flotta.errors import FlottaError
 
@@ -52,14 +52,21 @@ async def gather(
     *,
     guesses: Guesses = NO_GUESSES,
     is_on_machine: bool = False,
+    secrets: CoordinatorSecrets = NO_SECRETS,
 ) -> Overview:
     """Ask all named processes at once, then the others that the cluster knows; without `gateways`, only the
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
     process may get several, one after the other.
-    `is_on_machine`: this is a machine of the cluster, so it must reach all gateways, as it must the named ones."""
+    `is_on_machine`: this is a machine of the cluster, so it must reach all gateways, as it must the named ones.
+    Raises PermissionDeniedError if the coordinators do not accept the `secrets`."""
     cluster_guard.check([*gateways, *coordinators])
     loaded = tls_of(tls)
-    replies, named, others, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded, guesses)
+    replies, named, others, unasked = await _ask_processes(
+        gateways, coordinators, timeout_ms / 1000, loaded, guesses, secrets
+    )
+    refusing = next((answer for answer in replies.answers if answer.refusal), None)
+    if refusing is not None and all(answer.map is None for answer in replies.answers):
+        raise secrets.error(refusing.refusal, refusing.peer.address)
     if is_on_machine:
         named += others
         others = []
@@ -95,7 +102,12 @@ async def gather(
 
 
 async def _ask_processes(
-    gateways: Sequence[str], coordinators: Sequence[str], timeout_s: float, tls: Tls | None, guesses: Guesses
+    gateways: Sequence[str],
+    coordinators: Sequence[str],
+    timeout_s: float,
+    tls: Tls | None,
+    guesses: Guesses,
+    secrets: CoordinatorSecrets,
 ) -> tuple[CoordinatorAnswers, list[GatewayAnswer], list[GatewayAnswer], list[str]]:
     """The answers of the coordinators, the named gateways and the other ones, and the gateways that were not asked.
     A gateway is asked as soon as any coordinator lists it, so that the timeouts for a silent host overlap."""
@@ -108,7 +120,7 @@ async def _ask_processes(
         return [queries[address] for address in addresses]
 
     async def query_coordinator(address: str) -> CoordinatorAnswer:
-        answer = await ask_coordinator(address, timeout_s, tls)
+        answer = await ask_coordinator(address, timeout_s, tls, secrets.for_addresses(address))
         query([other for other in collect_answers([answer]).gateways if not is_among(other, gateways)][:others_max])
         return answer
 

@@ -16,7 +16,7 @@ from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import AsyncChannels
-from flotta.transport.calls import Kind, Rpc
+from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.status import Code, RpcError
 from flotta.transport.targets import proxy_for, target_of
 
@@ -26,14 +26,16 @@ async def ask_gateway(address: str, timeout_s: float, tls: Tls | None) -> Gatewa
         return await process_queries.ask_gateway(call, address, timeout_s, reason)
 
 
-async def ask_coordinator(address: str, timeout_s: float, tls: Tls | None) -> CoordinatorAnswer:
+async def ask_coordinator(address: str, timeout_s: float, tls: Tls | None, secrets: Metadata = ()) -> CoordinatorAnswer:
     """Everything that the coordinator reports, with the whole map."""
-    async with _calls_to(address, tls) as (call, reason):
+    async with _calls_to(address, tls, secrets) as (call, reason):
         return await process_queries.ask_coordinator(call, address, timeout_s, reason)
 
 
 @asynccontextmanager
-async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[process_queries.Call, Reason]]:
+async def _calls_to(
+    address: str, tls: Tls | None, secrets: Metadata = ()
+) -> AsyncIterator[tuple[process_queries.Call, Reason]]:
     failures: dict[str, RpcError] = {}  # by their details
     channels = AsyncChannels(tls)
 
@@ -43,7 +45,9 @@ async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[proces
         began_in_lookup = False  # such an attempt has had only a part of its time
         while True:
             try:
-                return await channels.call(address, Rpc(Kind.ALONE, path, request, time.monotonic() + timeout_s))
+                return await channels.call(
+                    address, Rpc(Kind.ALONE, path, request, time.monotonic() + timeout_s, secrets)
+                )
             except RpcError as error:
                 is_late = error.is_connect_timeout or error.code is Code.DEADLINE_EXCEEDED
                 if not (error.is_lookup_slow or (began_in_lookup and is_late)) or time.monotonic() > lookup_end_s:

@@ -263,7 +263,11 @@ def complete_from_map(kind: str, incomplete: str) -> list[str]:
         return []
     from flotta.command_line.overview import gather
 
-    overview = asyncio.run(gather((), where.coordinators, COMPLETION_TIMEOUT_MS, where.tls))
+    secrets = where.coordinator_secrets()
+    try:
+        overview = asyncio.run(gather((), where.coordinators, COMPLETION_TIMEOUT_MS, where.tls, secrets=secrets))
+    except errors.PermissionDeniedError:
+        return []
     names = [node.node_id for node in overview.nodes] if kind in ("nodes", "both") else []
     names += [shard.shard_id for shard in overview.shards] if kind in ("shards", "both") else []
     return [name for name in names if name.startswith(incomplete)]

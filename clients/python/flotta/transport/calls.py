@@ -20,6 +20,8 @@ from flotta.transport.http2 import Metadata as Metadata
 from flotta.transport.http2 import Stream
 from flotta.transport.status import RpcError
 
+TOKEN_HEADER = "x-kvdb-internal-token"
+
 
 class Kind(IntEnum):
     """The kind of a call.

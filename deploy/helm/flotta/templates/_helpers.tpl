@@ -43,11 +43,14 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end -}}
 {{- end }}
 
-{{/* Empty unless the Secret has a token for /metrics, or is about to be generated with one. */}}
-{{- define "flotta.hasMetricsToken" -}}
+{{/* The Secret with the key metrics-token; empty if /metrics is open. A main Secret that lacks the key gets a second one
+beside it, because the chart cannot change it. */}}
+{{- define "flotta.metricsSecret" -}}
 {{- $there := lookup "v1" "Secret" .Release.Namespace (include "flotta.secret" .) -}}
 {{- if or (dig "data" "metrics-token" "" $there) (not (or $there .Values.existingSecret)) -}}
-true
+{{- include "flotta.secret" . -}}
+{{- else if not .Values.allowAnonymous -}}
+{{- ternary (include "flotta.secret" .) (printf "%s-metrics" (include "flotta.name" .)) (empty $there) -}}
 {{- end -}}
 {{- end }}
 
@@ -95,9 +98,17 @@ true
       fieldPath: status.podIP
 - name: FLOTTA_INTERNAL_TOKEN_FILE
   value: /run/flotta/internal-grpc-token
-{{- if include "flotta.hasMetricsToken" . }}
-- name: FLOTTA_METRICS_TOKEN_FILE
-  value: /run/flotta/metrics-token
+{{- with include "flotta.metricsSecret" . }}
+- name: FLOTTA_METRICS_TOKEN
+  valueFrom:
+    secretKeyRef:
+      name: {{ . }}
+      key: metrics-token
+      optional: true
+{{- end }}
+{{- if .Values.allowAnonymous }}
+- name: FLOTTA_ALLOW_ANONYMOUS
+  value: "true"
 {{- end }}
 - name: FLOTTA_INTERNAL_TOKEN_ALSO
   valueFrom:

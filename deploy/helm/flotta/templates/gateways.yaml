@@ -17,9 +17,6 @@
 {{- if and (include "flotta.tlsSecret" .) .Values.tls.clientCertificates }}
 {{- $_ := set $chosen "tls_client_ca_file" "/run/flotta-tls/ca.crt" }}
 {{- end }}
-{{- if .Values.allowAnonymous }}
-{{- $_ := set $chosen "allow_anonymous" true }}
-{{- end }}
 apiVersion: v1
 kind: Service
 metadata:

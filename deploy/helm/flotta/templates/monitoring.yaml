@@ -5,7 +5,7 @@
       (dict "sourceLabels" (list "__meta_kubernetes_pod_name") "targetLabel" "instance")
       (dict "sourceLabels" (list "__meta_kubernetes_pod_label_app_kubernetes_io_component") "targetLabel" "component")
       (dict "replacement" (include "flotta.name" .) "targetLabel" "flotta_cluster") }}
-{{- $token := dict "name" (include "flotta.secret" .) "key" "metrics-token" }}
+{{- $token := dict "name" (include "flotta.metricsSecret" .) "key" "metrics-token" }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -19,14 +19,14 @@ spec:
       {{- include "flotta.selector" (dict "root" .) | nindent 6 }}
   endpoints:
     - port: metrics
-      {{- if include "flotta.hasMetricsToken" . }}
+      {{- if $token.name }}
       authorization:
         {{- toYaml (dict "credentials" $token) | nindent 8 }}
       {{- end }}
       relabelings:
         {{- toYaml $relabelings | nindent 8 }}
     - port: admin
-      {{- if include "flotta.hasMetricsToken" . }}
+      {{- if $token.name }}
       authorization:
         {{- toYaml (dict "credentials" $token) | nindent 8 }}
       {{- end }}

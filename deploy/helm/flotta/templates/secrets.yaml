@@ -38,6 +38,23 @@ data:
 {{- end }}
 {{- end }}
 
+{{- $metricsName := include "flotta.metricsSecret" . }}
+{{- if and $metricsName (ne $metricsName $name) (not (lookup "v1" "Secret" .Release.Namespace $metricsName)) }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $metricsName }}
+  labels:
+    {{- include "flotta.labels" (dict "root" .) | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/resource-policy: keep
+type: Opaque
+data:
+  metrics-token: {{ randAlphaNum 48 | b64enc }}
+{{- end }}
+
 {{- $prefix := include "flotta.name" . }}
 {{- $domain := printf "%s.svc" .Release.Namespace }}
 {{- $tlsName := include "flotta.tlsSecret" . }}

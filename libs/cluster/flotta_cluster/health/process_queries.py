@@ -80,8 +80,8 @@ async def ask_coordinator(
     """Everything that the coordinator reports. A follower asks the leader for some of it. `wanted`: the request for the
     map."""
 
-    async def fetch(method: str, response: type[M], request: bytes = b"") -> M | None:
-        return _decoded(await call(method, request, timeout_s), response)
+    async def fetch(method: str, response: type[M]) -> M | None:
+        return _decoded(await call(method, b"", timeout_s), response)
 
     answer, health = await asyncio.gather(
         call(f"/{COORDINATOR_SERVICE}/GetCoordinatorLeader", b"", timeout_s),
@@ -96,12 +96,13 @@ async def ask_coordinator(
         diagnosis = await _diagnose(_state_after(answer), answer.details, reason)
         return CoordinatorAnswer(diagnosis.peer(address))
     state, node_id = ("leader", leader.leader_id) if leader.is_leader else ("follower", "")
-    shard_map, nodes, notes, gateways = await asyncio.gather(
-        fetch(f"/{COORDINATOR_SERVICE}/GetShardMap", pb.GetShardMapResponse, wanted.SerializeToString()),
+    map_answer, nodes, notes, gateways = await asyncio.gather(
+        call(f"/{COORDINATOR_SERVICE}/GetShardMap", wanted.SerializeToString(), timeout_s),
         fetch(f"/{COORDINATOR_SERVICE}/ListNodes", pb.ListNodesResponse),
         fetch("/flotta.cluster.v1.Cluster/ListNotes", ListNotesResponse),
         fetch("/flotta.cluster.v1.Gateways/List", GatewayList),
     )
+    shard_map = _decoded(map_answer, pb.GetShardMapResponse)
     peer = Peer(address, state, node_id, leader.term, leader.release or UNKNOWN, member_id=leader.node_id or node_id)
     cluster_id = leader.cluster_id or (shard_map.state.cluster_id if shard_map is not None else "")
     member = leader.address or (leader.leader_address if leader.is_leader else "")  # earlier releases report none
@@ -118,6 +119,7 @@ async def ask_coordinator(
         leader.unreachable,
         member,
         peer_exits=leader.peer_exits,
+        refusal=map_answer.details if map_answer.code in ("UNAUTHENTICATED", "PERMISSION_DENIED") else "",
     )
 
 

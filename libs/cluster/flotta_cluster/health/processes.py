@@ -116,3 +116,4 @@ class CoordinatorAnswer(NamedTuple):
     member: str = ""  # the member at the address that was asked; empty: unknown
     blocked_by: str = ""  # as in `Health`
     peer_exits: Sequence[pb.NodeNotice] = ()  # why members among `unreachable` are down
+    refusal: str = ""  # why the caller may not read the map

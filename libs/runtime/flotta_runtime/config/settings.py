@@ -27,6 +27,7 @@ from flotta_runtime.config.texts import expanded, trimmed
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import LogFormat, LogLevel
 from flotta_runtime.security.loopback import is_exposed
+from flotta_runtime.security.metrics_access import MetricsAccess
 from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, TlsMode
 
 HTTP_PORT_OFFSET = 10_000
@@ -163,7 +164,8 @@ class TokenSettings(TlsSettings):
     )
     metrics_token: SecretStr | None = Field(
         default=None,
-        description="Bearer token that /metrics requires. Without it or its file, anybody can read the metrics.",
+        description="Bearer token that /metrics requires. Without it or its file, a port that other hosts can reach "
+        "serves no metrics, unless `allow_anonymous` is set.",
         json_schema_extra=env("FLOTTA_METRICS_TOKEN"),
     )
     metrics_token_file: OptionalPath = Field(
@@ -177,15 +179,26 @@ class TokenSettings(TlsSettings):
         "Secrets and data then cross the network unencrypted.",
         json_schema_extra=env("FLOTTA_ALLOW_PLAINTEXT"),
     )
+    allow_anonymous: bool = Field(
+        default=False,
+        description="Serve clients without a token as on loopback, although other hosts can reach the service. They "
+        "can read /metrics unless `metrics_token` is set, and use all tables at a gateway unless the cluster has "
+        "stored other permissions for `anonymous`.",
+        json_schema_extra=env("FLOTTA_ALLOW_ANONYMOUS"),
+    )
 
     @model_validator(mode="after")
     def _token_is_there(self) -> Self:
         self.token()
-        self.token_for_metrics()
+        self._token_for_metrics()
         return self
 
-    def token_for_metrics(self) -> str | None:
-        """None: /metrics needs none. A blank one is refused, so that an empty variable opens nothing."""
+    def metrics_access(self, listen: str) -> MetricsAccess:
+        """Who may read /metrics on the HTTP port at this address."""
+        return MetricsAccess(self._token_for_metrics(), is_open=self.allow_anonymous or not is_exposed(listen))
+
+    def _token_for_metrics(self) -> str | None:
+        """None: it is not set. A blank one is refused, so that an empty variable opens nothing."""
         if self.metrics_token is None and self.metrics_token_file is None:
             return None
         token = read_secret(
@@ -223,7 +236,7 @@ class TokenSettings(TlsSettings):
         return {}
 
     def risks(self) -> list[str]:
-        """A sentence for each safeguard that these settings turn off. Anybody may read it in `flotta status`."""
+        """A sentence for each safeguard that these settings turn off. `flotta status` shows it."""
         return []
 
 

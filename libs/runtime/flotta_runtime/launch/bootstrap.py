@@ -66,8 +66,13 @@ async def bootstrap(
         if not answer.success:
             raise _NotYetError(f"the coordinator did not create shards: {answer.message}")
 
+    async def shard_map() -> pb.ClusterState:
+        answer = await stub.GetShardMap(pb.GetShardMapRequest(), metadata=channel.metadata, timeout=CALL_TIMEOUT_S)
+        state: pb.ClusterState = answer.state
+        return state
+
     async def led() -> pb.ClusterState:
-        state = (await stub.GetShardMap(pb.GetShardMapRequest(), timeout=CALL_TIMEOUT_S)).state
+        state = await shard_map()
         if state.nodes[node_id].address != address:
             raise _NotYetError(f"the map still has the previous address of {node_id}")
         leaders = {shard.shard_id: shard.leader for shard in state.shards.values()}
@@ -77,7 +82,7 @@ async def bootstrap(
         return state
 
     async def exists() -> bool:
-        return bool((await stub.GetShardMap(pb.GetShardMapRequest(), timeout=CALL_TIMEOUT_S)).state.shards)
+        return bool((await shard_map()).shards)
 
     if not await _until(exists, deadline_s):
         await _until(register, deadline_s)

@@ -135,13 +135,13 @@ class Channel:
         "_spare",
         "_spare_at",
         "_tls",
-        "_token",
         "address",
+        "token_metadata",
     )
 
     def __init__(self, address: str, token: str | None, tls: Tls | None, own: OwnCluster | None = None) -> None:
         self.address = address
-        self._token = token_metadata(token)
+        self.token_metadata = token_metadata(token)  # for calls that a process of any cluster may answer
         self._own = own
         self._tls = tls
         self._options = client_options()
@@ -154,7 +154,7 @@ class Channel:
     @property
     def metadata(self) -> ClusterMetadata:
         own = () if self._own is None else self._own.metadata
-        return (*self._token, *own, *author_metadata())
+        return (*self.token_metadata, *own, *author_metadata())
 
     @property
     def grpc(self) -> grpc.aio.Channel:

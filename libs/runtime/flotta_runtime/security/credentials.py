@@ -28,10 +28,10 @@ from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_proto.flotta import access_pb2 as pb
 
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
+from flotta_runtime.config.texts import AUTHORIZATION_CHARS_MAX
 
 TRUSTED_MS: Final = 3_600_000
 SILENT_MS: Final = 10_000  # after this time the operator is warned
-TOKEN_CHARS_MAX: Final = 8_192
 KNOWN_MAX: Final = 10_000  # tokens whose credentials are remembered
 REFUSED_MAX: Final = 1_000  # refused tokens that are remembered for `REFUSED_MS`
 REVOKED_MAX: Final = 1_000
@@ -244,7 +244,7 @@ class Credentials:
             return ANONYMOUS if self.is_enforced else ""
         if presented in self._known:
             return self._known[presented][0].name
-        digest = digest_of(presented[:TOKEN_CHARS_MAX].partition(" ")[2].strip())
+        digest = digest_in(presented)
         return self._by_digest[digest][0] if digest in self._by_digest else self._revoked.get(digest, "")
 
     def valid_ms(self, presented: str | None) -> int:
@@ -276,8 +276,10 @@ class Credentials:
 
     def _looked_up(self, presented: str, now_ms: int) -> tuple[KnownCredential, int]:
         """Remembers the result of `_look_up`, because checking a signature takes as long as several requests."""
-        if len(presented) > TOKEN_CHARS_MAX:
-            raise Unauthenticated(f"authorization has {len(presented)} characters; the limit is {TOKEN_CHARS_MAX}")
+        if len(presented) > AUTHORIZATION_CHARS_MAX:
+            raise Unauthenticated(
+                f"authorization has {len(presented)} characters; the limit is {AUTHORIZATION_CHARS_MAX}"
+            )
         reason, kind, until_ms = self._refused.get(presented, ("", Unauthenticated, 0))
         if now_ms < until_ms:
             raise kind(reason)
@@ -336,6 +338,11 @@ PRESENTED: Final[ContextVar[str | None]] = ContextVar("presented", default=None)
 def digest_of(token: str) -> str:
     """The digest under which a token is stored."""
     return sha256(token.encode()).hexdigest()
+
+
+def digest_in(presented: str) -> str:
+    """The digest of the token in an `authorization` header."""
+    return digest_of(presented[:AUTHORIZATION_CHARS_MAX].partition(" ")[2].strip())
 
 
 def granted_to_anonymous(state: pb.AccessState) -> KnownCredential:

@@ -26,6 +26,5 @@ def log_exposure(service: str, tls: Tls | None, *, http: str = "") -> None:
         reason = f"tls_mode {tls.mode} accepts connections without TLS{unchecked}; the last step is tls_mode require"
         log.warning("plaintext is still accepted", reason=reason)
     if http and tls is not None and tls.serves and is_exposed(http):
-        log.warning(
-            "metrics without TLS", reason=f"anyone who reaches {http} can read /metrics; set http_tls to change that"
-        )
+        reason = f"/metrics at {http} and its token travel in plaintext; set http_tls to change that"
+        log.warning("metrics without TLS", reason=reason)

@@ -2,8 +2,8 @@
 users.
 
 Invariants:
-- `RULES` lists the methods that need no token. All other methods of these services need the internal token. The methods
-  of a gateway's face all have the rule of the face.
+- `RULES` lists the methods that do not need the internal token. All other methods of these services need it. The
+  methods of a gateway's face all have the rule of the face.
 - A service without a rule prevents the server from starting.
 """
 
@@ -53,8 +53,8 @@ class OpenService(dict[str, AllowedCaller]):
 
 
 RULES: Final[AccessRules] = {
-    # Smart clients, gateways and the command line follow the map without a token, as KvDB's do. KvDB's nodes send
-    # heartbeats without one, which have no effect.
+    # KvDB's processes follow the map and send heartbeats without a token. In a closed cluster, the coordinators' open
+    # methods check their callers themselves: see `CoordinatorMember.require_reader`.
     "kvdb.coordinator.Coordinator": open_to_all(
         "GetShardMap", "WatchShardMap", "ResolveShard", "GetNode", "ListNodes", "GetCoordinatorLeader", "Heartbeat"
     ),

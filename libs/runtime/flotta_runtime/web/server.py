@@ -24,7 +24,7 @@ from flotta_runtime.monitoring.metrics import CONTENT_TYPE, Metrics
 from flotta_runtime.network.listening import bind_all, close_all
 from flotta_runtime.readiness import Readiness, ReadyMetric
 from flotta_runtime.release import release
-from flotta_runtime.security.metrics_access import REFUSAL, may_scrape
+from flotta_runtime.security.metrics_access import OPEN_METRICS, MetricsAccess
 from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.web.bounds import bounded_http
@@ -149,7 +149,7 @@ def _recording_plaintext(app: AsgiApp, tls: Tls) -> AsgiApp:
     return recording
 
 
-def status_app(metrics: Metrics, readiness: Readiness, metrics_token: str | None = None) -> AsgiApp:
+def status_app(metrics: Metrics, readiness: Readiness, access: MetricsAccess = OPEN_METRICS) -> AsgiApp:
     """The ASGI app that serves `/livez`, `/readyz` and `/metrics`.
 
     `readiness()` returns whether the service is ready, and the reason.
@@ -165,8 +165,8 @@ def status_app(metrics: Metrics, readiness: Readiness, metrics_token: str | None
         if method not in ("GET", "HEAD"):
             return 405, "application/json", b'{"error":"method not allowed; use GET"}\n'
         if path == "/metrics":
-            if not may_scrape(metrics_token, scope["headers"]):
-                return 401, "application/json", json.dumps({"error": REFUSAL}).encode() + b"\n"
+            if refusal := access.refusal(scope["headers"]):
+                return 401, "application/json", json.dumps({"error": refusal}).encode() + b"\n"
             return 200, CONTENT_TYPE, await metrics.scraped()
         ready, reason = (True, "alive") if path == "/livez" else readiness()
         said = {"status": "ok" if ready else "unavailable", "reason": reason, "release": release()}
@@ -196,8 +196,6 @@ class StatusServer(HttpServer):
 
 
 def status_server(
-    metrics: Metrics, readiness: Readiness, listen: str, tls: Tls | None = None, metrics_token: str | None = None
+    metrics: Metrics, readiness: Readiness, listen: str, tls: Tls | None = None, access: MetricsAccess = OPEN_METRICS
 ) -> HttpServer:
-    return StatusServer(
-        status_app(metrics, readiness, metrics_token), listen, connections_max=64, grace_ms=1_000, tls=tls
-    )
+    return StatusServer(status_app(metrics, readiness, access), listen, connections_max=64, grace_ms=1_000, tls=tls)

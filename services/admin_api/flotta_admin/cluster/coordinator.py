@@ -159,13 +159,15 @@ class CoordinatorClient:
     ) -> coordinator_pb2.ClusterState | None:
         async def fetch(connection: Channel, timeout_s: float) -> coordinator_pb2.ClusterState | None:
             stub = self._link.stub(coordinator_pb2_grpc.CoordinatorStub, connection.address)
-            answer = await stub.GetShardMap(request, timeout=timeout_s)
+            answer = await stub.GetShardMap(request, timeout=timeout_s, metadata=connection.token_metadata)
             if answer.not_modified and request.if_version_gt:
                 self._check_version(request.if_version_gt, connection.address)
                 return None
             state = answer.state
             if answer.not_modified:  # version 0: by KvDB's rule there is no state yet, but nodes may exist
-                listed = await stub.ListNodes(coordinator_pb2.ListNodesRequest(), timeout=timeout_s)
+                listed = await stub.ListNodes(
+                    coordinator_pb2.ListNodesRequest(), timeout=timeout_s, metadata=connection.token_metadata
+                )
                 state = coordinator_pb2.ClusterState(nodes={node.node_id: node for node in listed.nodes})
             if not await self._admits(state.cluster_id):
                 raise Unavailable(f"coordinator {connection.address} belongs to another cluster, {state.cluster_id}")

@@ -109,7 +109,7 @@ class StatusReader:
         keeper: MapCache,
         clock: Clock,
     ) -> None:
-        """Create the reader. `dial` must not send the internal token, since any client may have reported a gateway."""
+        """Only coordinators get the internal token of `dial`, since any client may have reported a gateway."""
         self._addresses = coordinators.addresses
         self._channels = Channels(dial, CHANNELS_MAX)
         self._own = own
@@ -163,12 +163,13 @@ class StatusReader:
     async def _coordinator(self, address: str) -> CoordinatorAnswer:
         async with self._channels.to(address) as channel:
             reason = partial(self._reason, address)
-            return await questions.ask_coordinator(partial(_call, channel.grpc), address, ANSWER_S, reason, LEADS)
+            call = partial(_call, channel.grpc, channel.token_metadata)
+            return await questions.ask_coordinator(call, address, ANSWER_S, reason, LEADS)
 
     async def _gateway(self, address: str) -> GatewayAnswer:
         async with self._channels.to(address) as channel:
             reason = partial(self._reason, address)
-            return await questions.ask_gateway(partial(_call, channel.grpc), address, ANSWER_S, reason)
+            return await questions.ask_gateway(partial(_call, channel.grpc, ()), address, ANSWER_S, reason)
 
     async def _nodes(self, addresses: dict[str, str]) -> dict[str, bool]:
         some = dict(list(addresses.items())[:NODES_MAX])
@@ -185,10 +186,12 @@ class StatusReader:
         return await asyncio.to_thread(diagnose, self._tls, address, details, state)
 
 
-async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_s: float) -> questions.RpcAnswer:
+async def _call(
+    channel: grpc.aio.Channel, metadata: Sequence[tuple[str, str]], method: str, request: bytes, timeout_s: float
+) -> questions.RpcAnswer:
     """A `questions.Call` on grpcio."""
     rpc: Any = channel.unary_unary(method)
-    call = rpc(request, timeout=timeout_s)
+    call = rpc(request, timeout=timeout_s, metadata=metadata)
     try:
         code = "OK"
         details = ""

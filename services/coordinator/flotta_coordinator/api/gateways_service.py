@@ -96,7 +96,7 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
     async def List(self, request: pb.ListGatewaysRequest, context: Context) -> pb.GatewayList:
         answer = self._there()
         for gateway in answer.gateways:
-            gateway.ClearField("mirror_source")  # anybody may ask, and only gateways need it
+            gateway.ClearField("mirror_source")  # only gateways need it
         for admin in answer.admins:
             admin.ClearField("archive")  # likewise
         led_ms = self._member.clock.monotonic_ms() - self._member.leadership.require().began_ms

@@ -37,16 +37,19 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
 
     async def GetShardMap(self, request: pb.GetShardMapRequest, context: Context) -> pb.GetShardMapResponse:
         state = await self._member.fresh(context)
+        self._member.require_reader(context)
         if state.map_version <= request.if_version_gt:
             return pb.GetShardMapResponse(not_modified=True)
         return pb.GetShardMapResponse(state=self._member.messages.of(state, wire.MapScope.of(request)))
 
     async def ResolveShard(self, request: pb.ResolveShardRequest, context: Context) -> pb.ResolveShardResponse:
+        self._member.require_reader(context)
         if not request.key:
             raise InvalidArgument("key must not be empty")
         if len(request.key) > KEY_BYTES_MAX:
             raise InvalidArgument(f"key has {len(request.key)} bytes, the limit is {KEY_BYTES_MAX}")
         state = await self._member.fresh(context)
+        self._member.require_reader(context)  # again, since the state may have been stale
         if state.default_table is None:
             return pb.ResolveShardResponse()
         shard = state.home_of(key_hash(request.key))
@@ -60,7 +63,7 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
         exits = self._member.runs.exits_of(unreachable, self._member.clock.monotonic_ms())
         if not role.leader_id or unreachable:  # there may be no leader to list them
             exits += self._member.runs.notices(self._member.clock.monotonic_ms())
-        return pb.GetCoordinatorLeaderResponse(
+        response = pb.GetCoordinatorLeaderResponse(
             is_leader=role.is_leader,
             leader_id=role.leader_id,
             leader_address=role.leader_address or "",
@@ -76,9 +79,14 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
             node_id=self._member.coordinators.node_id,
             release=release(),
         )
+        if self._member.refusal_of_reader(context) is not None:  # anybody may look for the leader
+            del response.notices[:]
+            del response.peer_exits[:]
+        return response
 
     async def Heartbeat(self, request: pb.HeartbeatRequest, context: Context) -> pb.HeartbeatResponse:
-        """KvDB's heartbeat; Flotta's nodes do not send it. Anybody may, so it never counts as a sign of life."""
+        """KvDB's heartbeat; Flotta's nodes do not send it. It needs no internal token, so it is no sign of life."""
+        self._member.require_reader(context)
         require_text("node_id", request.node_id)
         return pb.HeartbeatResponse(accepted=request.node_id in self._member.store.state().nodes)
 
@@ -112,9 +120,11 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
         self, request: pb.WatchShardMapRequest, context: Context
     ) -> AsyncIterator[pb.ShardMapDelta]:
         records = any(key == MAP_KEY and value == RECORDS for key, value in context.invocation_metadata() or ())
+        self._member.require_reader(context)
         session = await self._member.ready_session()
         watch = self._member.watchers.watch(session, request.from_version, wire.MapScope.of(request), records=records)
         async for message in watch:
+            self._member.require_reader(context)  # the permission may have been revoked since
             yield message
 
     # --- changes, at the leader ---------------------------------------------------------------------------------------

@@ -61,6 +61,10 @@ class Credential:
         by_scope = {grant.scope: grant.right for grant in self.grants}
         return by_scope.get(scope, 0 if scope == CLUSTER else by_scope.get(ALL_TABLES, 0))
 
+    def has_token(self, digest: str, now_ms: int) -> bool:
+        """Whether the token with this digest is one of its own, and has not expired."""
+        return any(token.digest == digest and not 0 < token.until_ms <= now_ms for token in self.tokens)
+
     def grant_for(self, scope: str) -> Grant | None:
         return next((grant for grant in self.grants if grant.scope == scope), None)
 

@@ -172,7 +172,7 @@ class CoordinatorNode(ClusterNode):
         member = CoordinatorMember(
             self.known, role, group, store, pipeline, leadership, planner_loop, watchers,
             Forwarder(self.dial(), "coordinator", lambda: role.leader_address),
-            messages, clock, WaitLimits(), lambda: LEVEL,
+            messages, clock, WaitLimits(), lambda: LEVEL, has_internal_token=lambda _: True,
         )  # fmt: skip
         add = coordinator_pb2_grpc.add_CoordinatorServicer_to_server
         add(service.CoordinatorService(member), self.server)

@@ -104,4 +104,4 @@ def test_metrics_without_tls_are_logged(authority: Authority, capsys: pytest.Cap
     log_exposure("gateway", tls, http="127.0.0.1:17000")
     assert capsys.readouterr().err == ""
     log_exposure("gateway", tls, http="0.0.0.0:17000")
-    assert "anyone who reaches 0.0.0.0:17000 can read /metrics; set http_tls" in capsys.readouterr().err
+    assert "/metrics at 0.0.0.0:17000 and its token travel in plaintext; set http_tls" in capsys.readouterr().err

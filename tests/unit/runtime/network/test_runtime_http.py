@@ -6,14 +6,16 @@ import asyncio
 
 import httpx
 import pytest
+from flotta_runtime.config.settings import TokenSettings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_runtime.release import release
+from flotta_runtime.security.metrics_access import MetricsAccess
 from flotta_runtime.web.server import status_app, status_server
 
 
 async def test_metrics_need_their_token_but_probes_do_not() -> None:
-    app = status_app(Metrics("unit", "n-1"), lambda: (True, "serving"), "secret")
+    app = status_app(Metrics("unit", "n-1"), lambda: (True, "serving"), MetricsAccess("secret", is_open=True))
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://unit") as client:
         for presented in (None, "", "Bearer", "Bearer other", "Basic secret"):
             refused = await client.get("/metrics", headers={} if presented is None else {"Authorization": presented})
@@ -21,6 +23,17 @@ async def test_metrics_need_their_token_but_probes_do_not() -> None:
             assert "flotta_" not in refused.text
         assert "flotta_ready" in (await client.get("/metrics", headers={"Authorization": "Bearer secret"})).text
         assert [(await client.get(path)).status_code for path in ("/livez", "/readyz", "/healthz")] == [200] * 3
+
+
+@pytest.mark.parametrize(
+    ("listen", "allow_anonymous", "is_served"),
+    [("127.0.0.1:17000", False, True), ("0.0.0.0:17000", False, False), ("0.0.0.0:17000", True, True)],
+)
+def test_metrics_without_a_token_are_closed_beyond_loopback(listen, allow_anonymous, is_served) -> None:
+    access = TokenSettings(internal_token="internal", allow_anonymous=allow_anonymous).metrics_access(listen)
+    for headers in ([], [(b"authorization", b"Bearer ")], [(b"authorization", b"Bearer internal")]):
+        refusal = access.refusal(headers)
+        assert refusal == "" if is_served else "metrics_token_file" in refusal and "allow_anonymous" in refusal
 
 
 async def test_live_ready_and_metrics() -> None:

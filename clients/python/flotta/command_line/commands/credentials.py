@@ -25,8 +25,8 @@ group = typer.Typer(
     cls=GroupWithHelp,
     help="""Manage credentials and their permissions.
 
-    By default, clients without a token have full access to all tables. To change that, revoke the permissions of
-    `anonymous`.
+    Clients without a token have the permissions of `anonymous`. In a development cluster, those cover all tables
+    until you revoke them.
 
     Examples:
         flotta credential revoke anonymous --all-tables

@@ -81,7 +81,7 @@ def status(
 
     Lists the coordinators, gateways, nodes and shards, and says how many machines may fail. The address of any one
     coordinator or gateway is enough. Exit codes: 0 if the cluster is healthy, 1 if it has a problem, 4 if it is
-    unreachable.
+    unreachable. A closed cluster needs a token with `read` on the cluster, or FLOTTA_INTERNAL_TOKEN.
 
     Examples:
         flotta status
@@ -99,6 +99,7 @@ def status(
         where.tls,
         guesses=where.guesses,
         is_on_machine=where.is_on_machine,
+        secrets=where.coordinator_secrets(),
     )
     try:
         gathered = run(work, where)
@@ -183,7 +184,7 @@ def cluster(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: J
     Examples:
         flotta cluster
     """
-    overview = _map(coordinators, timeout)
+    overview = _map(find(coordinators=coordinators), timeout)
     facts = {
         "cluster_id": overview.cluster_id,
         "map_version": overview.map_version,
@@ -220,7 +221,7 @@ def nodes(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Jso
     Examples:
         flotta nodes
     """
-    overview = _map(coordinators, timeout)
+    overview = _map(find(coordinators=coordinators), timeout)
     if json_:
         print(json.dumps([asdict(node) for node in overview.nodes], indent=2))
     else:
@@ -244,7 +245,7 @@ def shards(
         flotta shards --node node-2
     """
     where = find(coordinators=coordinators, sends_token=False, **({} if gateway is None else {"gateway": gateway}))
-    overview = _map(coordinators, timeout)
+    overview = _map(where, timeout)
     if node is not None and node not in {known.node_id for known in overview.nodes}:
         fail(f"there is no node {node!r}", Exit.NOT_FOUND, "`flotta nodes` lists them")
     chosen = tuple(shard for shard in overview.shards if node is None or node in shard.replicas)
@@ -267,12 +268,11 @@ def _shard_sizes(where: Endpoints, cluster_id: str, timeout: str) -> ReadSizesRe
     return sizes
 
 
-def _map(coordinators: str | None, timeout: str) -> Overview:
+def _map(where: Endpoints, timeout: str) -> Overview:
     """The state that the coordinators report. Ends the command if none has a map, or if they belong to two clusters."""
-    where = find(coordinators=coordinators)
-    overview = run(
-        gather((), where.coordinators, duration_ms(timeout, "--timeout"), where.tls, guesses=where.guesses), where
-    )
+    timeout_ms = duration_ms(timeout, "--timeout")
+    secrets = where.coordinator_secrets()
+    overview = run(gather((), where.coordinators, timeout_ms, where.tls, guesses=where.guesses, secrets=secrets), where)
     for finding in overview.findings:
         if finding.kind == CLUSTERS_MIXED:
             fail(f"{where.coordinators_from}: {finding.text}", Exit.USAGE)

@@ -44,13 +44,20 @@ async def _follow(where: Endpoints, count: int | None, json_: bool) -> None:
     cluster_guard.check(where.coordinators)
     news: asyncio.Queue[tuple[ShardMap, ShardMap]] = asyncio.Queue()
     channels = AsyncChannels(tls_of(where.tls))
+    secrets = where.coordinator_secrets()
     watch = AsyncMapWatch(
-        where.coordinators, channels, lambda before, after: news.put_nowait((before, after)), grace_s=0
+        where.coordinators,
+        channels,
+        lambda before, after: news.put_nowait((before, after)),
+        grace_s=0,
+        secrets=secrets.for_addresses(*where.coordinators),
     )
     try:
         if not await watch.fetch():
             if watch.mixed:
                 raise InvalidArgumentError(f"{where.coordinators_from}: {watch.mixed}")
+            if watch.refusal:
+                raise secrets.error(watch.refusal, *where.coordinators)
             source = f"(addresses from {where.coordinators_from})"
             raise UnavailableError(f"no coordinator responded {source}: {watch.trouble}")
         if watch.current.version:

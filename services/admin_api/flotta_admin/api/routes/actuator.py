@@ -8,7 +8,6 @@ from fastapi import APIRouter, Path, Request, Response
 from flotta_cluster.errors import NotFound
 from flotta_runtime.monitoring.metrics import CONTENT_TYPE
 from flotta_runtime.release import release
-from flotta_runtime.security.metrics_access import REFUSAL, may_scrape
 from prometheus_client.metrics_core import Metric
 
 from flotta_admin.api.responses import PrettyJson, error_answer
@@ -60,9 +59,9 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/metrics", tags=["probes"], response_class=Response, summary="Prometheus Metrics")
     async def prometheus(request: Request) -> Response:
-        """Get this service's metrics in Prometheus format. If `metrics_token` is set, send it as a bearer token."""
-        if not may_scrape(context.metrics_token, request.scope["headers"]):
-            return error_answer("UNAUTHENTICATED", REFUSAL, 401, {"WWW-Authenticate": "Bearer"})
+        """Get this service's metrics in Prometheus format. Send `metrics_token` as a bearer token."""
+        if refusal := context.metrics_access.refusal(request.scope["headers"]):
+            return error_answer("UNAUTHENTICATED", refusal, 401, {"WWW-Authenticate": "Bearer"})
         return Response(await context.metrics.scraped(), media_type=CONTENT_TYPE)
 
     return routes

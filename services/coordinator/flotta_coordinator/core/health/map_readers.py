@@ -1,0 +1,41 @@
+"""Decides which callers without the internal token may read the shard map and the status notes.
+
+These name tables, queues, credentials and clients, so they need `read` on the cluster. The decision needs no quorum.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_cluster.errors import PermissionDenied, ServiceError, Unauthenticated
+from flotta_cluster.features import Feature
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+
+from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.upgrades.upgrade_transitions import level_in_use
+
+_NEEDED: Final = "the shard map and the status need a token that has read on the cluster, or the internal token"
+
+
+def is_public(state: ClusterState) -> bool:
+    """The implicit permission of `anonymous` on the cluster counts only while it may read all tables. Admin services
+    and smart clients of earlier releases send no token."""
+    anonymous = state.credentials.get(ANONYMOUS)
+    if anonymous is None or level_in_use(state) < Feature.PRIVATE_MAP.level:
+        return True
+    implicit = min(anonymous.permission_on(CLUSTER), anonymous.permission_on(ALL_TABLES))
+    return max(anonymous.granted_on(CLUSTER), implicit) >= Right.READ
+
+
+def refusal_of(state: ClusterState, digest: str | None, now_ms: int) -> ServiceError | None:
+    """The error for a caller whose token has this digest, or who has sent none; None if it may read."""
+    if is_public(state):
+        return None
+    if digest is None:
+        return Unauthenticated(_NEEDED)
+    holder = next((known for known in state.credentials.values() if known.has_token(digest, now_ms)), None)
+    if holder is None:
+        return Unauthenticated(f"the token is unknown, has expired, or is a signed one; {_NEEDED}")
+    if holder.permission_on(CLUSTER) < Right.READ:
+        return PermissionDenied(f"credential {holder.name} lacks read on the cluster")
+    return None
