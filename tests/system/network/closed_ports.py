@@ -12,19 +12,22 @@ import socket
 import ssl
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
+from itertools import product
 from pathlib import Path
 
 import grpc
 import httpx
 from flotta import Client
-from flotta_proto.flotta import access_pb2, access_pb2_grpc
-from flotta_proto.kvdb import gateway_pb2, gateway_pb2_grpc, kvstore_pb2, kvstore_pb2_grpc
+from flotta_cluster.health.health_call import CHECK
 from flotta_runtime.security.loopback import host_of, is_loopback
 
 from bench.harness.hosts import create_hosts, enter_sandbox, ip_of, on_host
 from tests.harness.deploy.helm_chart import pod_of, rendered, variables_of
 from tests.harness.network.certificates import Authority
+from tests.harness.network.grpc_methods import unauthenticated_answers
 from tests.harness.waiting import wait_until
 
 HOST = 1
@@ -33,6 +36,14 @@ NAME = "flotta-gateway.data.svc"
 ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 120
 CALL_S = 20
+TABLE = "tenant-northwind"
+HTTP_PROBES = ("/livez", "/readyz", "/healthz", "/admin/actuator/health")
+PRIVATE_PATHS = ("/metrics", "/admin/actuator/metrics", "/admin/nodes", "/admin/tables", "/admin/status")
+GRPC_PROBES = (
+    "kvdb.coordinator.Coordinator/GetCoordinatorLeader",
+    "kvdb.kvstore.KVService/Ping",
+    "flotta.pipeline.v1.Pipeline/Open",  # each request on this stream needs a permission
+)
 ENVIRONMENT = {
     "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
     "FLOTTA_STORAGE_MEMORY_BYTES": "128MiB",
@@ -77,7 +88,8 @@ def make_up(host: Host) -> None:
 def server(host: Host) -> Path:
     host.environment["FLOTTA_DATA"] = f"{host.folder}/data"
     host.start("flotta", "server", "--init", "--host", NAME, "--shards", "1")
-    host.wait_for("flotta put a b && flotta ops")
+    host.wait_for("flotta put a b && flotta ops && flotta nodes")
+    host.wait_for(f"flotta table create {TABLE} --replicas 1")
     return next(host.folder.glob("data/**/ca.pem"))
 
 
@@ -103,6 +115,7 @@ def services(host: Host) -> Path:
     (url,) = re.findall(r"flottas://\S+", created.stdout)
     write_as_application(url)
     host.wait_for("FLOTTA_TOKEN_FILE=operator-token flotta get a")
+    host.wait_for("env -u FLOTTA_INTERNAL_TOKEN FLOTTA_TOKEN_FILE=operator-token flotta nodes")
     return authority.cert
 
 
@@ -136,52 +149,49 @@ def chart(host: Host) -> Path:
 def write_as_application(url: str) -> None:
     with Client(url, timeout_ms=WAIT_S * 1000) as client:
         client.put("a", "b")
+        client.create_table(TABLE, replicas=1)
 
 
-def codes_of(channel: grpc.Channel) -> set[grpc.StatusCode]:
-    """The results of calls for rows at a gateway and at a storage node, and for credentials at a coordinator."""
-    gateway, node = gateway_pb2_grpc.KvGatewayStub(channel), kvstore_pb2_grpc.KVServiceStub(channel)
-    calls: list[Callable[[], object]] = [
-        lambda: gateway.Get(gateway_pb2.GetRequest(key=b"a"), timeout=CALL_S),
-        lambda: gateway.Put(gateway_pb2.PutRequest(key=b"a", value=b"c"), timeout=CALL_S),
-        lambda: node.Get(kvstore_pb2.KeyRequest(key=b"a"), timeout=CALL_S),
-        lambda: next(access_pb2_grpc.AccessStub(channel).Watch(access_pb2.WatchRequest(), timeout=CALL_S)),
-    ]
-    codes = set()
-    with channel:
-        for call in calls:
-            try:
-                call()
-            except grpc.RpcError as error:
-                codes.add(error.code())
-            else:
-                codes.add(grpc.StatusCode.OK)
-    return codes
+def try_grpc(address: str, ca_file: Path) -> dict[str, bytes]:
+    """What the port answers without a secret, by method; empty if it does not speak gRPC."""
+    encrypted = grpc.secure_channel(address, grpc.ssl_channel_credentials(ca_file.read_bytes()))
+    with grpc.insecure_channel(address) as plain, encrypted:
+        assert not speaks_grpc(plain), f"{address} accepts plaintext"
+        return unauthenticated_answers(encrypted) if speaks_grpc(encrypted) else {}
 
 
-def status_of(url: str, ca_file: Path) -> int | None:
-    """None: the port does not speak this protocol."""
+def speaks_grpc(channel: grpc.Channel) -> bool:
     try:
-        return httpx.get(url, verify=ssl.create_default_context(cafile=ca_file), timeout=CALL_S).status_code
-    except httpx.TransportError:
-        return None
+        channel.unary_unary(CHECK)(b"", timeout=CALL_S)
+    except grpc.RpcError as error:
+        assert error.code() is grpc.StatusCode.UNAVAILABLE, error
+        return False
+    return True
+
+
+def try_http(address: str, ca_file: Path) -> dict[str, bytes]:
+    """What the port answers without a secret, by path; empty if it does not speak HTTP/1.1."""
+    answers = {}
+    with httpx.Client(verify=ssl.create_default_context(cafile=ca_file), timeout=CALL_S) as client:
+        for scheme, path in product(("http", "https"), (*HTTP_PROBES, *PRIVATE_PATHS)):
+            with suppress(httpx.TransportError):  # the port has another protocol
+                answer = client.get(f"{scheme}://{address}{path}")
+                if answer.status_code not in (401, 403, 404):
+                    answers[path] = answer.content
+    return answers
 
 
 def try_ports(ports: set[int], ca_file: Path) -> None:
     """The CA's certificate is no secret."""
-    refusals = 0
+    reached = Counter[str]()
     for port in sorted(ports):
         address = f"{NAME}:{port}"
-        plain = codes_of(grpc.insecure_channel(address))
-        encrypted = codes_of(grpc.secure_channel(address, grpc.ssl_channel_credentials(ca_file.read_bytes())))
-        statuses = {scheme: status_of(f"{scheme}://{address}/admin/nodes", ca_file) for scheme in ("http", "https")}
-        print(port, plain, encrypted, statuses)
-        assert plain == {grpc.StatusCode.UNAVAILABLE}
-        assert grpc.StatusCode.OK not in encrypted
-        assert statuses["http"] in (None, 404)
-        assert statuses["https"] in (None, 401, 403, 404)
-        refusals += grpc.StatusCode.UNAUTHENTICATED in encrypted or statuses["https"] in (401, 403)
-    assert refusals >= 4, "some services were not reached"
+        answers = try_grpc(address, ca_file) | try_http(address, ca_file)
+        print(port, sorted(answers))
+        assert {name for name in answers if not name.startswith("grpc.")} <= {*GRPC_PROBES, *HTTP_PROBES}
+        assert not any(TABLE.encode() in answer for answer in answers.values())
+        reached.update(answers.keys())
+    assert all(reached[name] for name in GRPC_PROBES) and reached["/livez"] >= 3, "some services were not reached"
 
 
 def main() -> None:
