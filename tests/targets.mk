@@ -66,7 +66,7 @@ test-frameworks: build ## run upstream framework tests against flotta.contrib (m
 kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; TRANSPORT=grpcio uses grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/system/gateway/test_kvdb_sequences.py
 
-mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (twelve minutes)
+mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (15 minutes; needs root)
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_queue_limits.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_workers.py $(OTHER)
@@ -78,6 +78,8 @@ mixed-releases: build ## test a cluster that mixes this release with the built c
 	$(PYTHON) tests/releases/mixed_hold.py $(OTHER) --machines 3
 	$(PYTHON) tests/releases/mixed_hold.py $(OTHER) --machines 3 --grow
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
+	$(PYTHON) -m tests.releases.mixed_closing $(OTHER) open
+	$(PYTHON) -m tests.releases.mixed_closing $(OTHER) closed
 
 mixed-full-disk: build ## test full disks in such a cluster (two minutes; needs root)
 	$(PYTHON) tests/releases/mixed_full_disk.py $(OTHER)

@@ -3,7 +3,8 @@
     sudo .venv/bin/python -m tests.releases.mixed_closing /path/to/a/checkout/of/0.10.0 open|closed
 
 Neither cluster has TLS, and the closed one requires tokens. At first the operator skips the changelog's steps: each new
-process must stop, or stay unready, and name the setting. Then all processes are upgraded with the settings.
+process must stop, or stay unready, and name the setting. Then all processes are upgraded with the settings. Afterwards
+the closed cluster refuses the shard map and the metrics to a caller without a token, and the open one serves them.
 """
 
 from __future__ import annotations
@@ -15,10 +16,14 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
+import grpc
 import httpx
 from flotta import Client
+from flotta_proto.kvdb.coordinator_pb2 import GetShardMapRequest
+from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 
 from bench.harness.hosts import HOSTS, create_hosts, enter_sandbox, ip_of, on_host
 from tests.harness.waiting import wait_until
@@ -30,8 +35,10 @@ GATEWAY_HOSTS = HOSTS[:2]
 GATEWAYS = ",".join(f"{ip_of(host)}:7000" for host in GATEWAY_HOSTS)
 PLAINTEXT = {"FLOTTA_ALLOW_PLAINTEXT": "true"}
 ANONYMOUS = {"FLOTTA_ALLOW_ANONYMOUS": "true"}
+METRICS = {"FLOTTA_METRICS_TOKEN": "for-prometheus"}
 WAIT_S = 120
 PAUSE_S = 0.02
+SMART_PAUSE_S = 0.5
 
 
 class Services:
@@ -40,10 +47,11 @@ class Services:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.running: dict[tuple[str, int], subprocess.Popen[bytes]] = {}
+        self.internal_token = secrets.token_hex()
         self._environment = {
             "PATH": os.environ["PATH"],
             "HOME": str(folder),
-            "FLOTTA_INTERNAL_TOKEN": secrets.token_hex(),
+            "FLOTTA_INTERNAL_TOKEN": self.internal_token,
             "FLOTTA_ADMIN_API_KEY": secrets.token_hex(),
             "FLOTTA_COORDINATORS": COORDINATORS,
             "FLOTTA_ADMIN": f"http://{ip_of(1)}:8089",
@@ -83,10 +91,14 @@ class Services:
         return subprocess.check_output(words, env=self._environment | PLAINTEXT, text=True, timeout=2 * WAIT_S)
 
 
-def readiness(service: str, host: int) -> httpx.Response:
+def url_of(service: str, host: int) -> str:
     port = PORTS[service] + 10_000 if service in PORTS else 8089
+    return f"http://{ip_of(host)}:{port}"
+
+
+def readiness(service: str, host: int) -> httpx.Response:
     try:
-        return httpx.get(f"http://{ip_of(host)}:{port}/readyz")
+        return httpx.get(f"{url_of(service, host)}/readyz")
     except httpx.TransportError:
         return httpx.Response(503)
 
@@ -105,6 +117,27 @@ def write(url: str, stopping: threading.Event) -> int:
         counted = sum(int(entry.value) for entry in client.scan("counter-"))
     assert counted == writes, f"{writes} increments were acknowledged, and {counted} are stored"
     return writes
+
+
+def read_directly(internal_token: str, stopping: threading.Event) -> int:
+    """Returns the number of reads by smart clients. Each is a new one, so that it needs the map."""
+    reads = 0
+    while not stopping.wait(SMART_PAUSE_S):
+        with Client.smart(COORDINATORS, internal_token=internal_token) as client:
+            client.get("counter-0")
+        reads += 1
+    return reads
+
+
+def is_map_open() -> bool:
+    with grpc.insecure_channel(f"{ip_of(1)}:9001") as channel:
+        try:
+            CoordinatorStub(channel).GetShardMap(GetShardMapRequest(), timeout=WAIT_S)
+        except grpc.RpcError as error:
+            if error.code() is not grpc.StatusCode.UNAUTHENTICATED:
+                raise
+            return False
+    return True
 
 
 def start_cluster(services: Services, old: Path, *, is_closed: bool) -> str:
@@ -141,13 +174,25 @@ def upgrade_without_the_steps(services: Services, *, is_closed: bool) -> None:
 
 
 def upgrade(services: Services, settings: dict[str, str]) -> None:
-    for service in ("gateway", "storage", "coordinator", "admin"):
+    for service in ("admin", "gateway", "storage", "coordinator"):
         for host in (host for name, host in list(services.running) if name == service):
             if service in ("storage", "coordinator") and services.running[service, host].poll() is None:
                 services.operate(THIS, f"may-restart {service}-{host} --wait --wait-max 2m")
+                assert is_map_open(), "processes of the other release read the map without a token"
             services.start(THIS, service, host, settings)
             wait_until_ready(service, host)
             print(f"{service}-{host} is upgraded")
+
+
+def check_names(services: Services, *, is_closed: bool) -> None:
+    services.operate(THIS, "upgrade finish")
+    assert is_map_open() != is_closed
+    assert services.operate(THIS, "nodes").count("ALIVE") == len(HOSTS)
+    for service in PORTS:
+        scrape = partial(httpx.get, f"{url_of(service, 1)}/metrics", timeout=WAIT_S)
+        assert scrape().status_code == (401 if is_closed else 200)
+        assert scrape(headers={"Authorization": "Bearer for-prometheus"}).is_success
+    print(f"without a token, the map and the metrics are {'refused' if is_closed else 'served'}")
 
 
 def main() -> None:
@@ -158,19 +203,25 @@ def main() -> None:
     is_closed = given.cluster == "closed"
     services = Services(enter_sandbox())
     create_hosts()
-    url = start_cluster(services, given.other.resolve() / ".venv/bin", is_closed=is_closed)
+    old = given.other.resolve() / ".venv/bin"
+    url = start_cluster(services, old, is_closed=is_closed)
     stopping = threading.Event()
-    with ThreadPoolExecutor(1) as threads:
+    os.environ |= PLAINTEXT  # for the smart clients
+    with ThreadPoolExecutor(2) as threads:
         load = threads.submit(write, url, stopping)
+        smart_load = threads.submit(read_directly, services.internal_token, stopping)
         try:
             upgrade_without_the_steps(services, is_closed=is_closed)
-            upgrade(services, PLAINTEXT if is_closed else PLAINTEXT | ANONYMOUS)
+            if is_closed:
+                services.operate(old, "credential revoke anonymous --cluster")
+            upgrade(services, PLAINTEXT | (METRICS if is_closed else ANONYMOUS))
+            check_names(services, is_closed=is_closed)
         except AssertionError:
             services.print_logs()
             raise
         finally:
             stopping.set()
-        print(f"{load.result()} writes, and none has failed")
+        print(f"{load.result()} writes and {smart_load.result()} reads by smart clients, and none has failed")
 
 
 if __name__ == "__main__":
