@@ -1,5 +1,6 @@
 """Loads rows into a cluster batch by batch. Unless it may replace values, a load writes only keys that do not exist, so
-it also keeps a row that another client writes meanwhile.
+it also keeps a row that another client writes meanwhile. It then extends the life of a row with an equal value, but
+never shortens it.
 
 Before a batch is sent, the journal, if there is one, says which batch it is. So after an interruption it is known what
 may have been written: all rows before that batch, and any part of it.
@@ -38,8 +39,10 @@ from flotta.bulk.plan import (
     RowDigest,
     after_refusal,
     batches,
+    extension_of,
     is_written,
     late_put_of,
+    outlives,
     put_of,
     wanted,
 )
@@ -66,6 +69,7 @@ class _Outcome:
     refused: list[tuple[Row, str]] = field(default_factory=list)
     expired: int = 0
     skipped: int = 0
+    outliving: int = 0
 
 
 class Loading:
@@ -88,6 +92,7 @@ class Loading:
         self.resumed_at = 0
         self.expired = 0
         self.skipped = 0
+        self.outliving = 0  # equal rows that expire later in the table than in the file
         self.waits_for = ""
         self._table = table
         self._on_conflict = on_conflict
@@ -140,6 +145,7 @@ class Loading:
         if not outcome.refused:
             self.expired += outcome.expired
             self.skipped += outcome.skipped
+            self.outliving += outcome.outliving
             return reached
         reached = after_refusal(reached, outcome.written, _new_load_id())
         self._journal.write(reached)
@@ -195,13 +201,21 @@ class Loading:
         if self._if_absent:
             outcome.skipped = len(batch) - outcome.expired - len(chosen)
         waiting = [(row, put_of(row, reached, self._on_conflict)) for row in chosen if not is_written(row, reached)]
+        existing = self._send(waiting, outcome, reached)
+        while extensions := self._settle_existing(existing, reached.sent_ms, outcome):
+            existing = self._send(extensions, outcome, None)
+        return outcome
+
+    def _send(self, writes: Sequence[tuple[Row, Put]], outcome: _Outcome, reached: LoadCheckpoint | None) -> list[Row]:
+        """Returns the rows whose conditions failed. `reached` is None for writes that are always safe to repeat."""
+        waiting = list(writes)
         existing: list[Row] = []
-        part_rows = len(batch)
+        part_rows = len(writes)
         while waiting:
             part = waiting[:part_rows]
             waiting = waiting[part_rows:]
             try:
-                if not 0 <= self._now_ms() - reached.sent_ms < REMEMBERED_MS:
+                if reached is not None and not 0 <= self._now_ms() - reached.sent_ms < REMEMBERED_MS:
                     part = self._pending_writes([row for row, _ in part], reached)
                 puts = [put for _, put in part]
                 results = self._table.batch(puts, return_errors=True, timeout_ms=self._attempt_ms) if puts else []
@@ -230,11 +244,11 @@ class Loading:
                 self._progressed()
             else:
                 self._back_off(stuck)
-        self._settle_existing(existing, outcome)
-        return outcome
+        return existing
 
-    def _settle_existing(self, rows: Sequence[Row], outcome: _Outcome) -> None:
-        """Decide about the rows that were not written because their keys exist."""
+    def _settle_existing(self, rows: Sequence[Row], sent_ms: int, outcome: _Outcome) -> list[tuple[Row, Put]]:
+        """Decide about the rows that were not written because their keys exist. Returns the writes that extend some."""
+        extensions = []
         if self._on_conflict is OnConflict.SKIP:
             outcome.skipped += len(rows)
         elif self._on_conflict is OnConflict.REFUSE and rows:
@@ -242,6 +256,11 @@ class Loading:
             for row, entry in zip(rows, entries, strict=True):
                 if entry is None or not self._is_same(entry.value, row.value):
                     outcome.refused.append((row, "its key has a different value in the table; --replace overwrites it"))
+                elif extension := extension_of(row, entry, sent_ms, self._now_ms()):
+                    extensions.append((row, extension))
+                elif outlives(entry, row, sent_ms):
+                    outcome.outliving += 1
+        return extensions
 
     def _pending_writes(self, rows: Sequence[Row], reached: LoadCheckpoint) -> list[tuple[Row, Put]]:
         """The writes that are still to be done, after the cluster may have forgotten the request ids of this batch."""

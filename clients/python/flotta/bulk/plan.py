@@ -20,6 +20,7 @@ from flotta.models import Duration, Entry, Put
 
 LOAD_BATCH_ROWS_MAX = 1_000
 BYTES_MAX = 4 << 20  # of a batch with several rows
+SAME_EXPIRY_MS = 60_000  # a write sends a TTL, so its delay moves the expiry time
 
 
 class OnConflict(enum.Enum):
@@ -156,6 +157,20 @@ def late_put_of(
         if_version=0 if entry is None or on_conflict is not OnConflict.REPLACE else entry.version,
         request_id=f"{first.request_id}:{now_ms}",
     )
+
+
+def extension_of(row: Row, entry: Entry, sent_ms: int, now_ms: int) -> Put | None:
+    """The write that lets an entry with the row's value live as long as the row. None: it does already."""
+    ends_ms = row.ends_ms(sent_ms)
+    if not entry.expire_time_ms or 0 < ends_ms <= max(entry.expire_time_ms, now_ms):
+        return None
+    return Put(row.key, row.value, _ttl_ms(row, sent_ms, now_ms), if_version=entry.version)
+
+
+def outlives(entry: Entry, row: Row, sent_ms: int) -> bool:
+    """Whether the entry expires clearly later than the row would."""
+    ends_ms = row.ends_ms(sent_ms)
+    return bool(ends_ms) and (not entry.expire_time_ms or entry.expire_time_ms > ends_ms + SAME_EXPIRY_MS)
 
 
 def _ttl_ms(row: Row, sent_ms: int, now_ms: int) -> Duration | None:

@@ -208,6 +208,24 @@ def test_interrupted_load_does_not_conflict_with_its_own_rows(desk: Desk, hours:
     assert (desk.values(), desk.gateway.version) == (expected(10), 10)
 
 
+@pytest.mark.parametrize("hours", [0, 24])
+def test_equal_row_lives_at_least_as_long_as_the_file_says(desk: Desk, hours: int) -> None:
+    week_ms = 7 * 24 * HOUR_MS
+    text = f"key,value,ttl_ms\nsooner,1,{week_ms}\nendless,1,\nlater,1,{week_ms}\nsame,1,{week_ms}\n"
+    desk.load(text)
+    stored = {b"sooner": 2 * 24 * HOUR_MS, b"endless": week_ms, b"later": 2 * week_ms, b"same": week_ms}
+    for key, left_ms in stored.items():
+        desk.gateway.rows[key].expire_time_ms = NOW_MS + left_ms
+    with pytest.raises(KeyboardInterrupt):
+        desk.load(text, answered=0, on_conflict=OnConflict.REFUSE)
+    desk.now_ms += hours * HOUR_MS
+    done = desk.load(text, on_conflict=OnConflict.REFUSE)
+    puts = [put for put in desk.gateway.seen if isinstance(put, gw.PutRequest)]
+    ttls = {put.key: put.options.ttl_ms for put in puts[-2:]}
+    assert ttls == {b"sooner": week_ms - hours * HOUR_MS, b"endless": 0}
+    assert (desk.gateway.version, done.outliving) == (4 + 2, 1)
+
+
 def test_value_that_does_not_fit_into_the_response_is_compared_alone(desk: Desk) -> None:
     desk.load(table(1))
     desk.gateway.script = [None, None, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="the values do not fit")]

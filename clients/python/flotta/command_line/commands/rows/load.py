@@ -226,6 +226,9 @@ class _Load:
             loading = self._new_loading(client, records)
             with _with_advice(loading, self._journal, self._progress):
                 loading.run(rows)
+        if loading.outliving:
+            rows_text = count(loading.outliving, "row")
+            _print_warnings([f"the table keeps a later expiry, or none, for {rows_text}; --replace uses the file's"])
         _print_result(loading, self._report, if_absent, request.json)
 
     def _read(self, file: io.BufferedReader, stack: contextlib.ExitStack) -> Records:
