@@ -270,7 +270,7 @@ async def test_state_and_outcomes_survive_a_restart(tmp_path: Path) -> None:
         ({"node": "a", "peers": {"a": "127.0.0.1"}}, "has no port"),
         ({"node": "a", "peers": {"a": "127.0.0.1:1", "b": "127.0.0.1:1"}}, "the same address twice"),
         ({"node": "a", "peers": {"a": "10.0.0.1:1"}}, "token is missing"),
-        ({"node": "a", "peers": {"a": "10.0.0.1:1"}, "token": "t"}, "pass `tls`, or `insecure=True`"),
+        ({"node": "a", "peers": {"a": "10.0.0.1:1"}, "token": "t"}, "pass `tls=.*, or `insecure=True`"),
         ({"node": "a", "peers": {"a": "127.0.0.1:1"}, "listen": "0.0.0.0:1"}, "token is missing"),
         ({"open_services": ["my.Service"]}, "a list of names from `services`"),
         ({"node": "a b"}, "must be 1 to 128 letters"),

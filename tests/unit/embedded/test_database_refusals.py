@@ -1,7 +1,8 @@
 """Calls that an embedded database refuses without changing anything, and the protection of its port."""
 
 import pytest
-from flotta_embedded import CannotStart, CommandError, Database, Registry
+from flotta import TlsFiles
+from flotta_embedded import AsyncDatabase, CannotStart, CommandError, Database, Registry
 from flotta_embedded.database.port_security import TOKEN_FILE, PortSecurity, access_rules
 from flotta_runtime.security.method_access import Access, AllowedCaller
 
@@ -36,6 +37,35 @@ def test_nodes_of_one_user_share_a_private_random_token(tmp_path, monkeypatch):
     (tmp_path / "ann" / TOKEN_FILE).chmod(0o644)
     with pytest.raises(CannotStart, match="can be read by others"):
         security.node_token(has_port=True)
+
+
+@pytest.mark.parametrize("tls", [TlsFiles(), TlsFiles("cert.pem", "key.pem"), TlsFiles(ca_file="ca.pem")], ids=str)
+def test_tls_that_leaves_plaintext_is_refused_beyond_loopback(tmp_path, tls):
+    with pytest.raises(ValueError, match=r"is beyond loopback.*cert_file=…, key_file=…, ca_file=….*insecure=True"):
+        AsyncDatabase(tmp_path, peers={"node-1": "10.0.0.1:1"}, token="a secret", tls=tls)
+
+
+def test_complete_tls_is_enough_beyond_loopback():
+    tls = TlsFiles("cert.pem", "key.pem", ca_file="ca.pem")
+    PortSecurity.of("a secret", tls, insecure=False).check(["10.0.0.1:1"])
+
+
+def test_token_loses_its_line_end():
+    assert PortSecurity.of("a secret\r\n", None, insecure=False).node_token(has_port=True) == "a secret"
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "sentence"),
+    [
+        ({"token": " \n"}, ValueError, "token is missing"),
+        ({"token": "pässword"}, ValueError, "token must be printable ASCII"),
+        ({"token": b"a secret"}, TypeError, "token is of type bytes"),
+        ({"token": "a secret", "tls": True}, TypeError, "tls is of type bool"),
+    ],
+)
+def test_unusable_token_or_tls_is_refused(tmp_path, options, error, sentence):
+    with pytest.raises(error, match=sentence):
+        AsyncDatabase(tmp_path, peers={"node-1": "10.0.0.1:1"}, insecure=True, **options)
 
 
 def test_only_services_that_are_declared_open_need_no_token():

@@ -80,7 +80,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
       machine. For another name, or an address behind NAT, it defaults to that port on all interfaces.
     - `token`: a secret shared by all nodes. Required beyond loopback. On loopback, the nodes of one user default to a
       random token in the private file `flotta/embedded-token` under `$XDG_STATE_HOME` or `~/.local/state`.
-    - `tls`: certificates for the port and all connections. Required beyond loopback, unless `insecure` is True.
+    - `tls`: a `flotta.TlsFiles` with `cert_file`, `key_file` and `ca_file`, for the port and all connections. Required
+      beyond loopback, unless `insecure` is True.
     - `insecure`: send the token and the data in plaintext beyond loopback.
     - `services`: your own gRPC services to serve on the same port, each as (generated registration function, servicer,
       "package.Service"). Callers must send `token` in the metadata `x-kvdb-internal-token`.
@@ -116,7 +117,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         if path == "":
             raise ValueError('path is empty. Check the variable; pass "." for the working directory')
         members = checked_peers(node, peers, listen)
-        self._security = PortSecurity(token, tls is not None, insecure)
+        self._security = PortSecurity.of(token, tls, insecure)
         self._security.check([*members.values(), listen])
         if not isinstance(registry, Registry | None):
             raise TypeError(f"registry is of type {type(registry).__name__}; it must be a Registry")

@@ -10,11 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from flotta_runtime.config.addresses import split_address
+from flotta_runtime.config.secret_settings import for_metadata
+from flotta_runtime.config.texts import trimmed
 from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.server import GrpcService
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.security.method_access import RULES, AccessRules, OpenService
 from flotta_runtime.security.secret_files import read_or_make
+from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta_embedded.errors import CannotStart
 
@@ -29,6 +32,17 @@ class PortSecurity:
     has_tls: bool
     insecure: bool
 
+    @classmethod
+    def of(cls, token: str | None, tls: TlsFiles | None, insecure: bool) -> PortSecurity:
+        """From the arguments as a program passes them. The token loses the line end that its file may have."""
+        if not isinstance(token, str | None):
+            raise TypeError(f"token is of type {type(token).__name__}; it must be a str")
+        if not isinstance(tls, TlsFiles | None):
+            raise TypeError(f"tls is of type {type(tls).__name__}; it must be a flotta.TlsFiles")
+        # The certificate encrypts the port, and the CA encrypts the connections to other nodes.
+        has_tls = tls is not None and tls.cert_file is not None and tls.ca_file is not None
+        return cls(for_metadata(trimmed(token or ""), "token"), has_tls, insecure)
+
     def check(self, addresses: Iterable[str]) -> None:
         """ValueError if the node must not bind or call one of these addresses. Empty ones are ignored."""
         far = [address for address in addresses if address and not is_loopback(split_address(address)[0])]
@@ -37,7 +51,8 @@ class PortSecurity:
         if far and not self.has_tls and self.insecure is not True:
             raise ValueError(
                 f"{far[0]} is beyond loopback, where others could read the token and the data: "
-                "pass `tls`, or `insecure=True` on a network that you trust"
+                "pass `tls=flotta.TlsFiles(cert_file=…, key_file=…, ca_file=…)`, "
+                "or `insecure=True` on a network that you trust"
             )
 
     def node_token(self, *, has_port: bool) -> str:
