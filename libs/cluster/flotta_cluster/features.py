@@ -90,6 +90,7 @@ class Feature(enum.Enum):
     DECLARED_INDEXES = 36, "changes to the strictness of an index"
     # `derives_grants` of finish_upgrade; `derived` of grants; `saved_limits` of tables
     DERIVED_GRANTS = 37, "implicit permissions"
+    STORED_SIGN_OUTS = 37, "stored sign-outs"  # set_sign_outs
     REVISION_EPOCHS = 37, "revisions that a restore does not reuse"  # of the embedded database
     PRIVATE_MAP = 37, "a shard map that needs a permission"  # stores nothing; earlier releases read it without a token
     LOGGED_RULES = 37, "read-only tables in the logs of their shards"

@@ -16,7 +16,7 @@ from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_cluster.health.kinds import COPY_REFUSED, NOT_REACHED
 from flotta_consensus.api import RoleChange
 from flotta_proto.flotta.cluster_pb2 import DiskReport, NodeHeartbeatResponse
-from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
+from flotta_proto.flotta.gateways_pb2 import AdminService, EndedSessions, Gateway
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_replica.node.group import Role
 from flotta_runtime.clock import Clock
@@ -90,6 +90,7 @@ class LeaderSession:
         self.admins = KnownGateways[AdminService]()
         self.archive_writers = ArchiveWriters(now_ms)
         self.console_codes = UnusedCodes()
+        self.ended_sessions = EndedSessions()  # of the console, with those that are not logged yet
         self.ended = False
         self._wakers: dict[asyncio.Event, None] = {}  # in the order in which they came
 

@@ -32,6 +32,7 @@ from flotta_coordinator.core.state import (
     Operation,
     Recoveries,
     Shard,
+    SignOuts,
     Table,
 )
 
@@ -51,6 +52,7 @@ _CREDENTIAL = keys.DATA + b"credential/"
 _START = keys.DATA + b"start/"
 _ARCHIVE = keys.DATA + b"archive/"
 _ACCESS = keys.DATA + b"access/"
+_SIGN_OUTS = keys.DATA + b"sign-outs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +80,7 @@ def load(view: View) -> ClusterState:
     head = read_head(view)
     recoveries = view.get(_RECOVERIES)
     former = view.get(_FORMER)
+    sign_outs = view.get(_SIGN_OUTS)
 
     def rows_of(prefix: bytes, kind: type[T]) -> tuple[T, ...]:
         return tuple(decode(kind, row) for _, row in view.scan(prefix, keys.prefix_end(prefix)))
@@ -100,6 +103,7 @@ def load(view: View) -> ClusterState:
         starts={start.node_id: start for start in rows_of(_START, NodeStart)},
         archives={archive.place: archive for archive in rows_of(_ARCHIVE, ExpectedArchive)},
         access_log=rows_of(_ACCESS, Decision),
+        sign_outs=decode(SignOuts, sign_outs) if sign_outs is not None else SignOuts(),
     )
 
 
@@ -119,6 +123,8 @@ def write(overlay: Overlay, applied: Applied) -> None:
         overlay.put(_RECOVERIES, encode(state.recoveries))
     if applied.former:
         overlay.put(_FORMER, encode(state.former))
+    if applied.sign_outs:
+        overlay.put(_SIGN_OUTS, encode(state.sign_outs))
     for number in applied.operations:
         if number in state.operations:
             overlay.put(_numbered(_OPERATION, number), encode(state.operations[number]))

@@ -251,4 +251,3 @@ def test_browsers_do_not_cache_values(admin: Visitor, client: Client, table: str
     for page in ("keys", "key", "edit-key", "key-value"):
         answer = admin.http.get(f"{page}?{place(table, b'secret')}")
         assert (answer.status_code, answer.headers["cache-control"]) == (200, "no-store"), page
-    assert "no-store" not in admin.http.get("tables").headers["cache-control"]

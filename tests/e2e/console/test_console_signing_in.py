@@ -27,6 +27,22 @@ def test_sign_in_requires_the_correct_key(console: Console) -> None:
     assert page.get_by_label("Admin key").is_visible()
 
 
+@pytest.mark.system
+def test_sign_out_ends_the_session_for_back_and_for_a_copy_of_the_cookie(console: Console) -> None:
+    page = console.sign_in("access")
+    page.get_by_role("link", name="Tables").click()
+    page.get_by_role("heading", name="Tables").wait_for()
+    copy = {cookie["name"]: cookie["value"] for cookie in console.context.cookies()}
+    assert httpx.get(f"{console.address}access", cookies=copy).status_code == 200
+    page.get_by_role("button", name="Sign out").click()
+    page.get_by_label("Admin key").wait_for()
+    assert httpx.get(f"{console.address}access", cookies=copy).headers["location"] == "sign-in?to=access"
+    for protected in ("tables", "access"):
+        page.go_back()
+        assert page.url == f"{console.address}sign-in?to={protected}"
+        assert page.get_by_role("navigation").count() == 0
+
+
 def test_admin_api_rejects_the_session_cookie(signed_in: httpx.Client) -> None:
     cookies = dict(signed_in.cookies)
     assert len(cookies) == 1
@@ -64,7 +80,7 @@ def test_sign_in_works_behind_a_proxy_over_plain_http(console: Console) -> None:
         assert page.url == f"{address}/console/"
         with page.expect_response("**/console/*") as updated:  # the page updates itself below the path, too
             pass
-        assert updated.value.status in (200, 304)
+        assert updated.value.status == 200
         cookies = console.context.cookies()
         assert {(one["path"], one["secure"]) for one in cookies} == {("/ops/flotta/console", False)}
         page.get_by_role("button", name="Sign out").click()

@@ -34,8 +34,7 @@ def path_proxy(service: str, path: str) -> Iterator[int]:
             for name, value in answer.getheaders():
                 if name.lower() not in (*HOP_BY_HOP, "content-length"):
                     self.send_header(name, value)
-            if answer.status != 304:
-                self.send_header("Content-Length", str(len(content)))
+            self.send_header("Content-Length", str(len(content)))
             self.end_headers()
             self.wfile.write(content)
 

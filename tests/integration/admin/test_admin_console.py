@@ -91,8 +91,9 @@ async def test_a_code_works_once_in_the_cluster(tmp_path: Path) -> None:
 
 async def test_only_services_with_the_same_secrets_share_sessions(cluster: Cluster) -> None:
     async with admin(cluster.addresses) as one, admin(cluster.addresses) as other, browser(one) as web:
-        assert (await sign_in(web)).status_code == 303
         async with browser(other) as behind_the_same_name:
+            await sign_in(behind_the_same_name)  # these coordinators keep no sign-outs, so its record starts here
+            assert (await sign_in(web)).status_code == 303
             behind_the_same_name.cookies = web.cookies
             assert await is_in(behind_the_same_name)
         async with admin(cluster.addresses, api_key=SecretStr("a new key")) as changed, browser(changed) as later:

@@ -125,7 +125,10 @@ async def _http(cluster: MatrixCluster, method: str, port: int, request: HttpReq
     options = request.options
     if options.get("data") == {"secret": OWN_SECRET}:
         options = {"data": {"secret": caller.secret or "none"}}
-    headers = {**caller.headers, "cookie": cluster.cookies[caller.name]}
+    cookie = cluster.cookies[caller.name]
+    if cookie and request.path in ("/console/sign-in", "/console/sign-out"):  # these end the session
+        cookie = await cluster.sign_in(caller.secret)
+    headers = {**caller.headers, "cookie": cookie}
     answer = await send_http(port, method, request.path, headers, **options)
     location = answer.headers.get("location", "")
     if method == "GET" and location.startswith("key?"):  # that page says why the key cannot be shown

@@ -167,10 +167,12 @@ class MatrixCluster:
         known = self.whole.admin._credentials
         await until(lambda: "cluster-admin" in known._by_name and known._named("cluster-admin").cluster)
         for caller in CALLERS.values():
-            answer = await send_http(
-                self.whole.admin.port, "POST", "/console/sign-in", {}, data={"secret": caller.secret}
-            )
-            self.cookies[caller.name] = answer.headers.get("set-cookie", "").partition(";")[0]
+            self.cookies[caller.name] = await self.sign_in(caller.secret)
+
+    async def sign_in(self, secret: str) -> str:
+        """The cookie of a new session of the console; empty if the secret is refused."""
+        answer = await send_http(self.whole.admin.port, "POST", "/console/sign-in", {}, data={"secret": secret})
+        return answer.headers.get("set-cookie", "").partition(";")[0]
 
     # --- what a refused request must not change
 

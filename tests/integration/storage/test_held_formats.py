@@ -17,6 +17,7 @@ from flotta_cluster.features import Feature
 from flotta_coordinator import store
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.transitions import COMMANDS
+from flotta_proto.flotta.gateways_pb2 import EndedSessions
 from flotta_proto.flotta.mirror_pb2 import KeepRowsRequest, RejoinMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.txn_pb2 import CommitRequest, Txn
@@ -146,6 +147,7 @@ async def work(sites, name, *, is_finished=False):
     assert restored.succeeded == is_finished, restored.status
     await client.set_table_options(f"{name}-copy", read_only=True)
     await client.drop_table(f"{name}-copy")
+    await rome.admin.context.coordinators.merge_ended_sessions(EndedSessions(started_ms={name: 1}))
     await until(lambda: any((rome.backup_dir / "archive").glob("full-*/manifest.json")))
     refusal = await keep_rows(sites.paris, name)
     await until(lambda: follow_another_cluster(sites.paris, name), retry_on=(grpc.aio.AioRpcError,))

@@ -179,6 +179,11 @@ def end_archives(cluster: Cluster) -> Fields:
     return {"places": [cluster.random.choice(ARCHIVES)]}
 
 
+def set_sign_outs(cluster: Cluster) -> Fields:
+    sessions = [{"session_id": "a" * 16, "started_ms": cluster.now_ms}]
+    return {"sign_outs": {"sessions": sessions, "ended_until_ms": 1, "complete_from_ms": 2}}
+
+
 def init_shards(cluster: Cluster) -> Fields:
     return {"num_shards": 3, "replication_factor": 3, "revision_base": 0}
 
@@ -819,7 +824,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
     mirror_indexes, expect_archive, mark_archive_stopped, end_archives, begin_roster_change, end_roster_change,
     set_all_replication_factors, identify_tables, note_source, set_aside_mirror, keep_rows, drop_kept, restore_kept,
-    finish_upgrade, declare_index,
+    finish_upgrade, declare_index, set_sign_outs,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

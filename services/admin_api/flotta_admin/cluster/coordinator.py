@@ -254,6 +254,10 @@ class CoordinatorClient:
         reply = await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.RedeemConsoleCode, request)
         return bool(reply.redeemed)
 
+    async def merge_ended_sessions(self, record: gateways_pb2.EndedSessions) -> gateways_pb2.EndedSessions:
+        """Add this record of the console's sign-outs to the cluster's, and return that."""
+        return await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.MergeEndedSessions, record)
+
     async def decisions(self, request: cluster_pb2.ListDecisionsRequest) -> cluster_pb2.ListDecisionsResponse:
         """Decisions of the coordinators, with their reasons."""
         return await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListDecisions, request)

@@ -47,6 +47,7 @@ from flotta_admin.context import Context
 from flotta_admin.models.errors import explain
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
+from flotta_admin.operations.sign_outs import SignOuts
 
 HEADERS: Final = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -90,9 +91,11 @@ HTTP_ERRORS: Final = {
 UNEXPECTED: Final = "An unexpected error occurred. See the admin service's log for details."
 
 
-def make_console(context: Context, callers: Callers, seals: Seals, codes: SignInCodes, answers: AnswerCache) -> AsgiApp:
+def make_console(
+    context: Context, callers: Callers, seals: Seals, codes: SignInCodes, answers: AnswerCache, sign_outs: SignOuts
+) -> AsgiApp:
     app = FastAPI(openapi_url=None, docs_url=None, redoc_url=None, redirect_slashes=False)
-    parts = ConsoleContext(context, Pages(seals, context.clock), Sessions(callers, seals), answers)
+    parts = ConsoleContext(context, Pages(seals, context.clock), Sessions(callers, seals, sign_outs), answers)
     app.state.parts = parts
     sign_in.add_routes(app.router, parts, codes)
     for view in VIEWS:
@@ -119,7 +122,7 @@ def _checked(app: AsgiApp, parts: ConsoleContext) -> AsgiApp:
             if message["type"] == "http.response.start":
                 headers = MutableHeaders(scope=message)
                 headers.update(HEADERS)
-                headers.setdefault("cache-control", "private, no-cache")
+                headers.setdefault("cache-control", "no-store")  # or Back would show a page after the sign-out
             await send(message)
 
         request = Request(scope)

@@ -12,6 +12,7 @@ from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
+from flotta_admin.operations.sign_outs import SignOuts
 
 
 class ConsoleOnDemand:
@@ -19,7 +20,8 @@ class ConsoleOnDemand:
 
     def __init__(self, context: Context, callers: Callers, seals: Seals, codes: SignInCodes) -> None:
         self._answers = AnswerCache(context.clock)
-        self._parts = context, callers, seals, codes, self._answers
+        self._sign_outs = SignOuts(context.coordinators, context.clock)
+        self._parts = context, callers, seals, codes, self._answers, self._sign_outs
         self._made: AsgiApp | None = None
         self._making = asyncio.Lock()
 
@@ -33,3 +35,4 @@ class ConsoleOnDemand:
 
     async def close(self) -> None:
         await self._answers.close()
+        await self._sign_outs.close()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import zlib
 from functools import cache
-from hashlib import sha256
 from importlib import resources
 from typing import Any, Final
 
@@ -25,16 +24,6 @@ _TEMPLATES: Final = {
     file.name: file.read_text("utf-8") for file in (_PACKAGE / "templates").iterdir() if file.name.endswith(".html")
 }
 NOTICE_S: Final = 60
-SECRET: Final = (
-    "keys.html",
-    "key.html",
-    "edit_key.html",
-    "indexes.html",
-    "index_query.html",
-    "queues.html",
-    "queue.html",
-)
-"""Pages with users' data. Browsers must not keep them, or the next user of the machine could go back to them."""
 NOTICE_CHARS_MAX: Final = 700  # of up to four bytes: a browser drops cookies of more than 4,096
 
 
@@ -67,19 +56,13 @@ class Pages:
     def show(
         self, request: Request, viewer: Viewer | None, template: str, status: int = 200, **content: Any
     ) -> Response:
-        """A page. A browser that has the same page already gets 304. An open page that asks for news leaves the notice
-        to the next page, which may be on its way in another tab."""
+        """Render a page. A background refresh leaves the notice to the next page, which may be loading in a tab."""
         cookie = None if "hx-request" in request.headers else request.cookies.get(self._notice_cookie)
         notice = None if cookie is None else self._seals.open("notice", cookie, NOTICE_S)
         body = self._templates.get_template(template).render(
             viewer=viewer, notice=notice, now_ms=self._clock.wall_ms(), query=f"?{request.url.query}", **content
         )
-        tag = f'W/"{sha256(body.encode()).hexdigest()[:24]}"'
-        if status == 200 and cookie is None and request.headers.get("if-none-match") == tag:
-            return Response(status_code=304, headers={"etag": tag})
-        answer = HTMLResponse(body, status, {"etag": tag})
-        if template in SECRET:
-            answer.headers["cache-control"] = "no-store"
+        answer = HTMLResponse(body, status)
         if cookie is not None:
             set_cookie(request, answer, self._notice_cookie, "", 0)
         return answer

@@ -1,11 +1,12 @@
 """Console sessions. The browser keeps the sign-in key or token in an encrypted HttpOnly cookie. The token is checked
-on every request, so revoking it ends the session."""
+on every request, so revoking it ends the session. So is the session's id, so signing out ends it for every copy of the
+cookie."""
 
 from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_cluster.permissions import Right
 from starlette.requests import Request
@@ -13,6 +14,7 @@ from starlette.responses import Response
 
 from flotta_admin.callers import THE_ADMIN_KEY, Caller, Callers, RefusedCaller
 from flotta_admin.operations.seals import Seals
+from flotta_admin.operations.sign_outs import Session, SessionState, SignOuts
 
 SIGNED_IN_S: Final = 12 * 3600
 TOKEN_CHARS_MAX: Final = 2_800
@@ -45,10 +47,19 @@ class Viewer:
         return self.cluster >= Right.ADMIN
 
 
+class _Cookie(NamedTuple):
+    """The content of a session's cookie."""
+
+    session: Session
+    has_key: bool
+    token: str
+
+
 class Sessions:
     """The console's sessions, which are kept in encrypted cookies."""
 
-    def __init__(self, callers: Callers, seals: Seals) -> None:
+    def __init__(self, callers: Callers, seals: Seals, sign_outs: SignOuts) -> None:
+        self._sign_outs = sign_outs
         self._callers = callers
         self._seals = seals
 
@@ -57,15 +68,18 @@ class Sessions:
         return f"flotta_console_{self._seals.cluster}"
 
     async def find(self, request: Request) -> Viewer | RefusedCaller | None:
-        """None: not signed in. A refusal: the token is no longer valid, or cannot be checked now."""
-        sealed = request.cookies.get(self._cookie)
-        text = None if sealed is None else self._seals.open("session", sealed, SIGNED_IN_S)
-        if text is None:
+        """None: not signed in. A refusal: the token is no longer valid, or the session cannot be checked now."""
+        cookie = self._read(request)
+        if cookie is None:
             return None
-        has_key, token = json.loads(text)
-        if has_key:
-            return Viewer(THE_ADMIN_KEY.name, THE_ADMIN_KEY.cluster, token)
-        return await self.by_token(token)
+        state = await self._sign_outs.check(cookie.session)
+        if state is SessionState.ENDED:
+            return None
+        if state is SessionState.UNKNOWN:
+            return RefusedCaller(503, "session_not_known")
+        if cookie.has_key:
+            return Viewer(THE_ADMIN_KEY.name, THE_ADMIN_KEY.cluster, cookie.token)
+        return await self.by_token(cookie.token)
 
     async def by_token(self, token: str) -> Viewer | RefusedCaller:
         """The holder of a token that was accepted before."""
@@ -86,13 +100,34 @@ class Sessions:
             return checked
         return replace(viewer, token=checked.token if token else "") if viewer.has_key else viewer
 
-    def start(self, request: Request, answer: Response, viewer: Viewer) -> None:
-        """Let the browser remember this viewer."""
-        content = json.dumps([viewer.has_key, viewer.token])
-        set_cookie(request, answer, self._cookie, self._seals.seal("session", content), SIGNED_IN_S)
+    async def start(self, request: Request, answer: Response, viewer: Viewer) -> None:
+        """Start a session for this viewer. The browser's previous one ends, since it could never be signed out."""
+        await self.end(request)
+        self._write(request, answer, _Cookie(self._sign_outs.start(), viewer.has_key, viewer.token))
 
-    def end(self, request: Request, answer: Response) -> None:
+    def update(self, request: Request, answer: Response, viewer: Viewer) -> None:
+        """Store the viewer's new token in the same session."""
+        if (cookie := self._read(request)) is not None:
+            self._write(request, answer, cookie._replace(token=viewer.token))
+
+    async def end(self, request: Request) -> bool:
+        """End the request's session, if it has one. Returns whether all admin services know that."""
+        cookie = self._read(request)
+        return cookie is None or await self._sign_outs.end(cookie.session)
+
+    def delete_cookie(self, request: Request, answer: Response) -> None:
         set_cookie(request, answer, self._cookie, "", 0)
+
+    def _read(self, request: Request) -> _Cookie | None:
+        sealed = request.cookies.get(self._cookie)
+        text = None if sealed is None else self._seals.open("sign-in", sealed, SIGNED_IN_S)
+        if text is None:
+            return None
+        session, has_key, token = json.loads(text)
+        return _Cookie(Session(*session), has_key, token)
+
+    def _write(self, request: Request, answer: Response, cookie: _Cookie) -> None:
+        set_cookie(request, answer, self._cookie, self._seals.seal("sign-in", json.dumps(cookie)), SIGNED_IN_S)
 
 
 def set_cookie(request: Request, answer: Response, name: str, value: str, age_s: int) -> None:

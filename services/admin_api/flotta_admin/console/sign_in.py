@@ -19,6 +19,10 @@ CODE_EXPIRED: Final = "This sign-in link has already been used or has expired. R
 CODE_UNCHECKED: Final = (
     "No coordinator is responding, so this link cannot be verified. Run `flotta console` for a new one."
 )
+SIGN_OUT_UNCONFIRMED: Final = (
+    "You are signed out, but the coordinators have not recorded it yet. Until they do, other admin services may accept "
+    "a copy of this session's cookie."
+)
 
 
 def add_routes(routes: APIRouter, parts: ConsoleContext, codes: SignInCodes) -> None:
@@ -40,8 +44,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext, codes: SignInCodes) -> 
                 return parts.pages.redirect(request, _own_page(to))
             return form(request, to, CODE_EXPIRED, 401)
         if not token:
-            return begin(request, Viewer(THE_ADMIN_KEY.name, THE_ADMIN_KEY.cluster), to)
-        return begin(request, await parts.sessions.by_token(token), to)
+            return await begin(request, Viewer(THE_ADMIN_KEY.name, THE_ADMIN_KEY.cluster), to)
+        return await begin(request, await parts.sessions.by_token(token), to)
 
     @routes.post("/sign-in")
     async def sign_in(request: Request) -> Response:
@@ -50,15 +54,16 @@ def add_routes(routes: APIRouter, parts: ConsoleContext, codes: SignInCodes) -> 
         secret = given.get("secret", "").strip()
         if not secret:
             return form(request, page, "Enter the admin key or a token.", 400)
-        return begin(request, await parts.sessions.check(request, secret), page)
+        return await begin(request, await parts.sessions.check(request, secret), page)
 
     @routes.post("/sign-out")
     async def sign_out(request: Request) -> Response:
-        answer = parts.pages.redirect(request, "sign-in")
-        parts.sessions.end(request, answer)
+        is_confirmed = await parts.sessions.end(request)
+        answer = parts.pages.redirect(request, "sign-in", "" if is_confirmed else SIGN_OUT_UNCONFIRMED)
+        parts.sessions.delete_cookie(request, answer)
         return answer
 
-    def begin(request: Request, viewer: Viewer | RefusedCaller, page: str) -> Response:
+    async def begin(request: Request, viewer: Viewer | RefusedCaller, page: str) -> Response:
         if isinstance(viewer, RefusedCaller):
             return form(request, page, reason_of(viewer), viewer.status)
         if len(viewer.token) > TOKEN_CHARS_MAX:
@@ -66,7 +71,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext, codes: SignInCodes) -> 
         page = _own_page(page)
         is_open = viewer.cluster >= Right.READ or page.startswith(("key?", "keys?"))
         answer = parts.pages.redirect(request, page if is_open else "keys")
-        parts.sessions.start(request, answer, viewer)
+        await parts.sessions.start(request, answer, viewer)
         return answer
 
 

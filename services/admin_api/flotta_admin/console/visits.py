@@ -129,6 +129,7 @@ def reason_of(refusal: RefusedCaller) -> str:
         "invalid_api_key": "Invalid admin key or token. The token may have been revoked.",
         "too_many_wrong_api_keys": "Too many failed attempts from this address. Try again in a second.",
         "credentials_not_known_yet": "This service has not loaded the credentials yet. Try again in a second.",
+        "session_not_known": "No coordinator is responding, so your session cannot be verified. Sign in again.",
         "token_too_long": f"This token is too long for a browser cookie (at most {TOKEN_CHARS_MAX:,} characters). Use "
         "another token or the command line.",
     }[refusal.error]

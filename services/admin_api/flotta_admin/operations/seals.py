@@ -12,7 +12,7 @@ from flotta_runtime.clock import Clock
 
 SIGNATURE_CHARS: Final = 26
 
-Use = Literal["code", "notice", "session"]
+Use = Literal["code", "notice", "sign-in"]
 
 
 class Seals:

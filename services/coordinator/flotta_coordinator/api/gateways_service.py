@@ -1,5 +1,5 @@
 """`flotta.cluster.v1.Gateways`: which gateways and admin services the leading coordinator has seen recently, and
-which have fallen silent. The leader also keeps the ids of unused sign-in codes for the admin services.
+which have fallen silent. The leader also keeps the console's unused sign-in codes and ended sessions.
 Every coordinator keeps what processes report about their starts, exits and limits."""
 
 from __future__ import annotations
@@ -9,20 +9,24 @@ from urllib.parse import unquote
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_cluster.features import Feature
 from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta import gateways_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.notice_limits import NOTICE_CHARS_MAX, NOTICES_MAX
+from flotta_runtime.security import ended_sessions
 from flotta_runtime.security.loopback import host_of
 from google.protobuf.message import Message
 
 from flotta_coordinator import wire
 from flotta_coordinator.core.archives.archive_writers import without_writer
 from flotta_coordinator.core.checks import TABLES_MAX
+from flotta_coordinator.core.commands.access_commands import SetSignOuts
 from flotta_coordinator.core.commands.archive_commands import EndArchives
 from flotta_coordinator.core.health.broken_links import LinkEnd
 from flotta_coordinator.core.health.known_gateways import HEARD_MS, KnownGateways, T
 from flotta_coordinator.core.machines.inventory import retired_hosts
+from flotta_coordinator.core.state import SignOut, SignOuts
 from flotta_coordinator.member import Context, MemberService, at_leader, reply_of, require_text
 
 SETTING_TEXTS_MAX = 200
@@ -92,6 +96,17 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         redeemed = self._member.leadership.require().console_codes.redeem(request.code_id)
         return pb.RedeemConsoleCodeResponse(redeemed=redeemed)
 
+    @at_leader(check=lambda request: _check_ended_sessions(request))
+    async def MergeEndedSessions(self, request: pb.EndedSessions, context: Context) -> pb.EndedSessions:
+        member = self._member
+        session = await member.ready_session()
+        logged = _ended_sessions((await member.fresh(context)).sign_outs)
+        merged = ended_sessions.merge(logged, session.ended_sessions, request)
+        session.ended_sessions = merged  # before the entry is queued, so that each entry includes the earlier ones
+        if merged != logged and member.level() >= Feature.STORED_SIGN_OUTS.level:
+            reply_of(await member.pipeline.submit(SetSignOuts(_sign_outs(merged))))
+        return merged
+
     @at_leader(reads=True)
     async def List(self, request: pb.ListGatewaysRequest, context: Context) -> pb.GatewayList:
         answer = self._there()
@@ -139,6 +154,24 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
             ],
             silent_addresses=sorted(({address for address, _ in silent} | silent_admins) - heard),
         )
+
+
+def _ended_sessions(stored: SignOuts) -> pb.EndedSessions:
+    return pb.EndedSessions(
+        started_ms={session.session_id: session.started_ms for session in stored.sessions},
+        ended_until_ms=stored.ended_until_ms,
+        complete_from_ms=stored.complete_from_ms,
+    )
+
+
+def _sign_outs(record: pb.EndedSessions) -> SignOuts:
+    sessions = tuple(SignOut(session_id, ms) for session_id, ms in sorted(record.started_ms.items()))
+    return SignOuts(sessions, record.ended_until_ms, record.complete_from_ms)
+
+
+def _check_ended_sessions(record: pb.EndedSessions) -> None:
+    if any(len(session_id) > ended_sessions.SESSION_ID_CHARS for session_id in record.started_ms):
+        raise InvalidArgument(f"started_ms must have ids of at most {ended_sessions.SESSION_ID_CHARS} characters")
 
 
 def _check_gateway(said: pb.Gateway) -> None:

@@ -1,4 +1,4 @@
-"""Changes of credentials and their grants by operators. The access log records each of them."""
+"""Changes of credentials and their grants by operators. The access log records each of them, but no sign-outs."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from flotta_coordinator.core.commands.access_commands import (
     DropCredential,
     RotateCredential,
     SetGrant,
+    SetSignOuts,
 )
 from flotta_coordinator.core.commands.copy_commands import SavedGrant
 from flotta_coordinator.core.credentials import Credential, Grant, Token
@@ -152,6 +153,11 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
     )
     apply_saved_limits(draft, command.name)
     return draft.finish(f"{command.name} {may}{limits}")
+
+
+def set_sign_outs(draft: Draft, command: SetSignOuts) -> Applied:
+    draft.sign_outs = command.sign_outs
+    return draft.finish("noted")
 
 
 def _described(draft: Draft, scope: str) -> str:

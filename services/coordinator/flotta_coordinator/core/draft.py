@@ -82,6 +82,7 @@ class Draft:
         self._access_log: list[Decision] = []
         self.recoveries = base.recoveries
         self.former = base.former
+        self.sign_outs = base.sign_outs
         self.leap_to = 0  # the map's next version, if it is not the present one plus 1
 
     def node(self, node_id: str, field: str = "node_id") -> Node:
@@ -340,6 +341,7 @@ class Draft:
             visible
             or bool(self._decisions or self._notes or self._operations or self._credentials or self._access_log)
             or bool(self._starts or self._archives)
+            or self.sign_outs != base.sign_outs
             or self.cluster_id != base.cluster_id
             or self.counters.level != base.counters.level
         )
@@ -368,6 +370,7 @@ class Draft:
             starts=_with(base.starts, self._starts, self._gone),
             archives=_with(base.archives, self._archives),
             access_log=(base.access_log + access_log)[-ACCESS_LOG_MAX:],
+            sign_outs=self.sign_outs,
         )
         if not self._dropped:  # otherwise the index would grow without bound
             state.share_index(base, self.tables.values())
@@ -387,6 +390,7 @@ class Draft:
             starts=tuple(sorted({*self._starts, *(self._gone & base.starts.keys())})),
             archives=tuple(sorted(self._archives)),
             access_log=len(access_log),
+            sign_outs=self.sign_outs != base.sign_outs,
             leap=bool(self.leap_to),
         )
 

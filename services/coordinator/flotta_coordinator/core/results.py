@@ -76,6 +76,7 @@ class Applied:
     starts: tuple[str, ...] = ()  # ids of nodes whose start is newer or removed; not part of the map
     archives: tuple[str, ...] = ()  # places of changed and removed ones; not part of the map
     access_log: int = 0  # how many entries were added
+    sign_outs: bool = False  # changed; not part of the map
     leap: bool = False  # the map's version leapt: watchers with an earlier one need the whole map
 
     @property

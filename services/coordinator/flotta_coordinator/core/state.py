@@ -504,6 +504,23 @@ class Former:
 
 
 @dataclass(frozen=True, slots=True)
+class SignOut:
+    """A session of the console that was signed out."""
+
+    session_id: str
+    started_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class SignOuts:
+    """The stored form of flotta.cluster.v1.EndedSessions."""
+
+    sessions: tuple[SignOut, ...] = ()  # ordered by id
+    ended_until_ms: int = 0
+    complete_from_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterState:
     """The whole state that the coordinators replicate. It is immutable."""
 
@@ -524,6 +541,7 @@ class ClusterState:
     starts: Mapping[str, NodeStart] = field(default_factory=dict)  # by node id; not part of the map
     archives: Mapping[str, ExpectedArchive] = field(default_factory=dict)  # by place; not part of the map
     access_log: tuple[Decision, ...] = ()  # changes of credentials, the newest ACCESS_LOG_MAX, oldest first
+    sign_outs: SignOuts = SignOuts()  # not part of the map
     # Table ids by `name` and `stands_for`, built on demand. States share this index, so it may have surplus ids.
     _ids: dict[str, set[str]] = field(default_factory=dict, init=False, compare=False, repr=False)
 

@@ -103,6 +103,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "drop_credential.1": (access_commands.DropCredential, access_transitions.drop_credential),
     "rotate_credential.1": (access_commands.RotateCredential, access_transitions.rotate_credential),
     "set_grant.1": (access_commands.SetGrant, access_transitions.set_grant),
+    "set_sign_outs.1": (access_commands.SetSignOuts, access_transitions.set_sign_outs),
     "set_shard_replicas.1": (shard_commands.SetShardReplicas, shard_transitions.set_shard_replicas),
     "set_shard_leader.1": (shard_commands.SetShardLeader, shard_transitions.set_shard_leader),
     "report_shards.1": (shard_commands.ReportShards, shard_transitions.report_shards),

@@ -15,15 +15,16 @@ from flotta_admin.console.visits import ConsoleContext, MayAdminister, SignInNee
 from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
+from flotta_admin.operations.sign_outs import SignOuts
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.requested_by import REQUESTED_BY
 from starlette.responses import Response
 
 
-async def test_console_action_is_attributed_to_the_viewer() -> None:
+async def test_console_action_is_attributed_to_the_viewer(sign_outs: SignOuts) -> None:
     seals = Seals("key", "token", SYSTEM_CLOCK)
-    sessions = Sessions(Callers("key", Credentials.unenforced(), SYSTEM_CLOCK), seals)
+    sessions = Sessions(Callers("key", Credentials.unenforced(), SYSTEM_CLOCK), seals, sign_outs)
     console = FastAPI()
     console.state.parts = parts = ConsoleContext(
         cast("Context", None), Pages(seals, SYSTEM_CLOCK), sessions, AnswerCache(SYSTEM_CLOCK)

@@ -17,6 +17,7 @@ from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
+from flotta_admin.operations.sign_outs import SignOuts
 from flotta_cluster.errors import Timeout
 from flotta_cluster.permissions import Right
 from flotta_proto.flotta.access_pb2 import AccessNews
@@ -49,10 +50,10 @@ def context() -> mock.MagicMock:
 
 
 @pytest.fixture
-async def browser(context: mock.MagicMock, callers: Callers) -> AsyncIterator[httpx.AsyncClient]:
+async def browser(context: mock.MagicMock, callers: Callers, sign_outs: SignOuts) -> AsyncIterator[httpx.AsyncClient]:
     answers = AnswerCache(SYSTEM_CLOCK)
     seals = Seals("key", "token", SYSTEM_CLOCK)
-    app = make_console(context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers)
+    app = make_console(context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers, sign_outs)
     headers = {"sec-fetch-site": "same-origin"}
     transport = httpx.ASGITransport(app)  # type: ignore[arg-type]
     async with httpx.AsyncClient(transport=transport, base_url="http://console", headers=headers) as found:
@@ -65,13 +66,11 @@ async def test_notice_is_shown_once_and_survives_background_refresh(
 ) -> None:
     context.keys.delete, context.keys.page = mock.AsyncMock(), mock.AsyncMock(return_value=([], b""))
     await browser.post("/sign-in", data={"secret": "key"})
-    tag = ""
     for _ in range(2):
         assert (await browser.post("/delete-key?table=t&key=k", data={"version": "1"})).status_code == 303
         assert "k was deleted." not in (await browser.get("/keys?table=t", headers={"hx-request": "true"})).text
-        page = await browser.get("/keys?table=t", headers={"if-none-match": tag})
+        page = await browser.get("/keys?table=t")
         assert "k was deleted." in page.text
-        tag = page.headers["etag"]
         assert "k was deleted." not in (await browser.get("/keys?table=t")).text
 
 

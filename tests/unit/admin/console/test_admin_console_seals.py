@@ -125,7 +125,7 @@ async def test_only_the_newest_codes_are_kept(codes: SignInCodes) -> None:
 def test_sealed_text_is_bound_to_its_purpose_and_cluster(seals: Seals, clock: ManualClock) -> None:
     notice = seals.seal("notice", '[true, ""]')
     assert seals.open("notice", notice, 60) == '[true, ""]'
-    assert seals.open("session", notice, 60) is None
+    assert seals.open("sign-in", notice, 60) is None
     assert Seals("other", "token", clock).open("notice", notice, 60) is None
     assert [seals.open("notice", wrong, 60) for wrong in ("", "é", notice[:-4])] == [None] * 3
     clock.advance(61_000)

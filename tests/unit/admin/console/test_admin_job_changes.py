@@ -14,6 +14,7 @@ from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
+from flotta_admin.operations.sign_outs import SignOuts
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse
@@ -69,13 +70,13 @@ def queue() -> FakeQueue:
 
 
 @pytest.fixture
-async def browser(queue: FakeQueue) -> AsyncIterator[httpx.AsyncClient]:
+async def browser(queue: FakeQueue, sign_outs: SignOuts) -> AsyncIterator[httpx.AsyncClient]:
     clock = mock.Mock(wall_ms=SYSTEM_CLOCK.wall_ms, monotonic_ms=lambda: queue.now_ms)
     context = mock.MagicMock(clock=clock, keys=queue, known_map=queue)
     answers = AnswerCache(SYSTEM_CLOCK)
     seals = Seals("key", "token", SYSTEM_CLOCK)
     callers = Callers("key", Credentials.unenforced(), SYSTEM_CLOCK)
-    app = make_console(context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers)
+    app = make_console(context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers, sign_outs)
     transport = httpx.ASGITransport(app)  # type: ignore[arg-type]
     headers = {"sec-fetch-site": "same-origin"}
     async with httpx.AsyncClient(transport=transport, base_url="http://console", headers=headers) as web:

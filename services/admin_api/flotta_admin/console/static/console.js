@@ -2,7 +2,7 @@
 "use strict";
 
 const REFRESH_MS = 2000;
-htmx.config.noSwap = [204, 304, "4xx", "5xx"]; // a page without an answer stays as it is, and `showAge` says since when
+htmx.config.noSwap = [204, "4xx", "5xx"]; // a page without an answer stays as it is, and `showAge` says since when
 htmx.config.morphIgnore.push("open"); // a refresh does not close the details that the viewer is reading
 
 function refresh() {
@@ -52,6 +52,8 @@ document.addEventListener("DOMContentLoaded", () => {
   setInterval(refresh, REFRESH_MS);
 });
 document.addEventListener("visibilitychange", refresh);
+// Some browsers keep a page for Back despite `no-store`. The session may have ended since.
+window.addEventListener("pageshow", (event) => event.persisted && location.reload());
 document.addEventListener("htmx:after:swap", showTimes);
 document.addEventListener("htmx:finally:request", showAge);
 document.addEventListener("keydown", (event) => {

@@ -127,11 +127,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         return visit.show_form("create_credential.html", problem, name=name)
 
     def _token(visit: Visit, made: models.NewToken) -> Response:
-        """No cache may keep this page, nor the browser for its way back."""
-        answer = visit.show("token.html", made=made)
-        answer.headers["cache-control"] = "no-store"
-        del answer.headers["etag"]
-        return answer
+        return visit.show("token.html", made=made)
 
 
 def _page(name: str) -> str:

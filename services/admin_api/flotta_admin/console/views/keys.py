@@ -93,7 +93,6 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         headers = {
             "content-disposition": f'attachment; filename="{name}"',
             "content-length": str(len(row.value)),
-            "cache-control": "no-store",
             "content-encoding": "identity",  # otherwise it would be compressed on the way, which takes seconds
         }
         return StreamingResponse(_chunks(row.value), media_type="application/octet-stream", headers=headers)
@@ -109,7 +108,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             content = {"problem": reason_of(viewer), "to": page}
             return visit.show("key_token.html", viewer.status, **content)
         answer = visit.redirect(page if page.partition("?")[0] in ("keys", "key", "indexes", "queues") else "keys")
-        parts.sessions.start(visit.request, answer, viewer)
+        parts.sessions.update(visit.request, answer, viewer)
         return answer
 
 

@@ -1,10 +1,11 @@
-"""Commands about credentials."""
+"""Commands about credentials and sessions of the console."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.state import SignOuts
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,3 +46,10 @@ class SetGrant(ClusterCommand):
     bytes: int
     keys: int
     by: str
+
+
+@dataclass(frozen=True, slots=True)
+class SetSignOuts(ClusterCommand):
+    """Replace the record of console sessions that have ended."""
+
+    sign_outs: SignOuts
