@@ -6,7 +6,7 @@ import hmac
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from flotta_cluster.errors import ServiceError, Unavailable
+from flotta_cluster.errors import PermissionDenied, ServiceError, Unauthenticated, Unavailable
 from flotta_cluster.permissions import Right
 from flotta_runtime.clock import Clock
 from flotta_runtime.rates import RequestRates
@@ -70,6 +70,17 @@ class Callers:
         if self._credentials.is_enforced:
             return Caller(f"credential {credential.name}", credential.cluster)
         return wrong if self._credentials.are_known else NOT_KNOWN_YET
+
+    def why_no_write(self, token: str, table_id: str, table: str) -> str:
+        """Why gateways would refuse writes to this table with this token, or without one; empty if they would not, or
+        if only they can say."""
+        try:
+            self._credentials.holder(f"Bearer {token}" if token else None).require(Right.WRITE, table_id, table)
+        except (PermissionDenied, Unauthenticated) as error:
+            return error.message
+        except Unavailable:
+            return ""
+        return ""
 
     async def _tried(self, host: str, api_key: bytes, authorization: str | None) -> Caller | RefusedCaller:
         now_ms = self._clock.monotonic_ms()

@@ -59,12 +59,14 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     page.get_by_role("button", name="Review").click()
     assert "restore it under another name" in page.get_by_role("alert").inner_text()
     page.get_by_label("New table name").fill(f"{orders}-restored")
+    page.get_by_label("Table", exact=True).fill(f"{orders} ")
     page.get_by_role("button", name="Review").click()
     preview = page.get_by_role("main").inner_text()
     assert f"3 keys are copied from {orders} in browser/orders." in preview
     assert "2 shards with 1 replica each: 2 replicas on 1 node." in preview
     assert console.faults() == []
     page.get_by_role("button", name="Restore").click()
+    page.get_by_text(f"{orders} is being restored as {orders}-restored").wait_for()
     page.get_by_text("3 keys of 2 shards into 2").wait_for()
     found = cluster.cli("get", "order:1", "--table", f"{orders}-restored")
     assert found.stdout.strip() == b"paid", found.stderr

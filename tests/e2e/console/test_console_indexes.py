@@ -10,6 +10,7 @@ from flotta import Client, IndexField
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
+from tests.harness.waiting import wait_until
 
 PAGE = "indexes?table=citizens&name=city"
 
@@ -48,12 +49,25 @@ def test_list_links_to_each_index(signed_in):
     assert "has no indexes" in signed_in.get("indexes?table=default").text
 
 
+def test_drop_names_the_indexes(signed_in):
+    wait_until(lambda: "Its indexes will be dropped: city" in signed_in.get("drop-table?name=citizens").text)
+
+
+def test_previous_page_of_a_query(signed_in):
+    first = signed_in.get(f"{PAGE}&value0=Oslo")
+    second = signed_in.get(html.unescape(re.search(r'rel="next" href="(.*?)"', first.text)[1]))
+    previous = signed_in.get(html.unescape(re.search(r'rel="prev" href="(.*?)"', second.text)[1]))
+    assert keys_on(previous) == keys_on(first) != keys_on(second)
+
+
 @pytest.mark.parametrize(
     ("form", "arguments", "keys"),
     [
         ("value0=Oslo&value1=7", "Oslo 7", ["p7"]),
         ("value0=Oslo&value1=&start=9&end=11&order=descending", "Oslo --start 9 --end 11 --reverse", ["p10", "p9"]),
         ("value0=%5CN&end=0", r"'\N' --end 0", ["nomad"]),
+        ("value0=%22Oslo%22&value1=7", "Oslo 7", ["p7"]),
+        ("value0=%22%5C%22><b>%22", "'\"><b>'", ["<i>"]),
         ("value0=Rome", "Rome", []),
         ("prefix=%22", "--prefix '\"'", ["<i>"]),
         ("invalid=1", "--invalid", ["wrong"]),

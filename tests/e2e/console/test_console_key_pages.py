@@ -162,6 +162,23 @@ def test_invalid_input_is_reported_and_stays_in_the_form(admin: Visitor, client:
     assert client.table(table).get("k") is None
 
 
+@pytest.mark.parametrize(
+    ("written", "value", "wanted", "note"),
+    [
+        ("hex", "00 ff", "text", "This value is not text."),
+        ("hex", "61 0d 0a 62", "text", "would change the line endings"),
+        ("text", "x" * 20_000, "hex", "Only values up to 16 KiB"),
+    ],
+    ids=["binary", "line endings", "large"],
+)
+def test_value_stays_in_its_format_if_another_would_change_it(
+    admin: Visitor, table: str, written: str, value: str, wanted: str, note: str
+) -> None:
+    page = admin.save(f"edit-key?table={table}&written={written}", 200, value=value, format=wanted)
+    assert note in page
+    assert (fields_of(page)["written"], fields_of(page)["value"]) == (written, value)
+
+
 def test_a_table_can_refuse_a_value(admin: Visitor, client: Client, cluster: Dev) -> None:
     name = client.create_table("key-pages-closed").name
     client.table(name).put("k", "old")
@@ -199,6 +216,10 @@ def test_pagination_lists_each_key_once(admin: Visitor, client: Client, table: s
         following = re.search(r'rel="next" href="(.*?)"', text)
         page = html.unescape(following[1]) if following else ""
     assert found == names
+    for start in (100, 0):
+        text = admin.see(html.unescape(re.findall(r'rel="prev" href="(.*?)"', text)[0]))
+        assert re.findall(r'<bdi class="key">(.*?)</bdi>', text) == names[start : start + 100]
+    assert 'rel="prev"' not in text
 
 
 def test_gateways_authorize_with_the_viewers_token(client: Client, cluster: Dev) -> None:
@@ -234,7 +255,13 @@ def test_gateways_authorize_with_the_viewers_token(client: Client, cluster: Dev)
             answer = reader.http.post("sign-in", data={"secret": token, "to": page})
             assert answer.headers["location"] == opened
         assert "hidden</pre>" in reader.see(f"key?{key}")
-        page = reader.save(f"edit-key?{key}", 403, value="mine")
+        offered = reader.see(f"key?{key}") + reader.see(f"keys?table={name}")
+        assert not re.search(r'href="(edit-key|delete-key|\.")', offered)
+        for form in ("edit-key", "delete-key"):
+            assert "lacks write on table" in reader.see(f"{form}?{key}", 403)
+        refused = reader.http.post(f"edit-key?{key}", files={"value": (None, "mine")})
+        assert refused.status_code == 403
+        page = refused.text
         assert "Credential key-reader lacks write on table key-pages-secret." in page
         assert fields_of(page)["value"] == "mine"
 

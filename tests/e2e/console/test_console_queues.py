@@ -212,6 +212,21 @@ def test_commands_explain_bad_input(command, line, code, message):
     assert message in command(line, code)
 
 
+def test_confirmations_name_the_queue_that_would_lose_jobs(client, signed_in):
+    client.create_table("doomed", tags=True)
+    queue = client.queue("invoices", table="doomed")
+    body = {"table": "doomed", "key": f"!q{{invoices}}b/{queue.put(b'ann')}"}
+    page = wait_until(lambda: signed_in.get("drop-table?name=doomed"), accept=lambda page: page.is_success)
+    assert "Its queues will be deleted, with their jobs and schedules: invoices." in page.text
+    for form in ("edit-key", "delete-key"):
+        page = signed_in.get(form, params=body)
+        assert "This key is part of queue invoices." in page.text
+    version = {"version": re.search(r'name="version" value="(\d+)"', page.text)[1]}
+    assert "Nothing was deleted" in signed_in.post("delete-key", params=body, data=version).text
+    assert signed_in.post("delete-key", params=body, data={**version, "typed": "invoices"}).status_code == 303
+    client.drop_table("doomed")
+
+
 def test_console_escapes_and_redrives_a_dead_job(client, signed_in):
     add_dead_job(client, MARKUP, b"<u>body")
     listing = signed_in.get("queues", params={"table": TABLE})
@@ -220,8 +235,8 @@ def test_console_escapes_and_redrives_a_dead_job(client, signed_in):
     assert "&lt;i&gt;bad" in page.text and "&lt;u&gt;body" in body.text and page.headers["cache-control"] == "no-store"
     assert not re.search("<[biu]>", listing.text + page.text + body.text)
     action = html.unescape(re.search(r'action="(redrive-job.*?)"', page.text)[1])
-    for notice in ("is ready again", "was already redriven"):
-        assert notice in signed_in.post(action, follow_redirects=True).text
+    for address, notice in ((action, "is ready again"), (f"{action}-of-another-tab", "was already redriven")):
+        assert notice in signed_in.post(address, follow_redirects=True).text
     assert client.queue(MARKUP, table=TABLE).stats().ready == 1
 
 

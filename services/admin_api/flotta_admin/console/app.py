@@ -10,6 +10,7 @@ from urllib.parse import quote, urlsplit
 from fastapi import FastAPI
 from fastapi.exceptions import RequestValidationError
 from flotta_cluster.errors import ServiceError
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
@@ -22,6 +23,7 @@ from flotta_admin.console import sign_in
 from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.pages import STATIC, Pages, static
 from flotta_admin.console.sessions import Sessions
+from flotta_admin.console.submissions import idempotent_routes
 from flotta_admin.console.views import (
     access,
     activity,
@@ -86,7 +88,7 @@ OTHER_SITE: Final = (
 HTTP_ERRORS: Final = {
     404: "Page not found.",
     405: "This URL only accepts form submissions from the console. Go back to the overview and try again.",
-    413: "The request exceeds the size limit.",
+    413: f"The form is too large, so nothing was changed. A value may not be larger than {VALUE_BYTES_MAX >> 20} MiB.",
 }
 UNEXPECTED: Final = "An unexpected error occurred. See the admin service's log for details."
 
@@ -97,6 +99,7 @@ def make_console(
     app = FastAPI(openapi_url=None, docs_url=None, redoc_url=None, redirect_slashes=False)
     parts = ConsoleContext(context, Pages(seals, context.clock), Sessions(callers, seals, sign_outs), answers)
     app.state.parts = parts
+    app.router.route_class = idempotent_routes(parts.sessions)
     sign_in.add_routes(app.router, parts, codes)
     for view in VIEWS:
         view.add_routes(app.router, parts)

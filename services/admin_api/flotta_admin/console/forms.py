@@ -20,6 +20,9 @@ UNITS: Final = {"seconds": 1_000, "minutes": 60_000, "hours": 3_600_000, "days":
 def ttl_of(choice: str, number: str, unit: str, expires_ms: int, now_ms: int) -> int:
     """The `ttl_ms` of a write; 0: the key does not expire. `choice`, `number` and `unit` come from the form.
     `expires_ms`: the current expiry time. Raises InvalidArgument."""
+    typed = number.strip()
+    if typed and choice != AFTER:
+        raise InvalidArgument(f"TTL: you entered {typed!r:.32}. Choose “expire after” to use it, or clear the field.")
     if choice == NEVER or (choice == KEEP and not expires_ms):
         return 0
     if choice == KEEP:
@@ -28,7 +31,6 @@ def ttl_of(choice: str, number: str, unit: str, expires_ms: int, now_ms: int) ->
         return expires_ms - now_ms
     if choice != AFTER or unit not in UNITS:
         raise InvalidArgument("Choose whether the key expires.")
-    typed = number.strip()
     if not (typed.isascii() and typed.isdigit()) or not int(typed[:20]):
         raise InvalidArgument(f"TTL: {typed!r} is not a positive whole number.")
     ttl_ms = int(typed[:20]) * UNITS[unit]

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from flotta_cluster.errors import PermissionDenied, ServiceError, Unauthenticated
+from flotta_cluster.queue_rows import key_pattern
 from flotta_cluster.text_format import byte_size, count
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from markupsafe import Markup
@@ -44,6 +46,12 @@ def show_bytes(data: bytes) -> Markup:
     )
     note = Markup(' <span class="state">bytes</span>') if any(piece.is_bytes for piece in pieces) else ""
     return Markup('<bdi class="key">{}</bdi>{}').format(content, note)
+
+
+def queue_of(key: bytes) -> str:
+    """The name of the queue whose row this is; empty for any other key."""
+    match = re.match(key_pattern(b""), key)
+    return match[1].decode(errors="replace") if match else ""
 
 
 def sentence(error: ServiceError) -> str:

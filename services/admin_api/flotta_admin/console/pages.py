@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from flotta_admin.console.sessions import Viewer, set_cookie
+from flotta_admin.console.submissions import posts_to
 from flotta_admin.console.template_filters import FILTERS
 from flotta_admin.operations.seals import Seals
 
@@ -47,7 +48,7 @@ class Pages:
             lstrip_blocks=True,
         )
         self._templates.filters.update(FILTERS)
-        self._templates.globals.update(static=static, release=release())
+        self._templates.globals.update(static=static, posts_to=posts_to, release=release())
 
     @property
     def _notice_cookie(self) -> str:

@@ -43,6 +43,11 @@ class Viewer:
         return self.cluster >= Right.READ
 
     @property
+    def home(self) -> str:
+        """The first page that the viewer may see."""
+        return "." if self.may_see else "keys"
+
+    @property
     def may_act(self) -> bool:
         return self.cluster >= Right.ADMIN
 
@@ -90,6 +95,10 @@ class Sessions:
         address = "" if request.client is None else request.client.host
         return _viewer(await self._callers.sign_in(address, secret), secret)
 
+    def why_no_write(self, viewer: Viewer, table_id: str, table: str) -> str:
+        """Why gateways would refuse the viewer's writes to this table; empty if they would not."""
+        return self._callers.why_no_write(viewer.token, table_id, table)
+
     async def with_token(self, request: Request, viewer: Viewer, token: str) -> Viewer | RefusedCaller:
         """The viewer with this token, which gateways get from now on; empty: with none. Only the admin key can have one
         beside it."""
@@ -117,6 +126,20 @@ class Sessions:
 
     def delete_cookie(self, request: Request, answer: Response) -> None:
         set_cookie(request, answer, self._cookie, "", 0)
+
+    def id_of(self, request: Request) -> str:
+        """The id of the request's session, which may have ended; empty if it has none."""
+        cookie = self._read(request)
+        return "" if cookie is None else cookie.session.id
+
+    def seal_token(self, request: Request, text: str) -> str:
+        """Encrypt a new token for a link that works only in the request's session."""
+        return self._seals.seal("token", f"{self.id_of(request)} {text}")
+
+    def open_token(self, request: Request, sealed: str, valid_s: int) -> str | None:
+        """None if it is too old, or of another session."""
+        session_id, _, text = (self._seals.open("token", sealed, valid_s) or "").partition(" ")
+        return text if text and session_id == self.id_of(request) else None
 
     def _read(self, request: Request) -> _Cookie | None:
         sealed = request.cookies.get(self._cookie)

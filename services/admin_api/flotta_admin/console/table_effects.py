@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from flotta_cluster.text_format import count, describe_reshard
+from flotta_cluster.text_format import count, describe_reshard, name_some
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 
@@ -58,6 +58,17 @@ def of_drop(shards: Sequence[pb.ShardRecord], rows: int, *, all_counted: bool) -
         f"It has {count(len(shards), 'shard')} with {count(replicas, 'replica')} on {count(nodes, 'node')}.",
         *(["They can be recovered only from a backup or an archive."] if rows or not all_counted else []),
     ]
+
+
+def of_dropped_contents(table: pb.TableRecord, queues: Sequence[str], *, has_more_queues: bool) -> list[str]:
+    """Name the indexes and queues that are dropped with a table."""
+    effects = []
+    if indexes := sorted(index.name for index in table.options.indexes):
+        effects.append(f"Its indexes will be dropped: {name_some(indexes)}.")
+    if queues:
+        more = ", and more" if has_more_queues else ""
+        effects.append(f"Its queues will be deleted, with their jobs and schedules: {name_some(queues)}{more}.")
+    return effects
 
 
 def _rows(number: int) -> str:

@@ -46,6 +46,13 @@ class ConsoleContext:
     async def explain(self, shard_id: str) -> ExplainShardResponse | str:
         return await self.answers.get(f"why {shard_id}", lambda: self.context.coordinators.explain(shard_id))
 
+    async def write_denial(self, viewer: Viewer, table: str) -> PermissionDenied | None:
+        """The error that the viewer's writes to this table would get for lack of permission. Pages use it to offer only
+        what works; gateways enforce it."""
+        record = (await self.context.known_map.latest()).view.tables_by_name.get(table)
+        reason = "" if record is None else self.sessions.why_no_write(viewer, record.table_id, table)
+        return PermissionDenied(reason) if reason else None
+
 
 @dataclass(frozen=True, slots=True)
 class Visit:

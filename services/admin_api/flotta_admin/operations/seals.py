@@ -1,4 +1,4 @@
-"""Encrypted values that only this cluster's admin services can create and read: sessions, notices and sign-in codes."""
+"""Encrypted values that only this cluster's admin services can create and read: sessions, notices, tokens and codes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flotta_runtime.clock import Clock
 
 SIGNATURE_CHARS: Final = 26
 
-Use = Literal["code", "notice", "sign-in"]
+Use = Literal["code", "notice", "sign-in", "token"]
 
 
 class Seals:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import html
 import re
 from collections.abc import AsyncIterator
+from importlib import resources
 from unittest import mock
 
 import httpx
@@ -18,7 +21,7 @@ from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.operations.sign_outs import SignOuts
-from flotta_cluster.errors import Timeout
+from flotta_cluster.errors import Timeout, Unavailable
 from flotta_cluster.permissions import Right
 from flotta_proto.flotta.access_pb2 import AccessNews
 from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
@@ -27,6 +30,8 @@ from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import Credentials
+
+from tests.harness.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -46,14 +51,17 @@ def callers() -> Callers:
 @pytest.fixture
 def context() -> mock.MagicMock:
     """Of an admin service without a cluster."""
-    return mock.MagicMock(clock=SYSTEM_CLOCK)
+    known_map = mock.Mock(latest=mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "")))
+    return mock.MagicMock(clock=SYSTEM_CLOCK, known_map=known_map)
 
 
 @pytest.fixture
 async def browser(context: mock.MagicMock, callers: Callers, sign_outs: SignOuts) -> AsyncIterator[httpx.AsyncClient]:
     answers = AnswerCache(SYSTEM_CLOCK)
     seals = Seals("key", "token", SYSTEM_CLOCK)
-    app = make_console(context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers, sign_outs)
+    app = make_console(
+        context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers, sign_outs
+    )
     headers = {"sec-fetch-site": "same-origin"}
     transport = httpx.ASGITransport(app)  # type: ignore[arg-type]
     async with httpx.AsyncClient(transport=transport, base_url="http://console", headers=headers) as found:
@@ -118,6 +126,41 @@ async def test_unknown_outcome_advises_rotating_the_token(browser: httpx.AsyncCl
     )
 
 
+def test_every_form_that_changes_something_has_an_id() -> None:
+    templates = (resources.files("flotta_admin.console") / "templates").iterdir()
+    plain = [action for file in templates for action in re.findall(r'method="post"(.*?)>', file.read_text("utf-8"))]
+    assert sorted(plain) == [' action="sign-in" class="card sign-in"', ' action="sign-out"']
+
+
+async def test_repeated_submission_is_handled_once(browser: httpx.AsyncClient, context: mock.MagicMock) -> None:
+    may_finish = asyncio.Event()
+
+    async def put(*arguments: object) -> None:
+        await may_finish.wait()
+
+    async def save(action: str, value: str) -> int:
+        """Each request has a new multipart boundary."""
+        fields = {"written": (None, "text"), "key": (None, "k"), "value": (None, value)}
+        return (await browser.post(action, files=fields)).status_code
+
+    async def open_form() -> str:
+        page = (await browser.get("/edit-key?table=orders")).text
+        return html.unescape(re.findall(r'action="(edit-key.*?)"', page)[0])
+
+    context.keys.put = mock.AsyncMock(side_effect=put)
+    await browser.post("/sign-in", data={"secret": "key"})
+    action = await open_form()
+    clicks = asyncio.gather(save(action, "a"), save(action, "a"))
+    await until(lambda: context.keys.put.await_count)
+    may_finish.set()
+    assert [*await clicks, await save(action, "a")] == [303, 303, 303]
+    assert context.keys.put.await_count == 1
+    assert [await save(action, "b"), await save(await open_form(), "a")] == [303, 303]
+    assert context.keys.put.await_count == 3
+    context.keys.put.side_effect = [Unavailable("no gateway"), None]
+    assert [await save(action, "c"), await save(action, "c")] == [503, 303]
+
+
 async def test_static_files_are_cached_per_release(browser: httpx.AsyncClient) -> None:
     link = re.search(r'"(static/console\.css)(\?v=\w+)"', (await browser.get("/sign-in")).text)
     assert link is not None
@@ -129,7 +172,6 @@ async def test_static_files_are_cached_per_release(browser: httpx.AsyncClient) -
 async def test_many_viewers_of_a_table_ask_the_coordinator_once(
     browser: httpx.AsyncClient, context: mock.MagicMock
 ) -> None:
-    context.known_map.latest = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, ""))
     context.coordinators.operations = mock.AsyncMock(return_value=ListJobsResponse())
     context.coordinators.explain = mock.AsyncMock(return_value=ExplainShardResponse(now=["node-1 is away"]))
     context.coordinators.sizes = mock.AsyncMock(return_value=ReadSizesResponse())

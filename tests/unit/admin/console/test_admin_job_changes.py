@@ -76,7 +76,9 @@ async def browser(queue: FakeQueue, sign_outs: SignOuts) -> AsyncIterator[httpx.
     answers = AnswerCache(SYSTEM_CLOCK)
     seals = Seals("key", "token", SYSTEM_CLOCK)
     callers = Callers("key", Credentials.unenforced(), SYSTEM_CLOCK)
-    app = make_console(context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers, sign_outs)
+    app = make_console(
+        context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers, sign_outs
+    )
     transport = httpx.ASGITransport(app)  # type: ignore[arg-type]
     headers = {"sec-fetch-site": "same-origin"}
     async with httpx.AsyncClient(transport=transport, base_url="http://console", headers=headers) as web:

@@ -1,4 +1,5 @@
-// Refreshes pages, shows times in the viewer's zone, and makes `/` focus the search box. Pages work without it.
+// Refreshes pages, shows times in the viewer's zone, keeps unsaved input, and makes `/` focus the search box.
+// Pages work without it.
 "use strict";
 
 const REFRESH_MS = 2000;
@@ -77,4 +78,60 @@ document.addEventListener("DOMContentLoaded", () => {
       button.textContent = "Copied";
     });
   }
+});
+
+// Forms: after Back or a reload, a form gets back all of its fields together. So a hidden field, such as the version of
+// a key, always belongs to the input beside it.
+function saveDraft(name, form) {
+  const fields = [...new FormData(form)].filter(([field]) => !["password", "file"].includes(form.elements.namedItem(field).type));
+  const draft = JSON.stringify(fields);
+  try {
+    sessionStorage.setItem(name, draft);
+  } catch {
+    sessionStorage.clear(); // older drafts have used up the quota
+    sessionStorage.setItem(name, draft);
+  }
+}
+
+function restoreDraft(name, form) {
+  const draft = sessionStorage.getItem(name);
+  if (draft === null) return;
+  const values = new Map(JSON.parse(draft));
+  for (const field of form.querySelectorAll("input, select, textarea")) {
+    if (field.type === "checkbox") field.checked = values.has(field.name);
+    else if (field.type === "radio") field.checked ||= values.get(field.name) === field.value;
+    else if (values.has(field.name)) field.value = values.get(field.name);
+  }
+  form.querySelectorAll("details input").forEach((field) => (field.closest("details").open ||= field.value !== ""));
+}
+
+// Typing a TTL selects it, and selecting something else clears it.
+function linkTtlFields(event) {
+  const { life, number } = event.target.form?.elements ?? {};
+  if (!life) return;
+  if (event.target === number && number.value) life.value = "after";
+  if (event.target.name === "life" && life.value !== "after") number.value = "";
+}
+
+document.addEventListener("input", linkTtlFields, { capture: true });
+document.addEventListener("DOMContentLoaded", () => {
+  if (document.querySelector("form.sign-in")) return sessionStorage.clear(); // drafts are private to a session
+  const isRevisit = performance.getEntriesByType("navigation")[0].type !== "navigate";
+  document.querySelectorAll("form.card, form.edit").forEach((form, number) => {
+    const name = `draft ${number} ${location.pathname}${location.search}`;
+    if (isRevisit) restoreDraft(name, form);
+    else sessionStorage.removeItem(name);
+    form.addEventListener("input", () => saveDraft(name, form));
+  });
+});
+
+// An admin service handles a repeated submission once, but a proxy may send the second click to another service.
+const DOUBLE_CLICK_MS = 5000;
+let submitted = null;
+document.addEventListener("input", () => (submitted = null));
+document.addEventListener("submit", (event) => {
+  if (event.target.method !== "post") return;
+  const isRepeat = submitted?.button === event.submitter && event.timeStamp - submitted.at < DOUBLE_CLICK_MS;
+  if (isRepeat) event.preventDefault();
+  else submitted = { button: event.submitter, at: event.timeStamp };
 });

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -10,12 +11,13 @@ from fastapi import APIRouter
 from flotta_cluster.cluster_limits import REPLICATION_FACTOR_MAX, SHARDS_MAX
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.tables.table_options import (
     is_read_only,
     options_in,
 )
+from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from starlette.responses import Response
 
@@ -23,11 +25,14 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.row_counts import count_rows
 from flotta_admin.console import table_effects
 from flotta_admin.console.forms import field_and_reason, same_text, whole_number
+from flotta_admin.console.key_display import sentence
 from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 from flotta_admin.models.operations import Order
 from flotta_admin.models.tables import TableOptionsRequest
 from flotta_admin.operations import table_commands
+
+LIST_QUEUES_S: Final = 10.0  # a table whose shards are down must be droppable too
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,13 +198,26 @@ def _add_drop(routes: APIRouter, parts: ConsoleContext) -> None:
         rows, all_counted = await count_rows(parts.context.orders, known.state, shards)
         return visit.confirm(
             title=f"Drop {name}",
-            effects=table_effects.of_drop(shards, rows, all_counted=all_counted),
+            effects=[*table_effects.of_drop(shards, rows, all_counted=all_counted), *await contents(visit, table)],
             button="Drop table",
             back=link_to(name),
             fields={"name": name, "table_id": table_id or table.table_id},
             name=name,
             problem=problem,
         )
+
+    async def contents(visit: Visit, table: pb.TableRecord) -> list[str]:
+        listed = ListQueuesResponse()
+        unlisted = []
+        try:
+            if has_tags(table.table_id):  # other tables hold no queues
+                async with asyncio.timeout(LIST_QUEUES_S):
+                    listed = await parts.context.keys.queues(visit.viewer.token, table.name, count_max=1)
+        except (ServiceError, TimeoutError) as error:
+            reason = sentence(error) if isinstance(error, ServiceError) else "The request timed out."
+            unlisted = [f"Any queues in it will be deleted too. They cannot be listed. {reason}"]
+        queues = [queue.name for queue in listed.queues]
+        return table_effects.of_dropped_contents(table, queues, has_more_queues=bool(listed.next_page_token)) + unlisted
 
     @routes.get("/drop-table")
     async def ask(visit: MayAdminister, name: str = "") -> Response:

@@ -1,23 +1,26 @@
-"""Pages for changing credentials. Each previews its effect. A new token is shown only once."""
+"""Pages for changing credentials. Each previews its effect. A new token is shown only briefly, in one session."""
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from fastapi import APIRouter
-from flotta_cluster.errors import InvalidArgument, ServiceError, Timeout
+from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError, Timeout
 from flotta_cluster.text_format import duration
 from pydantic import BaseModel, ValidationError
 from starlette.responses import Response
 
 from flotta_admin.console import permission_effects
+from flotta_admin.console.key_display import link
 from flotta_admin.console.views.access import find
 from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 from flotta_admin.models import credentials as models
 from flotta_admin.operations.credential_commands import CredentialCommands
 
 M = TypeVar("M", bound=BaseModel)
+
+TOKEN_SHOWN_MINUTES: Final = 10
 
 
 def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
@@ -31,15 +34,16 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     async def create(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name = given.get("name", "").strip()
+        signed = given.get("signed") == "yes"
         try:
-            made = await orders.create(
-                models.CreateCredentialRequest(name=name, signed=given.get("signed") == "yes"), visit.viewer.name
-            )
+            made = await orders.create(models.CreateCredentialRequest(name=name, signed=signed), visit.viewer.name)
         except Timeout as error:
             text = f"{name} may or may not have been created: {error.message}."
-            return _creation(visit, f"{text} If it is listed on the Access page, rotate its token.", name)
+            return _creation(
+                visit, f"{text} If it is listed on the Access page, rotate its token.", name, signed=signed
+            )
         except ServiceError as error:
-            return _creation(visit, error.message, name)
+            return _creation(visit, error.message, name, signed=signed)
         return _token(visit, made)
 
     @routes.get("/rotate-token")
@@ -49,7 +53,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         known.check_rotation(name)
         kept = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", keep_ms)).keep_ms
         old = f"Its old {'token' if credential.tokens == 1 else 'tokens'}"
-        effects = [f"{name} will get a new token, which is shown only once."]
+        effects = [f"{name} will get a new token, which is shown for {TOKEN_SHOWN_MINUTES} minutes."]
         if credential.tokens:
             fate = f"stay valid for another {duration(kept)}" if kept else "stop working within a second"
             effects.append(f"{old} will {fate}. Update your applications before then.")
@@ -74,6 +78,13 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             )
             raise Timeout(f"{text} The old tokens may no longer be valid. Rotate the token again.") from error
         return _token(visit, made)
+
+    @routes.get("/new-token")
+    async def new_token(visit: MayAdminister, sealed: str = "") -> Response:
+        text = parts.sessions.open_token(visit.request, sealed, TOKEN_SHOWN_MINUTES * 60)
+        if text is None:
+            raise NotFound("This token is no longer shown. If you did not copy it, rotate it on the Access page.")
+        return visit.show("token.html", made=models.NewToken.model_validate_json(text), minutes=TOKEN_SHOWN_MINUTES)
 
     @routes.get("/set-right")
     async def ask_grant(visit: MayAdminister) -> Response:
@@ -123,11 +134,13 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             problem=problem,
         )
 
-    def _creation(visit: Visit, problem: str, name: str = "") -> Response:
-        return visit.show_form("create_credential.html", problem, name=name)
+    def _creation(visit: Visit, problem: str, name: str = "", *, signed: bool = False) -> Response:
+        return visit.show_form("create_credential.html", problem, name=name, signed=signed)
 
     def _token(visit: Visit, made: models.NewToken) -> Response:
-        return visit.show("token.html", made=made)
+        """No admin service stores the token, so the link has it, encrypted. Any of them can then show it."""
+        sealed = parts.sessions.seal_token(visit.request, made.model_dump_json())
+        return visit.redirect(link("new-token", sealed=sealed))
 
 
 def _page(name: str) -> str:

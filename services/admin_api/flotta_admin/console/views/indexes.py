@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -18,7 +19,8 @@ from starlette.responses import Response
 
 from flotta_admin.console.indexed_fields import indexed_fields
 from flotta_admin.console.key_display import link, needs_token, sentence
-from flotta_admin.console.views.keys import ROWS, describe_row, next_page_link, parse_page_token
+from flotta_admin.console.views import paging
+from flotta_admin.console.views.keys import ROWS, describe_row
 from flotta_admin.console.visits import ConsoleContext, SignedIn
 
 PAGE_BYTES: Final = 2 << 20  # of the values, which hold the indexed fields
@@ -30,7 +32,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.get("/indexes")
     async def indexes(visit: SignedIn, table: str, name: str = "", page: str = "") -> Response:
         """With a name, the page queries that index."""
-        form = {field: text for field, text in visit.request.query_params.items() if field != "page"}
+        form = {field: text for field, text in visit.request.query_params.items() if field not in paging.FIELDS}
         content: dict[str, Any] = {"indexes": [], "index": None, "problem": "", "needs_token": False}
         status = 200
         try:
@@ -41,10 +43,11 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                     raise NotFound(f"Index {name[:80]!r} not found. It may have been dropped.")
                 content["index"] = selected.index
                 query = _parse_query(table, selected.index, form)
-                query.scan.page_token = parse_page_token(page)
+                query.scan.page_token = paging.parse_page_token(page)
                 result = await client.query(visit.viewer.token, query)
                 content["rows"] = [_describe_match(table, selected.index, row) for row in result.entries]
-                content["following"] = next_page_link(link("indexes", **form), result.next_page_token)
+                first = link("indexes", **form)
+                content["pages"] = paging.page_links(first, visit.request.query_params, result.next_page_token)
                 content["invalid_rows"] = selected.invalid_rows
                 content["has_invalid_rows"] = result.has_invalid_rows
         except ServiceError as error:
@@ -82,17 +85,30 @@ def _parse_query(table: str, index: IndexDefinition, form: Mapping[str, str]) ->
     if prefix := form.get("prefix"):
         if query.start or query.end:
             raise InvalidArgument("Search by a range or by a prefix, not both.")
-        set_prefix(query, prefix)
+        set_prefix(query, _unquoted(prefix))
     return query
 
 
 def _parse_part(field: IndexField, text: str, label: str = "Field") -> bytes:
+    text = _unquoted(text)
     if field.type == IndexField.DATETIME:
         text = _iso_time(text)
     try:
         return encode_field_part("the value", parse_value(type_name(field), text))
     except InvalidArgument as error:
         raise InvalidArgument(f"{label} {field.path}: {error.message}") from None
+
+
+def _unquoted(text: str) -> str:
+    """Accepts a text as the results show it: as a JSON string. Anything else stands for itself."""
+    if not text.startswith('"'):
+        return text
+    try:
+        unquoted: str = json.loads(text)
+        unquoted.encode()  # an escape may name half of a surrogate pair
+    except ValueError:
+        return text
+    return unquoted
 
 
 def _iso_time(text: str) -> str:

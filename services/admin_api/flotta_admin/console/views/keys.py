@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from fastapi import APIRouter
-from flotta_cluster.errors import InvalidArgument, ServiceError
+from flotta_cluster.errors import ServiceError
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from starlette.responses import Response, StreamingResponse
 
@@ -26,6 +25,7 @@ from flotta_admin.console.key_display import (
     size_of,
     view_of,
 )
+from flotta_admin.console.views.paging import PageLinks, page_links, parse_page_token
 from flotta_admin.console.visits import ConsoleContext, SignedIn, form_of, reason_of
 
 ROWS: Final = 100
@@ -55,7 +55,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                     listing.typed = prefix.hex()
                     listing.written = HEX
                 rows, token = await client.page(visit.viewer.token, listing.table, prefix, ROWS, parse_page_token(page))
-                listing.take(prefix, rows, token)
+                listing.take(prefix, rows, visit.request.query_params, token)
+                listing.may_write = await parts.write_denial(visit.viewer, listing.table) is None
         except ServiceError as error:
             listing.problem = sentence(error)
             status = error.http_status
@@ -68,10 +69,11 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         content: dict[str, Any] = {"table": table, "shown": show_bytes(wanted), "name": key_bytes.name_of(wanted)}
         content["links"] = {name: link(page, table=table, key=wanted) for name, page in _PAGES.items()}
         content["links"]["all"] = link("keys", table=table)
-        content |= {"row": None, "view": None, "size": "", "problem": "", "needs_token": False}
+        content |= {"row": None, "view": None, "size": "", "problem": "", "needs_token": False, "may_write": False}
         status = 200
         try:
             row = await client.get(visit.viewer.token, table, wanted)
+            content["may_write"] = await parts.write_denial(visit.viewer, table) is None
             if row is None:
                 status = 404
             else:
@@ -118,7 +120,7 @@ _PAGES: Final = {"key": "key", "edit": "edit-key", "delete": "delete-key", "valu
 @dataclass
 class _Found:
     """What the page of keys shows. `tables`: to choose from; None: one is chosen. `typed` and `written`: the prefix, as
-    the form has it. `first` and `following`: links to pages."""
+    the form has it."""
 
     table: str
     typed: str
@@ -127,32 +129,21 @@ class _Found:
     tables_hidden: bool = False
     tables: list[str] | None = None
     rows: list[dict[str, Any]] = field(default_factory=list)
-    first: str = ""
-    following: str = ""
+    pages: PageLinks = field(default_factory=PageLinks)
+    may_write: bool = False
     new: str = ""
     problem: str = ""
     needs_token: bool = False
 
-    def take(self, prefix: bytes, rows: list[KeyValue], token: bytes) -> None:
-        self.first, self.new = link("keys", table=self.table, prefix=prefix), link("edit-key", table=self.table)
-        self.following = next_page_link(self.first, token)
+    def take(self, prefix: bytes, rows: list[KeyValue], query: Mapping[str, str], token: bytes) -> None:
+        self.new = link("edit-key", table=self.table)
+        self.pages = page_links(link("keys", table=self.table, prefix=prefix), query, token)
         self.rows = [describe_row(self.table, row) for row in rows]
 
 
 def describe_row(table: str, row: KeyValue) -> dict[str, Any]:
     facts = {"written_ms": row.update_time_ms, "expires_ms": row.expire_time_ms, "version": row.version}
     return {"link": link("key", table=table, key=row.key), "shown": show_bytes(row.key), "size": size_of(row), **facts}
-
-
-def next_page_link(first: str, token: bytes) -> str:
-    return f"{first}&page={urlsafe_b64encode(token).decode()}" if token else ""
-
-
-def parse_page_token(page: str) -> bytes:
-    try:
-        return urlsafe_b64decode(page.encode("ascii"))
-    except ValueError as error:
-        raise InvalidArgument("This page link is invalid. Start again from the first page.") from error
 
 
 async def _chunks(value: bytes) -> AsyncIterator[bytes]:

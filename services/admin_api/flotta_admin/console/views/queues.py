@@ -21,7 +21,7 @@ from flotta_admin.cluster.queues.schedules import ScheduleSummary, read_schedule
 from flotta_admin.console.job_display import short_error
 from flotta_admin.console.key_display import link, needs_token, sentence
 from flotta_admin.console.task_names import TaskNames
-from flotta_admin.console.views.keys import next_page_link, parse_page_token
+from flotta_admin.console.views.paging import PageLinks, page_links, parse_page_token
 from flotta_admin.console.views.queue_actions import COUNT_MAX, why_read_only
 from flotta_admin.console.visits import ConsoleContext, SignedIn, Visit
 
@@ -49,14 +49,14 @@ class ShownJob(NamedTuple):
 
 @dataclass
 class _Listing:
-    """The queues of a page. `longer`: tables with more queues than are listed. `following`: the next page's link."""
+    """The queues of a page. `longer`: tables with more queues than are listed."""
 
     table: str
     name: str
     having: Having = ""
     queues: list[tuple[str, QueueCounts]] = field(default_factory=list)  # each with its table
     longer: list[str] = field(default_factory=list)
-    following: str = ""
+    pages: PageLinks = field(default_factory=PageLinks)
     problem: str = ""
     needs_token: bool = False
     tables_hidden: bool = False
@@ -118,13 +118,14 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         listing.problem = " ".join(problems)
         listing.needs_token = visit.viewer.has_key and not token and (listing.tables_hidden or not tables)
         if len(tables) > TABLES:
-            listing.following = link("queues", name=listing.name, having=listing.having, after=shown[-1])
+            following = link("queues", name=listing.name, having=listing.having, after=shown[-1])
+            listing.pages = PageLinks(following=following)
 
     async def list_table(visit: Visit, listing: _Listing, page: str) -> None:
         listed = await client.queues(visit.viewer.token, listing.table, "", parse_page_token(page), COUNT_MAX)
         listing.add(listing.table, listed)
         first_page = link("queues", table=listing.table, having=listing.having)
-        listing.following = next_page_link(first_page, listed.next_page_token)
+        listing.pages = page_links(first_page, visit.request.query_params, listed.next_page_token)
 
     async def list_jobs(visit: Visit, listing: _Listing, shown: _Jobs, page: str) -> None:
         token = visit.viewer.token
@@ -133,7 +134,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         listing.add(listing.table, await client.queues(token, listing.table, listing.name, count_max=COUNT_MAX))
         if not listing.queues:
             return
-        shown.read_only = await why_read_only(parts, listing.table)
+        denial = await parts.write_denial(visit.viewer, listing.table)
+        shown.read_only = sentence(denial) if denial else await why_read_only(parts, listing.table)
         if any(counts.schedules for _, counts in listing.queues):
             shown.schedules = await read_schedules(queue, SCHEDULES)
         if any(counts.consumers or counts.partial for _, counts in listing.queues):
@@ -145,7 +147,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         shown.jobs = [_describe_job(queue, job, names.get(job.id), groups.get(job.id, "")) for job in job_page.jobs]
         shown.is_partial = job_page.is_partial
         first_page = link("queues", table=listing.table, name=listing.name, state=shown.state)
-        listing.following = next_page_link(first_page, job_page.next_position)
+        listing.pages = page_links(first_page, visit.request.query_params, job_page.next_position)
 
     @routes.get("/queues")
     async def queues(

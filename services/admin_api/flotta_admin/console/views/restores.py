@@ -70,7 +70,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         except ServiceError as error:
             return await _form(visit, given, error.message)
         return visit.confirm(
-            title=f"Restore {given['table']} as {planned.wanted[0].name}",
+            title=f"Restore {planned.wanted[0].saved.name} as {planned.wanted[0].name}",
             effects=effects,
             button="Restore",
             back=f"backup?name={quote(given.get('from', ''), safe='')}",
@@ -86,7 +86,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             done = await context.copier.begin_restore(directory, spec, until)
         except ServiceError as error:
             return await _form(visit, given, error.message)
-        text = f"{given['table']} is being restored as {spec.names[given['table']]} (operation {done.job.number})."
+        ((table, name),) = spec.names.items()
+        text = f"{table} is being restored as {name} (operation {done.job.number})."
         return visit.redirect("backups", text)
 
     @routes.get("/continue-restore")
