@@ -15,6 +15,7 @@ from flotta.command_line.support import Exit
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
+from tests.harness.waiting import wait_until
 
 TABLE = "jobs"
 MARKUP = '"><b>[red]'

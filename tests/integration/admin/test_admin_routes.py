@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import httpx
@@ -356,3 +357,29 @@ async def test_decisions(web: httpx.AsyncClient) -> None:
         answer = await web.get("/admin/decisions", params={name: value})
         assert answer.status_code == 400
         assert answer.json()["message"].startswith(name)
+
+
+UNENCODABLE = {
+    "[" * 32 + "]" * 32: "nested more than 32 levels deep",
+    "[" * 300 + "]" * 300: "nested more than 32 levels deep",
+    "[" * 100_000 + "]" * 100_000: "nested more than 32 levels deep",
+    r'"\ud800"': "half of a surrogate pair",
+    "NaN": "must be finite",
+    "1e999": "must be finite",
+}
+
+
+async def test_every_route_refuses_json_that_cannot_be_encoded(web: httpx.AsyncClient, cluster: Cluster) -> None:
+    paths = (await web.get("/openapi.json")).json()["paths"]
+    routes = [
+        (method, re.sub(r"\{\w+\}", "1", path))
+        for path, operations in paths.items()
+        for method, operation in operations.items()
+        if "application/json" in operation.get("requestBody", {}).get("content", {})
+    ]
+    assert ("post", "/admin/config") in routes
+    for method, path in routes:
+        for value, message in UNENCODABLE.items():
+            answer = await web.request(method, path, content=f'{{"map_version": {value}}}')
+            assert (answer.status_code, message in answer.text) == (400, True), (path, value[:9], answer.text)
+    assert cluster.writes == []

@@ -37,6 +37,7 @@ from flotta_admin.api.routes import (
     upgrades,
 )
 from flotta_admin.api.routes import console as console_codes
+from flotta_admin.api.routes.json_body import check_json_body
 from flotta_admin.context import Context
 from flotta_admin.models.errors import ErrorBody, GuardBody
 from flotta_admin.operations.sign_in_codes import SignInCodes
@@ -72,7 +73,7 @@ def make_app(context: Context, codes: SignInCodes) -> FastAPI:
     key = Depends(APIKeyHeader(name="X-Admin-Api-Key", auto_error=False, description="The admin API key."))
     topology = cluster, roster, machines, upgrades, nodes, shards
     for subject in (*topology, tables, sizes, queues, mirrors, credentials, operations, backups, archive):
-        app.include_router(subject.router(context), dependencies=[key], responses=GUARDED)
+        app.include_router(subject.router(context), dependencies=[key, Depends(check_json_body)], responses=GUARDED)
     app.include_router(console_codes.router(codes), dependencies=[key], responses=GUARDED)
     app.include_router(actuator.router(context))
     app.include_router(docs_page.router(app.title))

@@ -21,6 +21,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Match
 
+from flotta_admin.api.routes.json_body import DEPTH_MAX
 from flotta_admin.models.errors import ErrorBody, explain
 
 _METHODS = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")
@@ -112,7 +113,7 @@ def install(app: FastAPI) -> None:
     @app.exception_handler(HTTPException)
     async def on_http_error(request: Request, error: HTTPException) -> Response:
         text = {
-            400: "body: not valid JSON",
+            400: f"body: not valid JSON, or nested more than {DEPTH_MAX} levels deep",
             404: f"there is no route {request.url.path}; /docs lists all routes",
             405: f"{request.url.path} does not support {request.method}; the Allow header lists the supported methods",
             413: "body: exceeds the limit of 1048576 bytes",
