@@ -63,6 +63,7 @@ UNTESTED = {
     "unread replies per gateway port": _OVERLOAD,
     "waiting consumers": _OVERLOAD,
     "rows per second": "has no fixed size",
+    "admin API body": "needs no cluster; the tests of the admin API reach it",
     "snapshot lifetime": "takes an hour",
     "coordinators": "the other checks run with 1 or 3; the test cluster has no ports for 5",
     "source clusters for mirrors": "the setting cannot name a second one",

@@ -6,6 +6,8 @@ import re
 from pathlib import Path
 from typing import Any
 
+from flotta_admin.api import guard
+from flotta_admin.api.routes import json_body
 from flotta_cluster.cluster_limits import REPLICATION_FACTOR_MAX, SHARDS_MAX
 from flotta_cluster.indexes.definitions import FIELDS_MAX, INDEXES_MAX
 from flotta_cluster.indexes.values import INDEXED_BYTES_MAX
@@ -96,6 +98,7 @@ LIMITS = {
     ),
     "[Armada and Regatta](armada.md) value": size(armada_checks.ARMADA_VALUE_BYTES_MAX),
     "transaction response": size(chunks.ARMADA_MESSAGE_BYTES_MAX),
+    "admin API body": f"{size(guard.BODY_BYTES_MAX)}, JSON nested {json_body.DEPTH_MAX} levels deep",
     "region": size(regions.REGION_BYTES_MAX),
     "keys per `list_keys`": f"{primatomic_keys.KEYS_MAX:,}, {size(primatomic_keys.LIST_BYTES_MAX)}",
 }
