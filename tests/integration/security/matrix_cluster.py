@@ -13,6 +13,7 @@ from unittest import mock
 import grpc.aio
 import httpx
 from flotta_admin import callers as admin_callers
+from flotta_admin.service import AdminService
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.tables.namespaces import LOCK_NAMESPACE
@@ -279,16 +280,16 @@ class MatrixCluster:
         await asyncio.gather(*(self._grant(right, right, table=table) for right in permissions))
         table_id = self.table_id(table)
 
-        def knows(gateway: Gateway) -> bool:
-            holders = gateway._credentials
-            known = all(
+        def has_grants(service: Gateway | AdminService) -> bool:
+            holders = service._credentials
+            return all(
                 right in holders._by_name
                 and holders._named(right).permission_on(table_id) == PERMISSIONS.index(right) + 1
                 for right in permissions
             )
-            return known and gateway.core.maps.current.table(table) is not None
 
-        await until(lambda: all(map(knows, self.gateways)))
+        await until(lambda: all(map(has_grants, [*self.gateways, self.whole.admin])))
+        await until(lambda: all(gateway.core.maps.current.table(table) is not None for gateway in self.gateways))
         return table
 
     async def new_table(self) -> str:

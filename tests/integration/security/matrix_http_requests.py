@@ -43,6 +43,7 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
     if path in ("/console/redrive-jobs", "/console/purge-jobs", "/console/purge-dead-jobs"):
         table = await cluster.table_with_dead_job("mail")
         await cluster.execute(table, kind="PUT", key=QueueKeys("mail").ready("1" * 32), value=b"")
+        await cluster.console_is_current()
         form = {"data": {"typed": "mail"}} if method == "POST" else {}
         return HttpRequest(path, {"params": {"table": table, "name": "mail"}, **form})
     if path.startswith("/console/") and "<" not in path:

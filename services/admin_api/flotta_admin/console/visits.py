@@ -48,7 +48,7 @@ class ConsoleContext:
 
     async def write_denial(self, viewer: Viewer, table: str) -> PermissionDenied | None:
         """The error that the viewer's writes to this table would get for lack of permission. Pages use it to offer only
-        what works; gateways enforce it."""
+        what works. It may be a moment old, so only gateways decide about a submission."""
         record = (await self.context.known_map.latest()).view.tables_by_name.get(table)
         reason = "" if record is None else self.sessions.why_no_write(viewer, record.table_id, table)
         return PermissionDenied(reason) if reason else None

@@ -135,7 +135,9 @@ def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, action: _Action) 
     async def ask(visit: SignedIn, table: str, name: str) -> Response:
         check_queue_name(name)
         listed = await parts.context.keys.queues(visit.viewer.token, table, name, count_max=COUNT_MAX)
-        await _check_writable(parts, visit, table)
+        if denial := await parts.write_denial(visit.viewer, table):
+            raise denial
+        await _check_writable(parts, table)
         counts = listed.queues[0] if listed.queues else QueueCounts()
         number = sum(getattr(counts, state) for state in action.states)
         at_least = "at least " if counts.partial else ""
@@ -160,13 +162,11 @@ def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, action: _Action) 
 
 async def _open_for_change(parts: ConsoleContext, visit: Visit, table: str, name: str) -> OpenQueue:
     queue = await open_queue(parts.context.keys, visit.viewer.token, table, name, parts.context.clock.wall_ms())
-    await _check_writable(parts, visit, table)
+    await _check_writable(parts, table)
     return queue
 
 
-async def _check_writable(parts: ConsoleContext, visit: Visit, table: str) -> None:
-    if denial := await parts.write_denial(visit.viewer, table):
-        raise denial
+async def _check_writable(parts: ConsoleContext, table: str) -> None:
     if reason := await why_read_only(parts, table):
         raise PreconditionFailed(reason)
 
