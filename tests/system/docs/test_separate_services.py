@@ -59,6 +59,7 @@ def test_services_are_deployed_and_operated(tmp_path):
 
 def add_node(site, member):
     db4 = site.install("db4", member)
+    share_operator_token(member, db4)  # for `flotta nodes`
     for service, section in {"storage": "add-a-node", "gateway": "add-a-gateway"}.items():
         db4.edit(f"/etc/flotta/{service}.toml", *settings(f"{OPERATE}#{section}"))
         db4.follow(f"{OPERATE}#{section}")
