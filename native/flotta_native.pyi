@@ -1236,6 +1236,7 @@ class FastPathLanes:
         shard_count: int = 0,
         has_tags: bool = False,
         reserved_keys: frozenset[bytes] = ...,
+        no_untimed_ids_at: int | None = None,
         now_us: int | None = None,
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
@@ -1248,7 +1249,10 @@ class FastPathLanes:
         the prepares, decides and finishes of simple parts of transactions across shards, as undecided writes. With
         `has_unique_index`, all writes are undecided, and so is a put that does not fit one of `strict_indexes`. Writes
         that use one of `reserved_keys` are left to Python, and if there are any such keys, so are writes with a
-        ticket."""
+        ticket.
+
+        `no_untimed_ids_at`: an index at which the shard had no record of an id without a time. Puts with such ids are
+        undecided unless the host has seen all entries since then, or all entries of a whole window of ids."""
     def close_lane(self, shard_id: str) -> None:
         """Leave the shard's writes to Python until its lane is opened again."""
     def close_to_parts(self, shard_id: str) -> None:

@@ -33,9 +33,9 @@ THREADS, SINGLE_CALLS = "threads", "threads, single calls"
 WITHOUT_PIPELINE = {"FLOTTA_PIPELINE": "0"}
 WITH_ID = {operation: Cell(operation, 50, 8, shape="id") for operation in ("put", "get")}
 OF_KVDB = {operation: replace(cell, shape="KvDB") for operation, cell in WITH_ID.items()}
-# Both have the same messages, so that they cost the load generator the same.
-IGNORED = [Cell("put", clients, 8, shape="id ignored") for clients in (50, 200)]
-KEPT = [replace(cell, shape="SDK") for cell in IGNORED]
+# Both have messages of the same size, so that they cost the load generator the same.
+WITHOUT_ID = [Cell("put", clients, 8, shape="no id") for clients in (50, 200)]
+KEPT = [replace(cell, shape="SDK") for cell in WITHOUT_ID]
 
 
 @dataclass(frozen=True)
@@ -84,13 +84,13 @@ GENERATED = [
     ),
     *(
         Comparison(
-            f"puts with request ids that the cluster remembers ÷ with ignored ids, ghz, c={plain.concurrency}",
+            f"puts with request ids ÷ without, ghz, c={plain.concurrency}",
             ("flotta", kept),
             ("flotta", plain),
             0.8,
             0.95,
         )
-        for plain, kept in zip(IGNORED, KEPT, strict=True)
+        for plain, kept in zip(WITHOUT_ID, KEPT, strict=True)
     ),
 ]
 GOALS = [
@@ -117,7 +117,7 @@ def run(given: Namespace, folder: Path) -> Result:
         for name, variables in ((THREADS, {}), (SINGLE_CALLS, WITHOUT_PIPELINE)):
             cells[name] = (stack.enter_context(_threads(folder / name, cluster, variables)), [PUTS[50], GETS[50]])
         programs = Bench(folder, plan, {"program": by_program}).run(cells)
-        wanted = [*WITH_ID.values(), *OF_KVDB.values(), *IGNORED, *KEPT]
+        wanted = [*WITH_ID.values(), *OF_KVDB.values(), *WITHOUT_ID, *KEPT]
         generated = Bench(folder, plan).run({"flotta": (cluster, wanted)})
     beside, lost = without_leader.measured(given, folder, PROGRAMS)
     facts = {**facts_of(OF_PROGRAMS, programs), **facts_of(GENERATED, generated), without_leader.FACT: beside}

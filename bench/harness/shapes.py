@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import secrets
 import time
+import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal
@@ -50,21 +51,30 @@ def _with_id(**options: Any) -> Callable[[pb.GetResponse], Fields]:
     return lambda _: {"ctx": {"request_id": request_id()}, "options": {"require_idempotency": True, **options}}
 
 
+def _without_id(_: pb.GetResponse) -> Fields:
+    """As long as a put of the SDK. Gateways ignore a malformed `traceparent`."""
+    return {"ctx": {"traceparent": request_id()}, "options": {"durability": "QUORUM_SYNC"}}
+
+
+def _kvdb_id() -> Fields:
+    return {"request_id": str(uuid.uuid4())}
+
+
 def _of_caller(**more: Any) -> Callable[[pb.GetResponse], Fields]:
     """A request of KvDB's clients."""
-    return lambda _: {"ctx": {"request_id": request_id(), **CALLER}, **more}
+    return lambda _: {"ctx": {**_kvdb_id(), **CALLER}, **more}
 
 
 def _of_k6(_: pb.GetResponse) -> Fields:
-    """A put of KvDB's k6 script, whose request id has no timestamp that a leader can use."""
+    """A put of KvDB's k6 script."""
     options = {"durability": "WAL_SYNC", "require_idempotency": True}
-    return {"ctx": {"request_id": secrets.token_hex(16), **CALLER}, "options": options}
+    return {"ctx": {**_kvdb_id(), **CALLER}, "options": options}
 
 
 def _traced(**more: Any) -> Callable[[pb.GetResponse], Fields]:
     def fields(_: pb.GetResponse) -> Fields:
         parent = f"00-{secrets.token_hex(16)}-{secrets.token_hex(8)}-01"
-        return {"ctx": {"request_id": request_id(), **CALLER, "traceparent": parent}, **more}
+        return {"ctx": {**_kvdb_id(), **CALLER, "traceparent": parent}, **more}
 
     return fields
 
@@ -76,11 +86,11 @@ def _in_session(known: pb.GetResponse) -> Fields:
 
 
 SHAPES: dict[tuple[str, str], Shape] = {
-    ("put", "id"): Shape(lambda _: {"ctx": {"request_id": request_id()}}),
+    ("put", "id"): Shape(lambda _: {"ctx": _kvdb_id()}),
     ("put", "KvDB"): Shape(_of_caller()),
     ("put", "KvDB traced"): Shape(_traced()),
     ("put", "KvDB k6"): Shape(_of_k6),
-    ("put", "id ignored"): Shape(_with_id(require_idempotency=False)),
+    ("put", "no id"): Shape(_without_id),
     ("put", "SDK"): Shape(_with_id()),
     ("put", "SDK ttl"): Shape(_with_id(ttl_ms=str(TTL_MS))),
     ("put", "SDK if_absent"): Shape(_with_id(if_not_exists=True), "absent"),
@@ -89,7 +99,7 @@ SHAPES: dict[tuple[str, str], Shape] = {
         "known",
     ),
     ("delete", "SDK"): Shape(_with_id(), "present"),
-    ("get", "id"): Shape(lambda _: {"ctx": {"request_id": request_id()}, "options": STRONG}),
+    ("get", "id"): Shape(lambda _: {"ctx": _kvdb_id(), "options": STRONG}),
     ("get", "KvDB"): Shape(_of_caller(options=STRONG)),
     ("get", "KvDB traced"): Shape(_traced(options=STRONG)),
     ("get", "KvDB k6"): Shape(_of_caller(options={**STRONG, "read_mode": "READ_YOUR_WRITES"})),

@@ -116,10 +116,10 @@ def _k6(script: str, given: argparse.Namespace, variables: dict[str, str]) -> No
 
 
 def ghz_gateway(given: argparse.Namespace, folder: Path) -> None:
-    """All calls have the same key and the same request id, without a request for deduplication."""
+    """All calls have the same key. ghz gives each a request id of its own, so that every put is applied."""
     total = int(os.environ.get("TOTAL", "500" if given.small else "20000"))
     with place("GATEWAY", os.environ, folder) as where:
-        ctx = {"request_id": f"ghz-put-{os.getpid()}", "tenant_id": "dev", "principal": "ghz"}
+        ctx = {"request_id": "{{.UUID}}", "tenant_id": "dev", "principal": "ghz"}
         put = {"ctx": ctx, "key": GHZ_KEY, "value": GHZ_VALUE, "options": {}}
         get = {"ctx": ctx, "key": GHZ_KEY, "options": {"consistency": "STRONG"}, "head_only": False}
         for name, body in (("Put", put), ("Get", get)):
@@ -139,7 +139,7 @@ def ghz_command(name: str, body: Mapping[str, object], total: int, address: str)
     return [
         *(go_tool("ghz"), "--insecure", "--proto", str(GATEWAY), "--call", f"kvdb.gateway.KvGateway.{name}"),
         *("-d", json.dumps(body), "-n", str(total), "-c", concurrency, "--timeout", "10s"),
-        *("--disable-template-data", "--disable-template-functions", address),
+        *("--disable-template-functions", address),
     ]
 
 

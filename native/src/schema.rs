@@ -574,6 +574,7 @@ pub fn effects_of(name: &[u8]) -> Option<Effects> {
         b"kv.fence@1" => (None, false, false),
         b"kv.expire@1" => (None, false, false),
         b"kv.expire@2" => (None, false, false),
+        b"kv.expire@3" => (None, false, false),
         b"kv.expire@4" => (None, false, false),
         b"kv.build_index@1" => (None, false, false),
         _ => return None,

@@ -26,7 +26,6 @@ const WRITE = {
   durability: setting("DURABILITY", "WAL_SYNC"),
   require_idempotency: setting("REQUIRE_IDEMPOTENCY", "true") === "true",
   ttl_ms: 0,
-  if_version_equals: 0,
   if_not_exists: false,
 };
 const LIVED_WITH = ["OK", "NOT_LEADER", "SHARD_MOVED", "UNAVAILABLE", "TIMEOUT"];
@@ -85,7 +84,7 @@ function call(method, requestId, key, more, alsoGood) {
 export function setup() {
   connect();
   for (let i = 0; i < PRELOAD_KEYS; i++) {
-    call("Put", `preload-${i}`, `k-${i}`, { value: VALUE, options: WRITE }, []);
+    call("Put", `preload-${i}-${Date.now()}`, `k-${i}`, { value: VALUE, options: WRITE }, []);
   }
 }
 

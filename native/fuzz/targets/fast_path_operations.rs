@@ -26,6 +26,7 @@ const LANE: Lane = Lane {
     revision_base: 0,
     group_ms: 1_000,
     ids_until_ms: 500,
+    no_untimed_ids_at: None,
     promoted_ms: 100,
     takes_txns: true,
     takes_extended_puts: true,

@@ -7,6 +7,7 @@
 
 use super::put_txns::PutTxn;
 use super::ticket::Ticket;
+use super::untimed_ids::StoredIds;
 use crate::proto::{bytes_in, number_in, put_bytes, put_number};
 use crate::schema::{code, reply, reply_frame};
 use std::sync::Arc;
@@ -27,6 +28,8 @@ pub struct Plan {
     /// The cluster's time, for answers to writes with request ids.
     pub time_ms: u64,
     pub shard_id: Vec<u8>,
+    /// Only `LogTail::admit` needs this.
+    pub stored_ids: StoredIds,
 }
 
 /// The call of a client to which a proposal belongs: its number on the link.
@@ -129,6 +132,7 @@ mod tests {
             revision_base,
             time_ms,
             shard_id: b"s".to_vec(),
+            stored_ids: StoredIds::default(),
         };
         let answer = answer(&ClientCall { plan: Arc::new(plan), call: 300 }, 8, false, None);
         let lost = answer.lost();

@@ -20,6 +20,8 @@ pub struct Lane {
     pub group_ms: u64,
     /// Request ids that came by a merge, or from the time when the table was a mirror, name no later time than this.
     pub ids_until_ms: u64,
+    /// The latest known index at which the shard had no record of a request id without a time.
+    pub no_untimed_ids_at: Option<u64>,
     /// When the table stopped being a mirror. Python checks request ids with an earlier time.
     pub promoted_ms: u64,
     /// Whether all replicas know the entries of transactions.

@@ -15,6 +15,7 @@ use super::host::FastPathWrite;
 use super::lane::Lane;
 use super::puts::Put;
 use super::ticket::{InFlight, Ticket};
+use super::untimed_ids::StoredIds;
 use crate::proto::{bytes_of, Fields, Value};
 use crate::raft::error::Fatal;
 use crate::schema::{operation, operation_frame};
@@ -158,6 +159,7 @@ impl Lanes {
                 revision_base: lane.revision_base,
                 time_ms: lane.time_ms + age_ms,
                 shard_id: put.shard_id.to_vec(),
+                stored_ids: StoredIds { none_at: lane.no_untimed_ids_at, until_ms: lane.ids_until_ms },
             })
         });
         let payload = put.entry(lane.stamp_ms + age_ms);
@@ -236,6 +238,7 @@ mod tests {
             revision_base: 100,
             group_ms: 4_990,
             ids_until_ms: 0,
+            no_untimed_ids_at: None,
             promoted_ms: 0,
             takes_txns: true,
             takes_extended_puts: true,
@@ -302,7 +305,7 @@ mod tests {
         assert_eq!(certain(&mut lanes, b"flotta:5001:y"), None, "the source of a mirror may have done it");
         assert_eq!(certain(&mut lanes, b"flotta:5002:y"), Some(false), "a merge may have brought it");
         assert_eq!(certain(&mut lanes, b"flotta:5003:y"), Some(true));
-        assert_eq!(certain(&mut lanes, b"of no time"), Some(false));
+        assert_eq!(certain(&mut lanes, b"of no time"), Some(true));
         let long = [&b"flotta:5003:"[..], &[b'y'; 60]].concat();
         for other in [&b"flotta:5003:\xff"[..], &long] {
             assert_eq!(certain(&mut lanes, other), None);

@@ -8,6 +8,7 @@ use super::answers::{answer, Answer, ClientCall, Plan};
 use super::put_txns::PutTxn;
 use super::recent_ids::RecentIds;
 use super::recent_locks::RecentLocks;
+use super::untimed_ids::UntimedIds;
 use crate::kv::effects::{is_commit_step, keeps_shard_state, note_locks};
 use crate::kv::entry::{name_and_args, stamp_ms, Write};
 use crate::kv::ids::{attempt_ms, untimely};
@@ -26,7 +27,8 @@ pub struct LogTail {
     /// Group time, or an earlier time until a proposer has seen the shard after `changed`.
     now_ms: u64,
     ids: RecentIds,
-    /// Of the entries after `changed`.
+    /// Both are of the entries after `changed`.
+    untimed_ids: UntimedIds,
     locks: RecentLocks,
 }
 
@@ -50,10 +52,11 @@ impl LogTail {
         self.see(plan);
         let now_ms = self.now_ms.max(stamp_ms(payload));
         let certain_after_ms = self.ids.certain_after_ms().unwrap_or(u64::MAX);
-        let is_certain = attempt_ms(write.request_id).is_some_and(|first_ms| first_ms > certain_after_ms);
-        let is_new = is_certain
-            && !untimely(write.request_id, now_ms)
-            && self.ids.note(self.last, now_ms, write.key, write.request_id);
+        let is_covered = match attempt_ms(write.request_id) {
+            Some(first_ms) => first_ms > certain_after_ms && !untimely(write.request_id, now_ms),
+            None => self.untimed_ids.is_complete(self.changed, plan.stored_ids, now_ms),
+        };
+        let is_new = is_covered && self.note_id(self.last, now_ms, write.key, write.request_id);
         if is_new {
             self.now_ms = now_ms;
         }
@@ -71,7 +74,7 @@ impl LogTail {
         self.see(plan);
         self.now_ms = self.now_ms.max(stamp_ms(payload));
         keeps_shard_state(payload, |key, request_id| {
-            self.ids.note(self.last, self.now_ms, key, request_id);
+            self.note_id(self.last, self.now_ms, key, request_id);
         })
     }
 
@@ -96,7 +99,7 @@ impl LogTail {
         let mut is_new = true;
         let is_left = keeps_shard_state(payload, |key, request_id| {
             has_id = true;
-            is_new &= self.ids.note(before, now_ms, key, request_id);
+            is_new &= self.note_id(before, now_ms, key, request_id);
         });
         if !is_left {
             let term = self.term;
@@ -105,6 +108,7 @@ impl LogTail {
             return None;
         }
         self.now_ms = now_ms;
+        self.untimed_ids.drop_outdated(now_ms); // the sweep of their records frees the memory of an idle shard
         note_locks(payload, |key| self.locks.note(self.last, key));
         let asked = asked?;
         if !self.is_unhindered(payload, &asked.plan) {
@@ -133,6 +137,16 @@ impl LogTail {
     fn see(&mut self, plan: &Plan) {
         self.now_ms = self.now_ms.max(plan.group_ms);
         self.ids.begin(self.last, self.now_ms);
+        self.untimed_ids.see(self.now_ms);
+    }
+
+    /// Remember the id of the entry after `last`. True if no memory had it.
+    fn note_id(&mut self, last: u64, now_ms: u64, key: &[u8], request_id: &[u8]) -> bool {
+        let is_new = self.ids.note(last, now_ms, key, request_id);
+        match attempt_ms(request_id) {
+            Some(_) => is_new,
+            None => self.untimed_ids.note(now_ms, key, request_id) && is_new,
+        }
     }
 }
 
@@ -157,9 +171,10 @@ impl<'a> IdentifiedWrite<'a> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::untimed_ids::StoredIds;
     use super::*;
     use crate::kv::entry::tests::{encode, named, put};
-    use crate::limits::SKEW_MS;
+    use crate::limits::{SKEW_MS, WINDOW_MS};
     use std::sync::Arc;
 
     const NOW_MS: u64 = 1 << 40;
@@ -177,6 +192,7 @@ mod tests {
             revision_base,
             time_ms,
             shard_id: b"s".to_vec(),
+            stored_ids: StoredIds::default(),
         };
         ClientCall { plan: Arc::new(plan), call: 300 }
     }
@@ -271,6 +287,23 @@ mod tests {
         tail.append(&named(b"kv.merge@1"), None);
         assert!(!tail.admit(&id(later, "e"), &plan));
         assert!(!tail.admit(&id(later, "e"), &asked(14).plan), "ids came along");
+    }
+
+    #[test]
+    fn id_without_a_time_is_admitted_only_if_no_record_can_have_it() {
+        let plan = |applied, none_at| Plan {
+            stored_ids: StoredIds { none_at: Some(none_at), until_ms: 0 },
+            ..Arc::into_inner(asked(applied).plan).unwrap()
+        };
+        let mut tail = tail();
+        tail.append(&once("a", NOW_MS), None);
+        assert!(!tail.admit(&once("b", NOW_MS), &plan(8, 6)), "entry 7 is another leader's");
+        assert!(!tail.admit(&once("a", NOW_MS), &plan(8, 7)), "the application proposed it");
+        assert!(tail.admit(&once("b", NOW_MS), &plan(8, 7)));
+        assert!(!tail.admit(&once("b", NOW_MS + WINDOW_MS - 1), &plan(8, 7)));
+        tail.append(&named(b"kv.merge@1"), None);
+        assert!(!tail.admit(&once("c", NOW_MS), &plan(9, 7)), "ids came along");
+        assert!(tail.admit(&once("c", NOW_MS + WINDOW_MS), &plan(9, 7)));
     }
 
     #[test]

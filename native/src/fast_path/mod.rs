@@ -12,8 +12,8 @@
 //!
 //! At a storage node, `lanes` takes `gets`, and `puts` that fit their shard's `lane`, out of the gateways' frames.
 //! `host` passes them to Raft:
-//! - `log_tail` decides, with `recent_ids` and `recent_locks`, whether a put's result is certain. If so, `answers`
-//!   prepares the reply. The same goes for `put_txns`.
+//! - `log_tail` decides, with `recent_ids`, `untimed_ids` and `recent_locks`, whether a put's result is certain. If so,
+//!   `answers` prepares the reply. The same goes for `put_txns`.
 //! - STRONG gets and scans wait for their read barriers.
 //!
 //! `py::direct_reads` then answers them, and reads with a weaker `demand`. `get_run` sorts a frame's reads and encodes
@@ -62,3 +62,4 @@ pub mod scan_call;
 pub mod scan_request;
 pub mod ticket;
 pub mod txn_checks;
+pub mod untimed_ids;

@@ -83,9 +83,10 @@ impl ReadOptions {
 /// The conditions of a write, and how long its row lives.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// The storage node looks for an earlier attempt with the same request id.
-    pub has_id: bool,
+    /// A write without a request id is refused.
+    pub needs_id: bool,
     ttl_ms: u64,
+    /// As a storage node takes it: 0 is no condition.
     if_version_equals: u64,
     if_not_exists: bool,
 }
@@ -93,6 +94,7 @@ pub struct WriteOptions {
 impl WriteOptions {
     pub fn read(message: &[u8], is_delete: bool) -> Option<WriteOptions> {
         let mut options = WriteOptions::default();
+        let mut expects_no_row = false;
         let mut seen = 0;
         for field in Fields(message) {
             let (number, value) = field?;
@@ -100,8 +102,9 @@ impl WriteOptions {
             let value = value.number()?;
             match number {
                 write_options::DURABILITY if value <= durability::WAL_ASYNC => {}
-                write_options::REQUIRE_IDEMPOTENCY => options.has_id = value != 0,
+                write_options::REQUIRE_IDEMPOTENCY => options.needs_id = value != 0,
                 write_options::TTL_MS if value <= TTL_MS_MAX => options.ttl_ms = value,
+                write_options::IF_VERSION_EQUALS if value == 0 => expects_no_row = true,
                 write_options::IF_VERSION_EQUALS => options.if_version_equals = value,
                 write_options::IF_NOT_EXISTS => options.if_not_exists = value != 0,
                 _ => return None,
@@ -112,6 +115,12 @@ impl WriteOptions {
         } else {
             options.if_not_exists && options.if_version_equals != 0
         };
+        // As in `node_requests.py`. Python makes the response if the key exists.
+        if expects_no_row && is_delete {
+            options.if_version_equals = u64::MAX;
+        } else if expects_no_row {
+            options.if_not_exists = true;
+        }
         (!is_refused).then_some(options)
     }
 
@@ -175,11 +184,14 @@ mod tests {
 
     #[test]
     fn conditions_and_ttls_are_forwarded() {
-        assert_eq!(write(&[(1, 3), (2, 1)], false).map(|options| options.has_id), Some(true));
+        assert_eq!(write(&[(1, 3), (2, 1)], false).map(|options| options.needs_id), Some(true));
         let fields = |options: Option<WriteOptions>| options.unwrap().fields();
         assert_eq!(fields(write(&[(3, 900), (4, 7)], false)), [(20, 900), (21, 7), (22, 0)]);
         assert_eq!(fields(write(&[(3, 900), (5, 1)], false)), [(20, 900), (21, 0), (22, 1)]);
         assert_eq!(fields(write(&[(4, 7)], true)), [(20, 0), (21, 7), (22, 0)]);
+        let version_zero = b"\x20\x00";
+        assert_eq!(fields(WriteOptions::read(version_zero, false)), [(20, 0), (21, 0), (22, 1)]);
+        assert_eq!(fields(WriteOptions::read(version_zero, true)), [(20, 0), (21, u64::MAX), (22, 0)]);
     }
 
     #[test]

@@ -136,9 +136,13 @@ impl<'a> Put<'a> {
         }
     }
 
-    /// Whether the Raft host may find that the request id is new: there is none, or it names a time after `after_ms`.
+    /// Whether the Raft host may find that the request id is new: there is none, it names a time after `after_ms`, or it
+    /// is a put's and names no time.
     pub fn may_be_new(&self, after_ms: u64) -> bool {
-        self.request_id.is_empty() || attempt_ms(self.request_id).is_some_and(|first_ms| first_ms > after_ms)
+        match attempt_ms(self.request_id) {
+            Some(first_ms) => first_ms > after_ms,
+            None => self.request_id.is_empty() || self.kind == kind::PUT,
+        }
     }
 
     pub fn began_before(&self, time_ms: u64) -> bool {

@@ -17,7 +17,7 @@ const PART_MS: u64 = SKEW_MS / 3;
 const PARTS: usize = 5;
 /// Limit for the ids in one part. If more come in that time, the memory covers too little, and the shard's
 /// rows are looked up.
-const IDS_MAX: usize = if cfg!(test) { 1 << 9 } else { 1 << 21 };
+pub const IDS_MAX: usize = if cfg!(test) { 1 << 9 } else { 1 << 21 };
 
 struct Part {
     /// The last entry before this part.
@@ -62,15 +62,20 @@ impl RecentIds {
                 self.parts.pop_front();
             }
         }
-        let mut hasher = DefaultHasher::new();
-        (key, request_id).hash(&mut hasher);
-        let id = hasher.finish() as u32;
+        let id = hash_of(key, request_id);
         let is_new = self.parts.iter().all(|part| !part.ids.contains(&id));
-        if let Some(newest) = self.parts.back_mut().filter(|_| is_new) {
+        // Also if it is known: the hash may be that of another id, whose part is dropped sooner.
+        if let Some(newest) = self.parts.back_mut() {
             newest.ids.insert(id);
         }
         is_new
     }
+}
+
+pub fn hash_of(key: &[u8], request_id: &[u8]) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    (key, request_id).hash(&mut hasher);
+    hasher.finish() as u32
 }
 
 #[cfg(test)]
@@ -118,6 +123,18 @@ mod tests {
         let end_ms = T0 + steps * step_ms - 1;
         assert!((since..steps).all(|last| !note(&mut memory, steps, end_ms, &last.to_string())));
         assert!(note(&mut memory, steps, end_ms, &(since - 1).to_string()));
+    }
+
+    #[test]
+    fn known_hash_outlives_the_part_that_had_it_first() {
+        let mut memory = RecentIds::default();
+        memory.begin(0, T0);
+        assert!(note(&mut memory, 0, T0, "a"));
+        for part in 1..=PARTS as u64 {
+            assert!(!note(&mut memory, part, T0 + part * PART_MS - 1, "a"));
+            note(&mut memory, part, T0 + part * PART_MS, &part.to_string());
+        }
+        assert!(!note(&mut memory, 9, T0 + PARTS as u64 * PART_MS, "a"));
     }
 
     #[test]

@@ -289,9 +289,9 @@ impl<'a> Request<'a> {
                 _ => return None,
             }
         }
-        if !request.write.has_id {
+        if kind == Kind::Get {
             request.request_id = "";
-        } else if request.request_id.is_empty() {
+        } else if request.write.needs_id && request.request_id.is_empty() {
             return None;
         }
         let fits =
@@ -384,8 +384,9 @@ pub mod tests {
         let id = message(&[(1, b"id")]);
         let guarded = one(PUT, &message(&[(1, &id), (2, b"key"), (4, b"\x08\x02\x10\x01")])).unwrap();
         assert_eq!((guarded.request_id, guarded.is_retryable()), ("id", true));
-        let unguarded = one(PUT, &message(&[(1, &id), (2, b"key")])).unwrap();
-        assert_eq!(unguarded.request_id, "");
+        let without_options = message(&[(1, &id), (2, b"key")]);
+        assert_eq!(one(PUT, &without_options).unwrap().request_id, "id");
+        assert_eq!(one(GET, &without_options).unwrap().request_id, "");
     }
 
     #[test]

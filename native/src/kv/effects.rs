@@ -118,11 +118,17 @@ mod tests {
     #[test]
     fn unknown_entries_may_change_the_shard() {
         assert_eq!(ids(&encode(&put(5, b"key", b"value"))), Some(vec![]));
-        let rows_only =
-            [&b"kv.expire@1"[..], b"kv.expire@4", b"kv.clear@1", b"kv.finish@1", b"kv.build_index@1"];
+        let rows_only = [
+            &b"kv.expire@1"[..],
+            b"kv.expire@3",
+            b"kv.expire@4",
+            b"kv.clear@1",
+            b"kv.finish@1",
+            b"kv.build_index@1",
+        ];
         assert!(rows_only.iter().all(|name| ids(&named(name)) == Some(vec![])));
         let others =
-            [&b"kv.split@1"[..], b"kv.expire@3", b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@9", b""];
+            [&b"kv.split@1"[..], b"kv.expire@9", b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@9", b""];
         assert!(others.iter().all(|name| ids(&named(name)).is_none()));
         assert!(ids(b"").is_none() && ids(b"\x01").is_none() && ids(&named(b"kv.expire@1")[..15]).is_none());
         let mut other_format = named(b"kv.expire@1");

@@ -45,7 +45,9 @@ pub fn entry(payload: &Bound<'_, PyBytes>, bytes_max: u64, name: impl FnOnce() -
 fn asked(plan: PyPlan<'_>) -> impl Iterator<Item = (u64, ClientCall)> {
     let (first, link, applied, group_ms, revision_base, time_ms, shard_id, calls, unlocked) = plan;
     let shard_id = shard_id.as_bytes().to_vec();
-    let plan = Arc::new(Plan { link, applied, unlocked, group_ms, revision_base, time_ms, shard_id });
+    let stored_ids = Default::default();
+    let plan =
+        Arc::new(Plan { link, applied, unlocked, group_ms, revision_base, time_ms, shard_id, stored_ids });
     let asked = (first..).zip(calls).filter(|(_, call)| *call != 0);
     asked.map(move |(request, call)| (request, ClientCall { plan: plan.clone(), call }))
 }

@@ -160,8 +160,16 @@ fn write(cluster: &mut Cluster, leader: u32, request: u64, applied: u64) {
     let group_ms = 0;
     let revision_base = 0;
     let time_ms = 0;
-    let plan =
-        Plan { link, applied, unlocked: applied, group_ms, revision_base, time_ms, shard_id: b"s".to_vec() };
+    let plan = Plan {
+        link,
+        applied,
+        unlocked: applied,
+        group_ms,
+        revision_base,
+        time_ms,
+        shard_id: b"s".to_vec(),
+        stored_ids: Default::default(),
+    };
     let asked = ClientCall { plan: Arc::new(plan), call: request };
     cluster.host(leader).propose(vec![(GROUP, request, payload.into(), Some(asked))]);
 }

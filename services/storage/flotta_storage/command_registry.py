@@ -112,7 +112,8 @@ COMMANDS: Final = (
     # Expiry
     LogCommand(EXPIRE, 1, Feature.BASE, Effect.NONE, apply_expiries),
     LogCommand(EXPIRE, 2, Feature.CLEARS, Effect.NONE, apply_careful_expiries),
-    LogCommand(EXPIRE, 3, Feature.TIMED_IDS, Effect.CHANGES_SHARD, apply_expiries_with_timed_ids),
+    # It changes the form in which request ids are stored, on which no write's result depends.
+    LogCommand(EXPIRE, 3, Feature.TIMED_IDS, Effect.NONE, apply_expiries_with_timed_ids),
     LogCommand(EXPIRE, 4, Feature.HELD_SWEEPS, Effect.NONE, one_by_one(sweep_held_shard)),
     # Indexes
     LogCommand(DEFINE, 1, Feature.INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),

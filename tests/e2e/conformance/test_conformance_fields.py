@@ -38,7 +38,7 @@ def fresh(name: str) -> bytes:
 
 
 def once(request_id: str) -> dict[str, Any]:
-    return {"ctx": pb.RequestContext(request_id=request_id), "options": pb.WriteOptions(require_idempotency=True)}
+    return {"ctx": pb.RequestContext(request_id=request_id)}
 
 
 def test_row_reports_its_version_and_times(endpoints: Endpoints, clock_steps: ClockSteps) -> None:
@@ -97,6 +97,21 @@ def test_conditions_decide_by_version(endpoints: Endpoints) -> None:
     assert call(endpoints, "Delete", key).status.code == Status.NOT_FOUND
 
 
+def test_version_zero_is_that_of_an_absent_key(endpoints: Endpoints) -> None:
+    key = fresh("zero")
+    absent = pb.WriteOptions(if_version_equals=0)
+    assert call(endpoints, "Delete", key, options=absent).status.code == Status.NOT_FOUND
+    first = done(endpoints, "Put", key, value=b"1", options=absent)
+    for method, more in (("Put", {"value": b"2"}), ("Delete", {})):
+        status = call(endpoints, method, key, options=absent, **more).status
+        assert status.code == Status.VERSION_MISMATCH
+        names(status.message, "if_version_equals")
+    both = pb.WriteOptions(if_version_equals=0, if_not_exists=True)
+    assert call(endpoints, "Put", key, value=b"2", options=both).status.code == Status.ALREADY_EXISTS
+    row = done(endpoints, "Get", key).kv
+    assert (row.value, row.version) == (b"1", first.version)
+
+
 @pytest.mark.parametrize("durability", [0, pb.WAL_SYNC, pb.QUORUM_SYNC, pb.WAL_ASYNC])
 def test_each_durability_is_acknowledged_and_read_back(endpoints: Endpoints, durability: Any) -> None:
     key = fresh("durability")
@@ -105,7 +120,7 @@ def test_each_durability_is_acknowledged_and_read_back(endpoints: Endpoints, dur
     done(endpoints, "Delete", key, options=pb.WriteOptions(durability=durability))
 
 
-def test_retried_write_is_deduplicated_only_on_request(endpoints: Endpoints) -> None:
+def test_retried_write_is_deduplicated(endpoints: Endpoints) -> None:
     key = fresh("once")
     first = done(endpoints, "Put", key, value=b"1", **once("a"))
     done(endpoints, "Put", key, value=b"someone else's")
@@ -116,9 +131,11 @@ def test_retried_write_is_deduplicated_only_on_request(endpoints: Endpoints) -> 
     names(other.message, "request_id")
     gone = done(endpoints, "Delete", key, **once("b"))
     assert done(endpoints, "Delete", key, **once("b")).version == gone.version, "not NOT_FOUND"
-    ctx = pb.RequestContext(request_id="a")
-    plain = [done(endpoints, "Put", key, value=b"3", ctx=ctx).version for _ in range(2)]
-    assert plain[0] < plain[1], "an id alone asks for nothing"
+    required = pb.WriteOptions(require_idempotency=True)
+    assert done(endpoints, "Put", key, value=b"1", options=required, **once("a")).version == first.version
+    for method, fields in (("Delete", {}), ("Put", {"value": b"1", "options": pb.WriteOptions(if_version_equals=0)})):
+        assert call(endpoints, method, key, **fields, **once("a")).status.code == Status.INVALID_ARGUMENT
+    assert call(endpoints, "Get", key).status.code == Status.NOT_FOUND
 
 
 READS = [

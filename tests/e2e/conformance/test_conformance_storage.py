@@ -44,16 +44,20 @@ def leader_of(endpoints: Endpoints, shard_id: str) -> Endpoint:
     return endpoints.node_of(endpoints.state().shards[shard_id].leader)
 
 
-def ask_leader(endpoints: Endpoints, method: str, request: Any, reply: Any) -> Any:
-    """The parsed reply of the shard of the request's key. A leadership may move at any time, and the map learns of it
-    later: a write that went to the wrong node was not executed, and is sent again."""
+def answer_of_leader(endpoints: Endpoints, method: str, request: Any) -> Answer:
+    """The answer of the shard of the request's key. A leadership may move at any time, and the map learns of it later:
+    a write that went to the wrong node was not executed, and is sent again."""
 
     def asked() -> Answer | None:
         endpoint = leader_of(endpoints, f"shard-{shard_index(request.key, 2)}")
         answer = endpoint.raw(KV + method, request.SerializeToString())
         return None if answer.trailers.get("x-flotta-error") == "NOT_LEADER" else answer
 
-    answer = wait_until(asked, f"the leader of the key takes {method}")
+    return wait_until(asked, f"the leader of the key takes {method}")
+
+
+def ask_leader(endpoints: Endpoints, method: str, request: Any, reply: Any) -> Any:
+    answer = answer_of_leader(endpoints, method, request)
     assert answer.code.name == "OK", answer
     return reply.FromString(answer.body)
 
@@ -116,6 +120,34 @@ def test_kvservice_serves_requests_at_the_limits(endpoints: Endpoints) -> None:
         assert ask_leader(endpoints, "Get", kv.KeyRequest(key=key), kv.ValueResponse).value == value
         assert ask_leader(endpoints, "Delete", kv.DeleteRequest(key=key), kv.DeleteResponse).success
         assert not ask_leader(endpoints, "Delete", kv.DeleteRequest(key=key), kv.DeleteResponse).success
+
+
+def test_kvservice_keeps_conditions_and_request_ids(endpoints: Endpoints) -> None:
+    key = os.urandom(8)
+
+    def put(value: bytes, **fields: Any) -> Any:
+        return ask_leader(endpoints, "Set", kv.KeyValueRequest(key=key, value=value, **fields), kv.SetResponse)
+
+    def delete(**fields: Any) -> Any:
+        return ask_leader(endpoints, "Delete", kv.DeleteRequest(key=key, **fields), kv.DeleteResponse)
+
+    def get() -> Any:
+        return ask_leader(endpoints, "Get", kv.KeyRequest(key=key), kv.ValueResponse)
+
+    first = put(b"1", request_id="a", if_version_equals=0, ttl_ms=3_600_000)
+    assert (first.success, first.outcome) == (True, kv.APPLIED)
+    assert put(b"1", request_id="a", if_version_equals=0, ttl_ms=3_600_000) == first
+    refusals = [put(b"2", if_version_equals=0), delete(if_version_equals=0), put(b"2", if_not_exists=True)]
+    assert [reply.outcome for reply in refusals] == [kv.VERSION_MISMATCH, kv.VERSION_MISMATCH, kv.ALREADY_EXISTS]
+    assert not any(reply.success for reply in refusals)
+    other = kv.KeyValueRequest(key=key, value=b"2", request_id="a")
+    refused(answer_of_leader(endpoints, "Set", other), "INVALID_ARGUMENT", "request_id")
+    row = get()
+    assert (row.found, row.value, row.version) == (True, b"1", first.version)
+    assert row.expire_time_ms == row.update_time_ms + 3_600_000
+    gone = delete(request_id="b", if_version_equals=first.version)
+    assert gone.success and delete(request_id="b", if_version_equals=first.version) == gone
+    assert not get().found
 
 
 # (fields of the request, code, words)

@@ -142,7 +142,7 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
             await asyncio.sleep(3600)
         request_id = request.ctx.request_id
         reads = isinstance(request, gw.GetRequest | kv_pb2.ScanRequest)
-        dedup = not reads and request.options.require_idempotency
+        dedup = not reads and bool(request.ctx.request_id)
         if dedup and request_id in self.outcomes:
             response = self.outcomes[request_id]
         elif dedup and (response := self._untimely(request)) is not None:

@@ -128,7 +128,8 @@ async def test_requests_with_context_and_options_bypass_python(cluster: WholeClu
                 got = await stub.Get(GetRequest(ctx=ctx, key=key, options=options), timeout=10)
                 assert (got.kv.value, got.kv.version) == (b"mortal", put.version)
                 assert got.kv.expire_time_ms > got.kv.create_time_ms
-            replaced = await stub.Put(PutRequest(ctx=ctx, key=key, value=b"new", options=exactly), timeout=10)
+            another = RequestContext(request_id="another", tenant_id="dev", principal="k6")
+            replaced = await stub.Put(PutRequest(ctx=another, key=key, value=b"new", options=exactly), timeout=10)
             assert replaced.status.code == Status.OK
         assert cluster.gateway.core.dispatcher._number == before
     cluster.gateway.metrics.render()

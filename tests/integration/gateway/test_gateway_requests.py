@@ -80,7 +80,6 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
     )
     await stub.Put(
         gw.PutRequest(
-            ctx=gw.RequestContext(request_id="id-1"),
             key=key,
             value=b"v",
             options=gw.WriteOptions(ttl_ms=1234, if_version_equals=77),
@@ -91,7 +90,7 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
             ctx=gw.RequestContext(request_id="id-2"),
             key=key,
             value=b"v",
-            options=gw.WriteOptions(require_idempotency=True, if_not_exists=True, durability=gw.WAL_ASYNC),
+            options=gw.WriteOptions(if_not_exists=True, durability=gw.WAL_ASYNC),
         )
     )
     get, put, create = leader.seen
@@ -99,7 +98,7 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
     assert (get.read_mode, get.max_staleness_ms, get.session_revision) == (gw.READ_YOUR_WRITES, 7, 9)
     assert 0 < get.deadline_ms <= 3000
     assert (put.kind, put.value, put.ttl_ms, put.if_version_equals) == (sp.PUT, b"v", 1234, 77)
-    assert put.request_id == ""  # an id alone asks for nothing
+    assert put.request_id == ""
     assert 4000 < put.deadline_ms <= 5000
     assert (create.request_id, create.if_not_exists) == ("id-2", True)
     assert (put.epoch, put.shard_id) == (1, f"shard-{shard_index(key, 4)}")

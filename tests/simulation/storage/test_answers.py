@@ -34,6 +34,15 @@ STORIES = [
     ("what was never put is not found", [(GetRequest(key=b"b"), "NOT_FOUND")]),
     ("created once", [(put(b"c", if_not_exists=True), "OK"), (put(b"c", if_not_exists=True), "ALREADY_EXISTS")]),
     ("another version", [(put(b"d"), "OK"), (put(b"d", if_version_equals=7), "VERSION_MISMATCH")]),
+    (
+        "version 0",
+        [
+            (put(b"f", if_version_equals=0), "OK"),
+            (put(b"f", if_version_equals=0), "VERSION_MISMATCH"),
+            (DeleteRequest(key=b"f", options=WriteOptions(if_version_equals=0)), "VERSION_MISMATCH"),
+            (GetRequest(key=b"f"), "OK"),
+        ],
+    ),
     ("deleted", [(put(b"e"), "OK"), (DeleteRequest(key=b"e"), "OK"), (GetRequest(key=b"e"), "NOT_FOUND")]),
     ("no key", [(put(b""), "INVALID_ARGUMENT"), (GetRequest(), "INVALID_ARGUMENT")]),
 ]
@@ -65,3 +74,26 @@ def test_retried_request_is_applied_once():
         assert ask(calm, first).version == version
         read = ask(calm, GetRequest(key=b"once", options=ReadOptions()))
         assert (read.kv.value, read.kv.version) == (b"1", version)
+
+
+def test_id_without_a_time_is_recognised_by_each_later_leader():
+    """The first put of each term opens the fast path."""
+
+    def version_of(number):
+        answer = calm.call(KvGatewayStub, "Put", PutRequest(key=b"k", ctx={"request_id": f"id-{number}"}), timeout=60)
+        assert code_of(answer) == "OK"
+        return answer.version
+
+    def leads(node):
+        return node.backend.duties.leads(node.table.of_shard("shard-0"))
+
+    with small_cluster(nodes=3) as calm:
+        versions = []
+        for _ in range(3):
+            versions += [version_of(len(versions) + more) for more in range(3)]
+            assert [version_of(number) for number in range(len(versions))] == versions == sorted(set(versions))
+            (leader,) = filter(leads, calm.world.storages)
+            leader.crash(power=False, why="a test")
+            calm.wait(5_000)
+            leader.start()
+            calm.wait(5_000)

@@ -157,16 +157,16 @@ def test_smoke(kvdb: Kvdb) -> None:
     assert kvdb.grpcurl(gateway, "kvdb.gateway.KvGateway/Get", get)["kv"]["value"] == value
 
 
-async def test_puts_sharing_a_request_id_are_all_applied(kvdb: Kvdb) -> None:
-    """As ghz sends them for KvDB's users: deduplication is not requested, so there is none."""
+async def test_puts_sharing_a_request_id_are_applied_once(kvdb: Kvdb) -> None:
+    """KvDB's ghz script sends the same put again and again."""
     client = Client(kvdb.cluster.gateway_address())
     assert (await client.put(b"bench-key", b"before")).status.code == OK
-    first = (await client.get(b"bench-key")).kv.version
     context = pb.RequestContext(request_id="ghz-put-1", tenant_id="dev", principal="ghz")
     requests = {
         "Put": pb.PutRequest(ctx=context, key=b"bench-key", value=b"bench-val", options=pb.WriteOptions()),
         "Get": pb.GetRequest(ctx=context, key=b"bench-key", options=pb.ReadOptions(consistency=pb.STRONG)),
     }
+    first = (await client.stub.Put(requests["Put"], timeout=30)).version
     for method, request in requests.items():
         before = kvdb.answered(method.upper())
         words = [f"-calls={PUTS}", "-clients=50", f"-request={base64.b64encode(request.SerializeToString()).decode()}"]
@@ -178,7 +178,7 @@ async def test_puts_sharing_a_request_id_are_all_applied(kvdb: Kvdb) -> None:
         assert json.loads(output) == {"OK": PUTS}
         assert kvdb.answered(method.upper()) - before == Counter(OK=PUTS)
     last = (await client.get(b"bench-key")).kv
-    assert last.value == b"bench-val" and last.version >= first + PUTS, "some puts left no trace in the log"
+    assert (last.value, last.version) == (b"bench-val", first)
     await client.close()
 
 

@@ -57,7 +57,7 @@ def test_vegeta_success_requires_status_200(codes: dict[str, int]) -> None:
         check_vegeta(json.dumps({"status_codes": codes, "errors": ["a", "b"]}))
 
 
-def test_ghz_sends_one_key_under_one_request_id(
+def test_ghz_sends_one_key_under_fresh_request_ids(
     tools: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     answer = tmp_path / "answer"
@@ -68,7 +68,7 @@ def test_ghz_sends_one_key_under_one_request_id(
     arguments = (tmp_path / "asked").read_text().splitlines()
     put, get = [json.loads(line) for line in arguments if line.startswith("{")]
     assert put["ctx"] == get["ctx"] and put["key"] == get["key"]
-    assert "require_idempotency" not in put["options"]
+    assert put["ctx"]["request_id"] == "{{.UUID}}" and "--disable-template-data" not in arguments
     assert arguments.count("there:7000") == 2 and arguments.count("500") == 2
     answer.write_text(GHZ.format(good=498, more="  [Unavailable]   2 responses"))
     assert main(["ghz-gateway", "--small"]) == 1

@@ -104,13 +104,10 @@ def test_calls_share_keys_unless_they_depend_on_them(target: Target) -> None:
         requests(target, "put", "SDK if_absent", calls=5)
 
 
-def test_only_some_shapes_require_idempotency(target: Target) -> None:
-    counting = {
-        shape: all(request.options.require_idempotency for request in requests(target, "put", shape))
-        for operation, shape in SHAPES
-        if operation == "put"
-    }
-    assert {shape for shape, counts in counting.items() if not counts} == {"id", "KvDB", "KvDB traced", "id ignored"}
+def test_each_put_has_a_fresh_request_id(target: Target) -> None:
+    puts = [put for operation, shape in SHAPES if operation == "put" for put in requests(target, "put", shape)]
+    ids = [put.ctx.request_id for put in puts if put.ctx.request_id]
+    assert len(set(ids)) == len(puts) - len(requests(target, "put", "no id"))
 
 
 def test_conditions_hold_when_the_request_arrives(target: Target, gateway: Gateway) -> None:

@@ -173,6 +173,19 @@ def test_put_with_a_provably_new_request_id_takes_the_fast_path(node: Node) -> N
     assert [one.call for one in node.undecided.values()][4:] == [12], "it may be a duplicate"
 
 
+def test_put_with_an_untimed_id_takes_the_fast_path_if_no_older_entry_has_such_ids(node: Node) -> None:
+    node.applied(1)
+    before = node.host.status()[0].last_index
+    node.open_lane(no_untimed_ids_at=before - 1)
+    node.send(put(1, request_id="a"))
+    node.applied(2)
+    node.open_lane(no_untimed_ids_at=before)
+    node.send(put(2, request_id="a"), put(3, request_id="b"), put(4, request_id="b"))
+    assert [reply.call for reply in node.answered()] == [3]
+    node.applied(5)
+    assert [one.call for one in node.undecided.values()] == [1, 2, 4]
+
+
 def write(kind: Any, call: int, **fields: Any) -> Operation:
     return Operation(**{"call": call, "kind": kind, "shard_id": "s", "epoch": 1, "key": b"k", **fields})
 

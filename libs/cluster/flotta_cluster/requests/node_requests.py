@@ -9,17 +9,22 @@ of the time.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation
-from flotta_proto.kvdb.gateway_pb2 import DeleteRequest, GetRequest, PutRequest, RequestContext
+from flotta_proto.kvdb.gateway_pb2 import DeleteRequest, GetRequest, PutRequest, RequestContext, WriteOptions
 
 from flotta_cluster import trace_context
 from flotta_cluster.requests import request_checks
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
+if TYPE_CHECKING:
+    from flotta_proto.kvdb import kvstore_pb2 as kvstore
+
 KeyRequest = GetRequest | PutRequest | DeleteRequest
+
+_VERSION_OF_NO_ROW = 2**64 - 1
 
 
 def _get(request: GetRequest, _: RequestLimits) -> Operation:
@@ -53,29 +58,16 @@ def _put(request: PutRequest, limits: RequestLimits) -> Operation:
         return Operation(kind=PUT, key=key, value=value)
     request_checks.check_put(request, limits)
     ctx = request.ctx
-    options = request.options
-    node_request = Operation(
-        kind=PUT,
-        key=key,
-        value=value,
-        ttl_ms=options.ttl_ms,
-        if_version_equals=options.if_version_equals,
-        if_not_exists=options.if_not_exists,
-        request_id=ctx.request_id if options.require_idempotency else "",
-    )
+    node_request = Operation(kind=PUT, key=key, value=value, request_id=ctx.request_id)
+    add_options(node_request, request.options)
     add_trace(node_request, ctx)
     return node_request
 
 
 def _delete(request: DeleteRequest, _: RequestLimits) -> Operation:
     request_checks.check_delete(request)
-    options = request.options
-    node_request = Operation(
-        kind=DELETE,
-        key=request.key,
-        if_version_equals=options.if_version_equals,
-        request_id=request.ctx.request_id if options.require_idempotency else "",
-    )
+    node_request = Operation(kind=DELETE, key=request.key, request_id=request.ctx.request_id)
+    add_options(node_request, request.options)
     add_trace(node_request, request.ctx)
     return node_request
 
@@ -93,6 +85,23 @@ def node_request_of(request: KeyRequest, limits: RequestLimits) -> Operation:
     else:
         kind = DELETE
     return NODE_REQUEST[kind](request, limits)
+
+
+def add_options(
+    node_request: Operation, options: WriteOptions | kvstore.KeyValueRequest | kvstore.DeleteRequest
+) -> None:
+    """Copies the TTL and the conditions of a put or a delete. For a client, version 0 is that of an absent key. For a
+    storage node it is no condition, so the node gets an equivalent one."""
+    node_request.ttl_ms = options.ttl_ms
+    node_request.if_not_exists = options.if_not_exists
+    if not options.HasField("if_version_equals"):
+        return
+    if options.if_version_equals:
+        node_request.if_version_equals = options.if_version_equals
+    elif node_request.kind == DELETE:
+        node_request.if_version_equals = _VERSION_OF_NO_ROW
+    else:
+        node_request.if_not_exists = True
 
 
 def add_trace(node_request: Operation, ctx: RequestContext) -> None:

@@ -7,14 +7,29 @@ As in KvDB, the field `status` of the response has the outcome of the request, a
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache
 
 from flotta_proto.flotta import storage_pb2 as storage
 from flotta_proto.kvdb import gateway_pb2 as gateway
 
+from flotta_cluster.errors import KvCode
+from flotta_cluster.requests.node_requests import KeyRequest
 from flotta_cluster.retry import Failure, status_of
 
 KeyResponse = gateway.GetResponse | gateway.PutResponse | gateway.DeleteResponse
+
+NOT_VERSION_ZERO = "key exists, and if_version_equals is 0"
+
+
+def as_requested(request: KeyRequest, failure: Failure) -> Failure:
+    """The failure in terms of the client's own condition. A put that expects version 0 has reached its shard with
+    `if_not_exists`."""
+    if failure.code != KvCode.ALREADY_EXISTS:
+        return failure
+    if isinstance(request, gateway.PutRequest) and not request.options.if_not_exists:
+        return replace(failure, code=KvCode.VERSION_MISMATCH, message=NOT_VERSION_ZERO)
+    return failure
 
 
 def failure_message(response: type[KeyResponse], failure: Failure) -> KeyResponse:

@@ -174,7 +174,7 @@ class KeyClient:
     async def put(self, token: str, table: str, key: bytes, value: bytes, ttl_ms: int, version: int) -> None:
         """Replace this version; 0: there is no such key yet. Raises VersionMismatch if there is another one."""
         options = pb.WriteOptions(
-            ttl_ms=ttl_ms, if_version_equals=version, if_not_exists=not version, require_idempotency=True
+            ttl_ms=ttl_ms, if_version_equals=version or None, if_not_exists=not version, require_idempotency=True
         )
         put = pb.PutRequest(ctx=_once(), key=key, value=value, options=options)
         async with self._value_slot():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flotta_cluster.requests.node_requests import NODE_REQUEST, KeyRequest
-from flotta_cluster.requests.replies import SUCCESS_RESPONSE, failure_response
+from flotta_cluster.requests.replies import SUCCESS_RESPONSE, as_requested, failure_response
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import Failure
 from flotta_proto.flotta.storage_pb2 import Operation
@@ -36,4 +36,4 @@ class KvCall(GatewayCall):
         return self._request.options.session_shard_count  # type: ignore[union-attr]  # asked of reads alone
 
     def refusal(self, failure: Failure) -> bytes:
-        return failure_response(self.kind, failure)
+        return failure_response(self.kind, as_requested(self._request, failure))

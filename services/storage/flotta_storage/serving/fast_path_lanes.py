@@ -9,6 +9,7 @@ whether it opens, and what it takes (`core/write_gate.py`).
 
 Invariant: the host answers no write whose request id the shard may have seen. It knows the newest ids in its log.
 Python gives it the time up to which there may be others, from merges or from the time when the table was a mirror.
+For ids without a time, it also gives it the latest index at which the shard had no record of one.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Final
 from flotta_cluster.hashing import has_tags
 from flotta_consensus.api import StateCorrupt
 from flotta_native import FastPathLanes
-from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
+from flotta_replica.dedup import EXPIRY, EXPIRY_END, has_rows, recorded_ms
 from flotta_replica.machine import Machine
 
 from flotta_storage.core.dedup import SKEW_MS
@@ -52,6 +53,19 @@ class MergedIds:
         return known[1]
 
 
+class UntimedIds:
+    """When shards last had no record of a request id without a time. All such records are indexed ones."""
+
+    def __init__(self) -> None:
+        self._none_at: dict[int, int] = {}  # by group
+
+    def none_at(self, group: int, machine: Machine) -> int | None:
+        """The latest applied index at which a call has found no indexed record."""
+        if not has_rows(machine.view()):
+            self._none_at[group] = machine.applied_index()
+        return self._none_at.get(group)
+
+
 class FastPathControl:
     """Opens and closes the lanes, through which requests reach a shard without Python."""
 
@@ -59,6 +73,7 @@ class FastPathControl:
         self._shards = shards
         self._lanes = lanes
         self._merged_ids = MergedIds()
+        self._untimed_ids = UntimedIds()
         self.in_work = lanes.in_work
         self._opened: dict[str, int] = {}  # by shard, since the last renewal: the applied index at that time
         self._renewal_ms = 0
@@ -94,6 +109,7 @@ class FastPathControl:
         epoch = state.epoch
         try:
             ids_until_ms = self._merged_ids.until_ms(replica.group, epoch, machine)
+            no_untimed_ids_at = self._untimed_ids.none_at(replica.group, machine)
         except StateCorrupt:
             return  # writes keep coming to Python
         self._opened[replica.shard_id] = machine.applied_index()
@@ -122,6 +138,7 @@ class FastPathControl:
             shard_count=state.shard_count,
             has_tags=has_tags(state.table),
             reserved_keys=gate.lane.reserved_keys,
+            no_untimed_ids_at=no_untimed_ids_at,
         )
 
     def _gate_changed(self, replica: Replica | None) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
@@ -30,6 +30,8 @@ from flotta_cluster.errors import (
     UnexpectedError,
 )
 from flotta_cluster.older_peers import info_of
+from flotta_cluster.requests.node_requests import add_options
+from flotta_cluster.requests.replies import NOT_VERSION_ZERO
 from flotta_consensus.identity import Identity
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
 from flotta_proto.kvdb import kvstore_pb2 as kv
@@ -43,15 +45,23 @@ from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import FrameObserver
 from flotta_storage.serving.closed_tables import Handler, checks_credentials
 
+_WriteResponse = TypeVar("_WriteResponse", kv.SetResponse, kv.DeleteResponse)
+
 NO_MAP = "Shard map not initialized"
 NO_TEXT = "the value of key {} is not UTF-8, which this API cannot carry: read it through a Flotta gateway"
 _REPLICATED_BY_RAFT = "replication between storage nodes is Raft; a single write cannot be handed to one replica"
+_OUTCOMES = {
+    Status.OK: kv.APPLIED,
+    Status.NOT_FOUND: kv.MUTATION_OUTCOME_UNSPECIFIED,
+    Status.ALREADY_EXISTS: kv.ALREADY_EXISTS,
+    Status.VERSION_MISMATCH: kv.VERSION_MISMATCH,
+}
 
 
 def error_of(reply: Reply) -> ServiceError | None:
-    """The error that a reply stands for; None for OK and NOT_FOUND."""
+    """The error that a reply stands for; None for OK, NOT_FOUND and a failed condition."""
     code = reply.code
-    if code in (Status.OK, Status.NOT_FOUND):
+    if code in _OUTCOMES:
         return None
     if code == Status.NOT_LEADER:
         return NotLeader(reply.leader_hint or None)
@@ -69,6 +79,11 @@ def error_of(reply: Reply) -> ServiceError | None:
     if code == Status.TIMEOUT:
         return Timeout(reply.message, shard_id=reply.shard_id)
     return UnexpectedError(reply.message)
+
+
+def _written(response: type[_WriteResponse], reply: Reply) -> _WriteResponse:
+    outcome = _OUTCOMES[reply.code]
+    return response(success=outcome == kv.APPLIED, version=reply.version, outcome=outcome, message=reply.message)
 
 
 class KvService(KVServiceServicer):
@@ -96,21 +111,33 @@ class KvService(KVServiceServicer):
         self._shutdown = shutdown
 
     async def Get(self, request: kv.KeyRequest, context: Any) -> kv.ValueResponse:
-        reply = await self._execute(GET, request.key, b"", context)
+        reply = await self._execute(Operation(kind=GET, key=request.key), context)
         try:
             reply.value.decode()
         except UnicodeDecodeError:
             key = request.key.decode(errors="backslashreplace")
             raise InvalidArgument(NO_TEXT.format(key)) from None
-        return kv.ValueResponse(value=reply.value)
+        return kv.ValueResponse(
+            value=reply.value,
+            version=reply.version,
+            found=reply.code == Status.OK,
+            create_time_ms=reply.create_time_ms,
+            update_time_ms=reply.update_time_ms,
+            expire_time_ms=reply.expire_time_ms,
+        )
 
     async def Set(self, request: kv.KeyValueRequest, context: Any) -> kv.SetResponse:
-        await self._execute(PUT, request.key, request.value, context)
-        return kv.SetResponse(success=True)
+        put = Operation(kind=PUT, key=request.key, value=request.value, request_id=request.request_id)
+        add_options(put, request)
+        reply = await self._execute(put, context)
+        if reply.code == Status.ALREADY_EXISTS and not request.if_not_exists:
+            return kv.SetResponse(version=reply.version, outcome=kv.VERSION_MISMATCH, message=NOT_VERSION_ZERO)
+        return _written(kv.SetResponse, reply)
 
     async def Delete(self, request: kv.DeleteRequest, context: Any) -> kv.DeleteResponse:
-        reply = await self._execute(DELETE, request.key, b"", context)
-        return kv.DeleteResponse(success=reply.code == Status.OK)
+        delete = Operation(kind=DELETE, key=request.key, request_id=request.request_id)
+        add_options(delete, request)
+        return _written(kv.DeleteResponse, await self._execute(delete, context))
 
     async def ReplicateSet(self, request: kv.ReplicateSetRequest, context: Any) -> kv.SetResponse:
         raise PreconditionFailed(_REPLICATED_BY_RAFT)
@@ -125,8 +152,8 @@ class KvService(KVServiceServicer):
         self._shutdown()
         return kv.ShutdownResponse(message="goodbye")
 
-    async def _execute(self, kind: Any, key: bytes, value: bytes, context: Any) -> Reply:
-        shard_id = self._model.home_of(key)
+    async def _execute(self, request: Operation, context: Any) -> Reply:
+        shard_id = self._model.home_of(request.key)
         if not shard_id:
             raise Unavailable(NO_MAP, ErrorInfo(ErrorReason.NOT_READY))
         future: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
@@ -138,14 +165,9 @@ class KvService(KVServiceServicer):
                 future.set_result(replies[0])
 
         remaining_s = context.time_remaining()
-        request = Operation(
-            call=1,
-            kind=kind,
-            shard_id=shard_id,
-            key=key,
-            value=value,
-            deadline_ms=max(1, int(remaining_s * 1000)) if remaining_s is not None else 0,
-        )
+        request.call = 1
+        request.shard_id = shard_id
+        request.deadline_ms = max(1, int(remaining_s * 1000)) if remaining_s is not None else 0
         handler = self._handler if checks_credentials(context.invocation_metadata()) else self._unchecked
         handler.handle([request], answer)
         reply = await future

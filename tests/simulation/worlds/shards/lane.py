@@ -9,7 +9,7 @@ from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation, OperationFra
 from flotta_replica.machine import Machine
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
-from flotta_storage.serving.fast_path_lanes import MergedIds
+from flotta_storage.serving.fast_path_lanes import MergedIds, UntimedIds
 
 from tests.harness.sim.process import SimProcess
 from tests.simulation.worlds.shards.model import Answer
@@ -29,6 +29,7 @@ class Lane:
         self._puts = FastPathLanes()
         self._puts.add_link(LINK)
         self._brought_ids = MergedIds()
+        self._untimed_ids = UntimedIds()
         self._bases: dict[int, int] = {}  # by group: what revisions are more than indices
         self._waiting: dict[int, tuple[int, AnswerCallback, Callable[[], None]]] = {}
         self._calls = 0
@@ -74,6 +75,7 @@ class Lane:
             time_ms=stamp_ms,
             stamp_ms=stamp_ms,
             value_bytes_max=VALUE_BYTES_MAX,
+            no_untimed_ids_at=self._untimed_ids.none_at(group, machine),
             now_us=self._process.now_ms * 1_000,
         )
 

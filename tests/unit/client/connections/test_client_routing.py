@@ -34,7 +34,7 @@ def read() -> Item:
 
 def write(*, safe: bool) -> Item:
     options = pb.WriteOptions(require_idempotency=safe)
-    return item_of(pb.PutRequest(key=b"k", value=b"v", ctx=pb.RequestContext(request_id="id"), options=options))
+    return item_of(pb.PutRequest(key=b"k", value=b"v", ctx=pb.RequestContext(request_id="id" * safe), options=options))
 
 
 def reply_with(code: int, **more: str | int) -> Reply:

@@ -46,7 +46,7 @@ def some_write_options(rng: random.Random) -> gw.WriteOptions:
         durability=cast("Any", rng.choice((0, 1, 2, 3, 3, 4))),
         require_idempotency=rng.random() < 0.5,
         ttl_ms=rng.choice((0, 0, 0, 900, 1 << 43)),
-        if_version_equals=rng.choice((0, 0, 0, 7)),
+        if_version_equals=rng.choice((None, None, 0, 7)),
         if_not_exists=rng.random() < 0.2,
     )
 
@@ -218,7 +218,6 @@ async def test_write_in_doubt_is_not_retried(cluster: Cluster) -> None:
 
 async def test_unsent_and_retryable_requests_are_resent(cluster: Cluster) -> None:
     guarded = gw.PutRequest(key=b"k", ctx=gw.RequestContext(request_id="id"))
-    guarded.options.require_idempotency = True
     for message, was_sent in ((gw.PutRequest(key=b"k"), False), (guarded, True)):
         replies = await given_back(cluster, message, NativeAttempt(0, NODES[0], 4, None, "gone", was_sent))
         while not (sent := cluster.sent()):  # noqa: ASYNC110 - after a pause

@@ -139,6 +139,7 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     expected = {"group": 100, "epoch": 1, "applied": 4, "revision_base": 0, "value_bytes_max": 64, **times}
     expected["ids_until_ms"] = now_ms + SKEW_MS  # one is recorded
     expected |= {
+        "no_untimed_ids_at": None,
         "promoted_ms": 0,
         "takes_txns": True,
         "takes_extended_puts": False,
@@ -260,6 +261,18 @@ def test_a_lane_leaves_out_request_ids_that_a_merge_may_have_brought() -> None:
     setup.clock.advance(9)
     setup.run(put(request_id="id"))
     assert ids_until_ms(epoch=2) == recorded_ms + SKEW_MS, "the host knows those that came since"
+
+
+def test_lane_has_the_last_index_without_records_of_untimed_ids() -> None:
+    setup, lanes = Setup(), Lanes()
+    setup.handler.open_lanes(lanes)
+
+    def none_at(request_id: str) -> int:
+        setup.handler.handle([put(call=1, shard_id="shard-0", epoch=1, request_id=request_id)], setup.into([]), 3)
+        return lanes.open.pop("shard-0")["no_untimed_ids_at"]
+
+    first = none_at("")
+    assert [none_at(request_id) for request_id in ("", "id", "another", "")] == [first + 1, *[first + 2] * 3]
 
 
 def test_node_stops_if_a_host_answer_contradicts_the_result() -> None:

@@ -207,7 +207,7 @@ class Client:
         options = pb.WriteOptions(
             require_idempotency=bool(wish.request_id),
             ttl_ms=wish.ttl_ms,
-            if_version_equals=wish.condition,
+            if_version_equals=wish.condition or None,
             if_not_exists=wish.kind == "create",
         )
         if wish.kind == "delete":

@@ -308,7 +308,7 @@ def _call_of(way: str, txns: dict[str, pb.Txn], request_id: str) -> Call:
         return TransactionsStub, "Commit", pb.CommitRequest(table=table, txn=txn, ctx=context)
     version, step = txn.compares[0].version, txn.success[0]
     options = kv.WriteOptions(
-        require_idempotency=True, ttl_ms=step.put.ttl_ms, if_version_equals=version, if_not_exists=not version
+        require_idempotency=True, ttl_ms=step.put.ttl_ms, if_version_equals=version or None, if_not_exists=not version
     )
     if step.HasField("delete"):
         delete = kv.DeleteRequest(ctx=context, key=step.delete.key, options=options)
