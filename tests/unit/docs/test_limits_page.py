@@ -6,8 +6,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from flotta_admin.api import guard
-from flotta_admin.api.routes import json_body
+from flotta_admin.api import guard, json_body
 from flotta_cluster.cluster_limits import REPLICATION_FACTOR_MAX, SHARDS_MAX
 from flotta_cluster.indexes.definitions import FIELDS_MAX, INDEXES_MAX
 from flotta_cluster.indexes.values import INDEXED_BYTES_MAX

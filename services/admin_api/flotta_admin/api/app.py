@@ -17,6 +17,7 @@ from starlette.responses import RedirectResponse, Response
 
 from flotta_admin import console_paths
 from flotta_admin.api import docs_page, responses
+from flotta_admin.api.json_body import check_json_body
 from flotta_admin.api.responses import PrettyJson
 from flotta_admin.api.routes import (
     GUARDED,
@@ -37,7 +38,6 @@ from flotta_admin.api.routes import (
     upgrades,
 )
 from flotta_admin.api.routes import console as console_codes
-from flotta_admin.api.routes.json_body import check_json_body
 from flotta_admin.context import Context
 from flotta_admin.models.errors import ErrorBody, GuardBody
 from flotta_admin.operations.sign_in_codes import SignInCodes

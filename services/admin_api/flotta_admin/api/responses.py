@@ -21,7 +21,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Match
 
-from flotta_admin.api.routes.json_body import DEPTH_MAX
+from flotta_admin.api.json_body import DEPTH_MAX
 from flotta_admin.models.errors import ErrorBody, explain
 
 _METHODS = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")

@@ -23,7 +23,7 @@ class PageLinks(NamedTuple):
 
 
 def page_links(first: str, query: Mapping[str, str], next_token: bytes) -> PageLinks:
-    """`first`: the link to the first page. `query`: that of this page's URL."""
+    """The links of one page. `first`: the link to the first page. `query`: that of this page's URL."""
     page = query.get("page", "")
     earlier = [token for token in query.get("earlier", "").split(".") if token]
     following = _link(first, [*earlier, page or _FIRST, urlsafe_b64encode(next_token).decode()]) if next_token else ""

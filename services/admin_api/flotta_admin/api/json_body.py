@@ -25,7 +25,7 @@ async def check_json_body(request: Request) -> None:
 
 
 def _check(value: object, field: str, depth: int) -> None:
-    """`field`: the one of the body that contains the value."""
+    """Check a value and all that it contains. `field`: the one of the body that contains the value."""
     if isinstance(value, dict | list) and depth == DEPTH_MAX:
         raise InvalidArgument(f"{field}: nested more than {DEPTH_MAX} levels deep")
     if isinstance(value, dict):
