@@ -8,8 +8,10 @@ import re
 from unittest import mock
 
 import pytest
-from flotta import IndexField
+from flotta import Client, IndexField, VersionMismatchError
 from flotta.bulk import undoing
+from flotta.bulk.undo_plan import Restore
+from flotta.bulk.undo_writes import UndoWriter
 from flotta.models import Put
 from flotta_admin.backups.restoring import restored_tables
 from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
@@ -19,6 +21,7 @@ from flotta_cluster.features import Feature
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
+from tests.harness.cluster.held_upgrades import held_cluster
 from tests.harness.cluster.whole_cluster import running
 from tests.harness.waiting import until
 from tests.integration.backups.archive_steps import ARCHIVING, archived, quickly
@@ -139,25 +142,65 @@ async def test_unique_conflicts_are_retried_and_listed(cluster, monkeypatch):
     assert await values(table) == {b"ann": {"email": "a"}, b"eve": {"email": "b"}}
 
 
-async def test_new_order_in_an_index_needs_consent_and_deletions_are_undone_alone(cluster):
-    table = cluster.client.table("default", dict)
-    for name, field in {"by_creation": "$created", "by_change": "$updated", "by_n": IndexField("n", int)}.items():
-        await table.create_index(name, [field])
-    await table.put_many({key: {"n": 1} for key in ("changed", "deleted-1", "deleted-2")})
-    await copy(cluster, "default", "before")
-    await table.put_many({"changed": {"n": 2}, "inserted": {"n": 2}})
-    await table.delete_range("deleted")
-    await copy(cluster, "default", "after")
+async def creation_times(table):
+    return {entry.key: entry.create_time_ms async for entry in table.scan()}
 
-    damaged = await values(cluster.client)
-    refusal = (await undo(cluster, "default", code=2)).stderr
-    assert "index by_creation" in refusal and "add --new-times" in refusal
-    assert await values(cluster.client) == damaged
 
-    await undo(cluster, "default", "--only-deletions", "--new-times")
-    expected = {"changed": {"n": 2}, "inserted": {"n": 2}, "deleted-1": {"n": 1}, "deleted-2": {"n": 1}}
-    assert {key.decode(): json.loads(value) for key, value in (await values(cluster.client)).items()} == expected
-    assert (await undo(cluster, "default")).stdout == "2 rows reverted, 2 already reverted, 0 skipped\n"
+async def test_creation_times_are_kept_and_deletions_are_undone_alone(cluster):
+    await cluster.client.create_table("notes", shards=2, replicas=1)
+    table = cluster.client.table("notes", dict)
+    by_creation = await table.create_index("by_creation", ["$created"])
+    deleted = [f"deleted-{n}" for n in range(8, 0, -1)]
+    for key in (*deleted, "changed", "recreated"):
+        await table.put(key, {"n": 1})
+    order = [entry.key async for entry in by_creation.scan()]
+    times = await creation_times(table)
+    await copy(cluster, "notes", "before")
+    await table.delete_many([*deleted, "recreated"])
+    await table.put_many({key: {"n": 2} for key in ("changed", "inserted", "recreated")})
+    await copy(cluster, "notes", "after")
+    damaged = await values(table)
+
+    await undo(cluster, "notes", "--only-deletions")
+    assert await values(table) == damaged | {key.encode(): {"n": 1} for key in deleted}
+    assert (await undo(cluster, "notes")).stdout == "3 rows reverted, 8 already reverted, 0 skipped\n"
+    assert await creation_times(table) == times
+    assert [entry.key async for entry in by_creation.scan()] == order
+
+
+async def test_row_that_is_written_during_the_undo_is_skipped_alone(cluster):
+    table = cluster.client.table("default")
+    await table.put("b", "later")
+
+    def restore():
+        with Client(f"127.0.0.1:{cluster.gateway.port}") as client:
+            requests = [Restore(key, b"old", if_version=0, create_time_ms=5) for key in (b"a", b"b", b"c")]
+            future = Restore(b"d", b"old", if_version=0, create_time_ms=1 << 60)
+            return UndoWriter(client, "default").batch([*requests, future])
+
+    responses = await asyncio.to_thread(restore)
+    assert [type(response) for response in responses] == [int, VersionMismatchError, int, int]
+    assert await values(table) == {b"a": b"old", b"b": b"later", b"c": b"old", b"d": b"old"}
+    times = await creation_times(table)
+    assert (times[b"a"], times[b"c"], times[b"d"]) == (5, 5, (await table.get("d")).update_time_ms)
+
+
+async def test_held_upgrade_refuses_to_reorder_an_index(tmp_path):
+    async with held_cluster(tmp_path / "data", nodes=1, backup_dir=tmp_path / "backups") as cluster:
+        await cluster.client.create_table("notes", shards=1, replicas=1)
+        table = cluster.client.table("notes", dict)
+        await table.create_index("by_creation", ["$created"])
+        await table.put("a", {})
+        await copy(cluster, "notes", "before")
+        await table.delete("a")
+        await copy(cluster, "notes", "after")
+
+        refusal = (await undo(cluster, "notes", code=3)).stderr
+        assert "index by_creation" in refusal and "flotta upgrade finish" in refusal
+        assert await values(table) == {}
+        await table.drop_index("by_creation")
+        assert "get a new $created" in (await undo(cluster, "notes")).stderr
+        assert await values(table) == {b"a": {}}
 
 
 async def test_restore_counts_expired_rows_and_extends_their_ttls(cluster):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from flotta import DuplicateError, OutcomeUnknownError, VersionMismatchError
 from flotta._core import arguments
-from flotta.bulk.undo_plan import WRITES, Verdict, join
+from flotta.bulk.undo_plan import WRITES, Restore, Verdict, join
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.models import Delete, Entry, Put
 
@@ -27,6 +27,7 @@ class Row(NamedTuple):
     expire_ms: int
     version: int
     writer: str  # "early": before the second copy; "late"; "undo"
+    create_ms: int
 
 
 Rows = dict[bytes, Row]
@@ -101,6 +102,9 @@ class ModelTable:
             ttl_ms = arguments.ttl_ms(request.ttl_ms)
             expire_time_ms = ttl_ms and self.now_ms + ttl_ms + LATENCY_MS
             self._put(key, request.value, expire_time_ms, "undo")
+            if isinstance(request, Restore):
+                self.rows[key] = self.rows[key]._replace(create_ms=request.create_time_ms)
+            assert self.rows[key].create_ms == self.before[key].create_ms, "the row has another creation time"
         assert self.content(self.rows, key) == self.content(self.before, key), "the row is not as it was before"
         return self.revision
 
@@ -108,7 +112,7 @@ class ModelTable:
         for key in KEYS:
             self._interleave()
             if row := self.visible(rows, key):
-                yield Entry(key, row.value, row.version, 0, row.version, row.expire_ms)
+                yield Entry(key, row.value, row.version, row.create_ms, row.version, row.expire_ms)
 
     def _interleave(self, *, may_tick: bool = True) -> None:
         if self.is_busy and self.random.random() < 0.1:
@@ -132,7 +136,9 @@ class ModelTable:
 
     def _put(self, key: bytes, value: bytes, expire_ms: int, writer: str) -> None:
         self.revision += 1
-        self.rows[key] = Row(value, expire_ms, self.revision, writer)
+        replaced = self.visible(self.rows, key)
+        create_ms = self.revision if replaced is None else replaced.create_ms
+        self.rows[key] = Row(value, expire_ms, self.revision, writer, create_ms)
 
 
 def check_seed(seed: int) -> set[Verdict]:
@@ -173,7 +179,7 @@ def _check_modified_copy(table: ModelTable) -> None:
     for key in unchanged:
         del table.before[key]
     for key in overwritten:
-        table.before[key] = Row(b"stray", 0, 1 << 32, "late")
+        table.before[key] = Row(b"stray", 0, 1 << 32, "late", 1)
     protected = {key: table.rows.get(key) for key in unchanged | overwritten}
     table.undo([])
     assert {key: table.rows.get(key) for key in protected} == protected, "a modified copy has damaged the table"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import heapq
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -50,12 +51,21 @@ class KeyRows(NamedTuple):
     live: Entry | None
 
 
+@dataclass(frozen=True, slots=True)
+class Restore(Put):
+    """A put that also gives the row its earlier creation time."""
+
+    key: bytes
+    create_time_ms: int = 0
+
+
 class Revert(NamedTuple):
     """A pending write. `target` None: delete the row. `if_version` 0: the key must be absent."""
 
     key: bytes
     target: Entry | None
     if_version: int
+    create_time_ms: int = 0  # of `target`, if the live row does not have that any more
 
     @property
     def size(self) -> int:
@@ -105,7 +115,7 @@ def decide(rows: KeyRows, ignored: tuple[bytes, ...]) -> Revert | Verdict | None
     if key.startswith(ignored):
         return Verdict.IGNORED
     if _is_same_write(live, after):
-        return Revert(key, before, 0 if after is None else after.version)
+        return Revert(key, before, 0 if after is None else after.version, _lost_creation_time(before, live))
     if before is not None and _is_same_write(live, before):
         has_just_expired = after is None and before.expire_time_ms > 0  # the tables are not read at the same time
         return None if has_just_expired else Verdict.NEVER_CHANGED
@@ -130,10 +140,12 @@ def check_earlier_copy(revert: Revert, after: Entry | None, before_ms: int) -> R
 
 def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:
     """None if the key is absent and should stay so, because its earlier row has expired by now."""
-    key, target, if_version = revert
+    key, target, if_version, create_time_ms = revert
     if target is None or 0 < target.expire_time_ms <= now_ms:
         return Delete(key, if_version) if if_version else None
     ttl_ms = as_ttl(min(target.expire_time_ms - now_ms, TTL_MS_MAX)) if target.expire_time_ms else None
+    if create_time_ms:
+        return Restore(key, target.value, ttl_ms, if_version, create_time_ms=create_time_ms)
     return Put(key, target.value, ttl_ms, if_version)
 
 
@@ -142,12 +154,16 @@ def was_deleted(rows: KeyRows) -> bool:
     return rows.before is not None and rows.after is None
 
 
-def loses_creation_time(rows: KeyRows, ignored: tuple[bytes, ...]) -> bool:
-    """Whether the undo would write a row that then has another creation time than before. A put cannot set that."""
+def needs_creation_time(rows: KeyRows, ignored: tuple[bytes, ...]) -> bool:
+    """Whether the undo would write a row to which a plain put gives another creation time than it had."""
     decision = decide(rows, ignored)
-    if not isinstance(decision, Revert) or decision.target is None:
-        return False
-    return rows.live is None or rows.live.create_time_ms != decision.target.create_time_ms
+    return isinstance(decision, Revert) and decision.create_time_ms > 0
+
+
+def _lost_creation_time(before: Entry | None, live: Entry | None) -> int:
+    if before is None or (live is not None and live.create_time_ms == before.create_time_ms):
+        return 0
+    return before.create_time_ms
 
 
 def _is_same_write(left: Entry | None, right: Entry | None) -> bool:

@@ -63,6 +63,12 @@ def misses_changed_ttls(rows, ignored):
 PLANTED_BUGS = {
     "unconditional writes": (undoing, "request_for", unconditional),
     "drops TTLs": (undoing, "request_for", without_ttl),
+    "drops creation times": (undo_plan, "_lost_creation_time", lambda before, live: 0),
+    "misses recreated rows": (
+        undo_plan,
+        "_lost_creation_time",
+        lambda before, live: before.create_time_ms if before and not live else 0,
+    ),
     "revives expired rows": (undoing, "request_for", revives_expired_rows),
     "matches by value": (undoing, "decide", matches_by_value),
     "misses changed TTLs": (undoing, "decide", misses_changed_ttls),

@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterable, Iterator
 from typing import Annotated
 
 from flotta_cluster.hashing import has_tags
@@ -17,17 +16,15 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import printable, single_line
 from flotta._sync import table_admin
-from flotta._sync.client import Client
 from flotta._sync.tables import calls_of_table
-from flotta._sync.transactions.kept_ttls import shard_time_ms
 from flotta.bulk.progress import ProgressLine
-from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, join, loses_creation_time, was_deleted
+from flotta.bulk.undo_plan import WRITES, KeyRows, Verdict, ignored_prefixes, join, needs_creation_time, was_deleted
+from flotta.bulk.undo_writes import UndoWriter
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
 from flotta.command_line.support import Exit, as_json, explained, fail, find, gateway_hint, key_range, print_warning
 from flotta.command_line.times import local_time
-from flotta.models import Delete, Put
 
 PROGRESS_KEYS = 1_000
 _INCOMPLETE = "the undo is incomplete; run it again"
@@ -56,9 +53,6 @@ def undo(
     only_deletions: Annotated[
         bool, Option("--only-deletions", help="Only bring back deleted rows; keep updates and new rows.")
     ] = False,
-    new_times: Annotated[
-        bool, Option("--new-times", help="Accept that an index on $created lists returning rows as the newest.")
-    ] = False,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
     json_: Json = False,
@@ -69,8 +63,7 @@ def undo(
     That includes good writes between the two times. Your application can keep writing: a row that has changed since
     the second copy is skipped. Queues and locks are left alone.
 
-    Reverted rows get a new `$updated`, and those that come back a new `$created`. If that would change their order in
-    an index on `$created`, the command needs --new-times.
+    Reverted rows get their earlier `$created`, and a new `$updated`.
 
     Both copies must have been restored from TABLE, and --before from an earlier time than --after.
 
@@ -98,10 +91,12 @@ def undo(
             keys = display.with_progress(join(*scans))
             return filter(was_deleted, keys) if only_deletions else keys
 
-        run = Undo(_LiveTable(client, table), ignored_prefixes(live.table_id), display.show_row)
+        writer = UndoWriter(client, table)
+        run = Undo(writer, ignored_prefixes(live.table_id), display.show_row)
         try:
-            if not new_times:
-                _check_creation_times(live, compare)
+            if not dry_run and not writer.can_keep_creation_times():
+                _accept_new_times(live, compare())
+                writer.keeps_creation_times = False
             run.run(compare(), dry_run=dry_run, before_ms=before_ms)
         except BaseException as error:
             display.show_interruption()
@@ -138,13 +133,17 @@ def _check_tables(
     _check_order(before, after)
 
 
-def _check_creation_times(live: tables_pb2.Table, compare: Callable[[], Iterable[KeyRows]]) -> None:
-    """Refuses an undo that would reorder an index. Only a table with such an index pays for this second comparison."""
-    names = [index.name for index in live.options.indexes if any(field.path == "$created" for field in index.fields)]
+def _accept_new_times(live: tables_pb2.Table, keys: Iterable[KeyRows]) -> None:
+    """For a cluster that cannot set creation times: refuse an undo that would reorder an index, or else warn."""
     ignored = ignored_prefixes(live.table_id)
-    if names and any(loses_creation_time(rows, ignored) for rows in compare()):
-        text = f"rows that come back get a new $created, which changes their order in the index {name_some(names)}"
-        fail(text, Exit.USAGE, "nothing was done; add --new-times to accept that")
+    if not any(needs_creation_time(rows, ignored) for rows in keys):
+        return
+    text = "until the cluster's upgrade is finished, rows that come back get a new $created"
+    names = [index.name for index in live.options.indexes if any(field.path == "$created" for field in index.fields)]
+    if names:
+        hint = "nothing was done; upgrade all servers, and run `flotta upgrade finish`"
+        fail(f"{text}, which changes their order in the index {name_some(names)}", Exit.CONDITION, hint)
+    print_warning(text)
 
 
 def _check_order(before: tables_pb2.Table, after: tables_pb2.Table) -> None:
@@ -178,20 +177,6 @@ def _origin_doubt(copy: tables_pb2.Table, live: tables_pb2.Table) -> str | None:
     if origin.table_id != live.table_id:
         return f"{copy.name} is a copy of {origin.name} ({origin.table_id}), not of {live.name} ({live.table_id})"
     return None
-
-
-class _LiveTable:
-    """The table that an undo changes, through the client."""
-
-    def __init__(self, client: Client, name: str) -> None:
-        self._table = client.table(name)
-
-    def batch(self, requests: Sequence[Put | Delete]) -> Sequence[object]:
-        return self._table.batch(requests, return_errors=True)
-
-    def time_ms(self, key: bytes) -> int:
-        calls = calls_of_table(self._table)
-        return shard_time_ms(calls, partial(calls.attempts, None), key)
 
 
 class _Display:
