@@ -1,7 +1,7 @@
 """Extends the TTLs of the rows that a restore loads, and counts those that have expired. Pure.
 
 An extension depends only on the backup and the request, never on the clock, so a resumed restore loads the same rows.
-It spares queues and locks, whose TTLs are not the application's, and rows that had expired by the time of the backup,
+It spares queues and locks, whose TTLs are not the application's, and rows that had expired when the backup began,
 which an archive may still contain.
 """
 
@@ -12,18 +12,19 @@ from flotta_cluster.tables.namespaces import is_of_namespace
 from flotta_cluster.text_format import count
 from flotta_runtime.saved_rows import SavedRow
 
+from flotta_backup.format.manifest import Manifest
 from flotta_backup.restore_plan import Target
 
 
 class ExpiredRows:
-    """The expired rows of one restore. `saved_ms`: the time of the backup.
+    """The expired rows of one restore.
 
     `total`: the rows that the tables lack because they have expired. `recoverable`: those among them that a larger
     `extension_ms` would bring back.
     """
 
-    def __init__(self, saved_ms: int, extension_ms: int = 0) -> None:
-        self._saved_ms = saved_ms
+    def __init__(self, manifest: Manifest, extension_ms: int = 0) -> None:
+        self._begun_ms = manifest.begun_ms
         self._extension_ms = extension_ms
         self.total = 0
         self.recoverable = 0
@@ -34,7 +35,7 @@ class ExpiredRows:
 
     def _extend_row(self, target: Target, row: SavedRow, now_ms: int) -> SavedRow:
         is_internal = is_of_namespace(target.name) or (target.has_tags and row.key.startswith(QUEUE_PREFIX))
-        may_extend = row.expire_ms > self._saved_ms and not is_internal
+        may_extend = row.expire_ms > self._begun_ms and not is_internal
         if may_extend and self._extension_ms:
             row = row._replace(expire_ms=row.expire_ms + self._extension_ms)
         if row.expire_ms <= now_ms:

@@ -63,7 +63,8 @@ def test_new_tables_get_at_least_the_default_factor(name, saved_factor, auto_gro
 def test_ttls_of_the_applications_live_rows_are_extended(name, extension_ms, times, total, recoverable) -> None:
     expiry_times = {b"lasting": 0, b"gone before": 90, b"gone since": 150, b"alive": 300, b"!q{mail}": 150}
     rows = [SavedRow(key, b"", 1, 1, 1, expire_ms) for key, expire_ms in expiry_times.items()]
-    expired = ExpiredRows(100, extension_ms)
+    backup = manifest(saved("a", "g10001")).model_copy(update={"begun_ms": 100, "ended_ms": 160})
+    expired = ExpiredRows(backup, extension_ms)
     loaded = expired.extend(Target(saved("a", "g10001"), name, 1, 1), rows, 200)
     assert [row.expire_ms for row in loaded] == times
     assert (expired.total, expired.recoverable) == (total, recoverable)

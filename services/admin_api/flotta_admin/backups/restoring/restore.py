@@ -27,7 +27,7 @@ from flotta_backup.restore_plan import Target
 from flotta_backup.stores.store import reason
 from flotta_cluster.cluster_limits import OUTCOME_CHARS_MAX
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
-from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
+from flotta_cluster.errors import AlreadyExists, PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, table_of
 from flotta_cluster.health.kinds import DISK_NEARLY_FULL
 from flotta_cluster.tables.table_records import shards_of, tables_of
@@ -165,7 +165,7 @@ class Restore:
             shards = await _led_shards(self._coordinators, wanted)
             restored = f"; {await credentials.run(client, operation)}" if self._credentials else ""
             await operation.check()  # otherwise the tables could belong to a later restore
-            expired = ExpiredRows(manifest.ended_ms, self._extend_ttls_ms)
+            expired = ExpiredRows(manifest, self._extend_ttls_ms)
             await self._load(client, operation, directory, wanted, shards, expired)
             said = outcome(manifest, wanted, self._clock.wall_ms(), expired.total)
             said += self._about + expired.describe() + restored
@@ -199,7 +199,13 @@ class Restore:
             async def send(index: int, encoded: bytes) -> None:
                 target = into[index]
                 group_id = target.detail.group_id if self._source is not None else 0
-                await client.load(target.shard_id, encoded, group_time_ms, group_id=group_id)
+                try:
+                    await client.load(target.shard_id, encoded, group_time_ms, group_id=group_id)
+                except AlreadyExists as error:
+                    if not table.resumes:
+                        raise
+                    advice = "pass the --extend-ttls of the first attempt, or none if it had none, or use --abandon"
+                    raise AlreadyExists(f"{error.message}: {advice}", error.info) from error
 
             async with slots:
                 batches = Batches(table_of(into[0].shard_id), len(into))
