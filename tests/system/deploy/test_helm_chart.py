@@ -378,6 +378,7 @@ def hosts_of(found: dict[str, Any]) -> list[str]:
         ({"coordinators": {"replicas": 2}}, "'/coordinators/replicas': value must be one of 1, 3, 5"),
         ({"shards": {"replicas": 4}}, "shards.replicas is 4, but storage.replicas is only 3"),
         ({"existingSecret": "Not A Name"}, "'/existingSecret': 'Not A Name' does not match"),
+        ({"existingSecret": "own"}, "With `helm template`, set tls.existingSecret, or allowPlaintext"),
         ({"backups": {"archive": "yes"}}, "'/backups/archive': 'yes' does not match"),
         ({"tls": {"mode": "on"}}, "'/tls/mode': value must be one of 'allow', 'prefer', 'require'"),
     ],

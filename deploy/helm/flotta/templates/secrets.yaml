@@ -63,6 +63,10 @@ data:
 {{- $certificate := lookup "v1" "Secret" .Release.Namespace $tlsName }}
 {{- $ca = dig "data" "ca.crt" "" $certificate }}
 {{- if not (or $certificate .Values.tls.existingSecret) }}
+{{- /* `helm template` sees no Secret, and would replace the CA of a running cluster each time. */}}
+{{- if and .Values.existingSecret (not $there) }}
+{{- fail (printf "the Secret %s is not visible, so a generated certificate could not be kept. With `helm template`, set tls.existingSecret, or allowPlaintext for no TLS. Otherwise create that Secret first (for a dry run use --dry-run=server)" $name) }}
+{{- end }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-coordinator" $prefix) }}
 {{- range dig "spec" "template" "spec" "volumes" list $running }}
 {{- if eq .name "tls" }}
