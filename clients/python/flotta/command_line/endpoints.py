@@ -219,6 +219,8 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     if not is_named and directory != SERVER_DATA_DIR:
         _require_local(path, written, {"gateway": gateway_from, "coordinators": coordinators_from, "admin": admin_from})
     local_dirs = {str(path): path.parent, FROM_DEFAULT: Path(LOCAL_DATA_DIR)}
+    # `flotta dev --host` and `make up` can listen on another address of this machine.
+    is_development = not is_server and gateway_from == coordinators_from == admin_from == str(path)
 
     # Cached, because a file may be a pipe that can be read only once.
     configured_token = cache(lambda: _secret(environ, config, "token", ("FLOTTA_TOKEN",)))
@@ -247,7 +249,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         find_token,
         cache(lambda: _admin_key(flags, environ, config, local_dirs.get(admin_from))),
         is_on_machine=is_server and gateway_from == coordinators_from == str(path),
-        allow_plaintext=url.allow_plaintext or bool(config.get("allow_plaintext")),
+        allow_plaintext=is_development or url.allow_plaintext or bool(config.get("allow_plaintext")),
         find_coordinator_token=find_coordinator_token,
         find_internal_token=cache(lambda: _internal_token(environ, local_dirs.get(coordinators_from))),
     )

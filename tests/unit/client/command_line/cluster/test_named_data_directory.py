@@ -86,6 +86,19 @@ def test_all_clients_find_a_running_cluster(
         assert look(mine).missing == look(mine).missing == "", "a lookup does not release the lock"
 
 
+def test_a_development_cluster_gets_its_secrets_at_any_address(environ: dict[str, str], tmp_path: Path) -> None:
+    """As after `flotta dev --host`. Nothing connects to these addresses."""
+    mine = tmp_path / "mine"
+    mine.mkdir()
+    environ["FLOTTA_TOKEN"] = "secret"
+    with publish(mine, HERE | {"gateway": "db1.invalid:1", "admin": "http://db1.invalid:3"}):
+        endpoint = endpoints.find(Flags(), environ)
+        assert (endpoint.token, endpoint.allow_plaintext) == ("secret", True)
+        assert not endpoints.find(Flags(admin="http://db2.invalid:3"), environ).allow_plaintext
+        with pytest.raises(EndpointError, match=r"would be sent to db2\.invalid without TLS"):
+            _ = endpoints.find(Flags(gateway="db2.invalid:1"), environ).token
+
+
 def test_legacy_endpoints_file_falls_back_to_member_directory_locks(tmp_path: Path) -> None:
     """As those of earlier releases and of `make up`."""
     (tmp_path / "endpoints.json").write_text(json.dumps(HERE))
