@@ -32,6 +32,7 @@ from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
 from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta._async.scheduling.client_state import ClientState
+from flotta._core import plaintext
 from flotta._core.messages import Request, Response
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.routing import (
@@ -156,12 +157,14 @@ class AsyncLeaders(ClientState):
     def __init__(self, coordinators: Sequence[str], internal_token: str, tls: Tls | None) -> None:
         super().__init__()
         self._metadata = ((TOKEN_HEADER, internal_token), CHECKS) if internal_token else ()
+        self._needs_loopback = bool(internal_token) and tls is None
+        self._checked_version = 0  # of the last map whose nodes may all get the token
         self._channels = AsyncChannels(tls)
         self.rest = self._channels.rest
         self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
-        self.map = AsyncMapWatch(coordinators, self._channels, secrets=self._metadata)
+        self.map = AsyncMapWatch(coordinators, self._channels, secrets_for=self._secrets_for)
 
     async def close(self) -> None:
         """Close the connections; calls that wait fail."""
@@ -229,6 +232,16 @@ class AsyncLeaders(ClientState):
             if self.map.certificate:
                 raise CertificateError(f"there is no shard map: {self.map.certificate}")
             raise UnavailableError(f"there is no shard map: {self.map.trouble}")
+        current = self.map.current
+        if self._needs_loopback and current.version != self._checked_version:
+            hosts = plaintext.hosts_of(sorted(current.addresses()))
+            plaintext.require_loopback("internal_token", hosts, plaintext.ARGUMENT_REMEDIES)
+            self._checked_version = current.version
+
+    def _secrets_for(self, address: str) -> Metadata:
+        """A hint can name a host that neither the caller nor the map has named."""
+        is_forbidden = self._needs_loopback and plaintext.forbidden_host(plaintext.hosts_of([address])) is not None
+        return () if is_forbidden else self._metadata
 
     async def _send_once(self, table: TableRoutes, items: Sequence[Item], attempts: Attempts) -> Sequence[Item]:
         """Send each item once. Returns the items to send again after a pause."""
@@ -275,6 +288,6 @@ class AsyncLeaders(ClientState):
         async with self._opening:
             stream = self._streams.get(address)
             if stream is None or not stream.usable:
-                metadata = (*self._metadata, *cluster_metadata(self.map.current.cluster_id))
+                metadata = (*self._secrets_for(address), *cluster_metadata(self.map.current.cluster_id))
                 stream = self._streams[address] = AsyncNodeStream(self._channels, address, metadata)
             return stream

@@ -47,7 +47,7 @@ _LOG = logging.getLogger("flotta")
 
 class AsyncMapWatch:
     """Follows the coordinators' shard map, for a smart client. `on_change` is called with the old and the new map.
-    `secrets` go with every call."""
+    `secrets_for` returns the secrets that an address may get; coordinators can name others than the given ones."""
 
     def __init__(
         self,
@@ -55,12 +55,12 @@ class AsyncMapWatch:
         channels: AsyncChannels,
         on_change: Callable[[ShardMap, ShardMap], object] | None = None,
         grace_s: float = GRACE_S,
-        secrets: Metadata = (),
+        secrets_for: Callable[[str], Metadata] = lambda _: (),
     ) -> None:
         self._coordinators = tuple(coordinators)
         self._channels = channels
         self._on_change = on_change
-        self._secrets = secrets
+        self._secrets_for = secrets_for
         self._preferred = self._coordinators[0]
         self._choice = ClusterChoice(self._coordinators, grace_s)
         self._named: set[str] = set()  # coordinators that other coordinators name
@@ -163,7 +163,7 @@ class AsyncMapWatch:
 
     async def _request(self, address: str, name: str, request: Message, metadata: Metadata = ()) -> Any:
         method = _COORDINATOR[name]
-        metadata = (*self._secrets, *metadata)
+        metadata = (*self._secrets_for(address), *metadata)
         call = Rpc(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
         return method.parse((await self._channels.call(address, call)).reply or b"")
 
@@ -219,7 +219,7 @@ class AsyncMapWatch:
     async def _watch(self, address: str) -> str:
         """Follow one watch until it ends. Returns the address of the leader, if the coordinator named one."""
         request = pb.WatchShardMapRequest(from_version=self.current.version, all_tables=True, tags=True)
-        metadata = (*self._secrets, *RECORDS_METADATA, *cluster_metadata(self.current.cluster_id))
+        metadata = (*self._secrets_for(address), *RECORDS_METADATA, *cluster_metadata(self.current.cluster_id))
         method = _COORDINATOR["WatchShardMap"]
         call = Rpc(Kind.STREAM, method.path, request.SerializeToString(), math.inf, metadata)
         try:

@@ -29,6 +29,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.tls.process_tls import Tls
 
+from flotta._core import plaintext
 from flotta._core.messages import Request, Response
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.routing import (
@@ -157,12 +158,14 @@ class Leaders(ClientState):
     def __init__(self, coordinators: Sequence[str], internal_token: str, tls: Tls | None) -> None:
         super().__init__()
         self._metadata = ((TOKEN_HEADER, internal_token), CHECKS) if internal_token else ()
+        self._needs_loopback = bool(internal_token) and tls is None
+        self._checked_version = 0  # of the last map whose nodes may all get the token
         self._channels = Channels(tls)
         self.rest = self._channels.rest
         self.close_sockets = self._channels.close_sockets
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
-        self.map = MapWatch(coordinators, self._channels, secrets=self._metadata)
+        self.map = MapWatch(coordinators, self._channels, secrets_for=self._secrets_for)
 
     def close(self) -> None:
         """Close the connections; calls that wait fail."""
@@ -230,6 +233,16 @@ class Leaders(ClientState):
             if self.map.certificate:
                 raise CertificateError(f"there is no shard map: {self.map.certificate}")
             raise UnavailableError(f"there is no shard map: {self.map.trouble}")
+        current = self.map.current
+        if self._needs_loopback and current.version != self._checked_version:
+            hosts = plaintext.hosts_of(sorted(current.addresses()))
+            plaintext.require_loopback("internal_token", hosts, plaintext.ARGUMENT_REMEDIES)
+            self._checked_version = current.version
+
+    def _secrets_for(self, address: str) -> Metadata:
+        """A hint can name a host that neither the caller nor the map has named."""
+        is_forbidden = self._needs_loopback and plaintext.forbidden_host(plaintext.hosts_of([address])) is not None
+        return () if is_forbidden else self._metadata
 
     def _send_once(self, table: TableRoutes, items: Sequence[Item], attempts: Attempts) -> Sequence[Item]:
         """Send each item once. Returns the items to send again after a pause."""
@@ -276,6 +289,6 @@ class Leaders(ClientState):
         with self._opening:
             stream = self._streams.get(address)
             if stream is None or not stream.usable:
-                metadata = (*self._metadata, *cluster_metadata(self.map.current.cluster_id))
+                metadata = (*self._secrets_for(address), *cluster_metadata(self.map.current.cluster_id))
                 stream = self._streams[address] = NodeStream(self._channels, address, metadata)
             return stream

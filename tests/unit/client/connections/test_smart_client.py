@@ -320,3 +320,17 @@ async def test_table_management_requires_a_gateway_client(client: AsyncClient) -
     for call in (client.create_table("orders"), client.tables(), client.drop_table("orders")):
         with pytest.raises(flotta.InvalidArgumentError, match="use a gateway client"):
             await call
+
+
+async def test_token_is_not_sent_in_plaintext_to_a_node_beyond_loopback(
+    client: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The coordinators are on loopback. 0.0.0.0 is not a loopback address, but it leads to the fake node."""
+    monkeypatch.delenv("FLOTTA_ALLOW_PLAINTEXT", raising=False)
+    for node in cluster.state.nodes.values():
+        node.address = node.address.replace("127.0.0.1", "0.0.0.0")
+    with pytest.raises(flotta.InvalidArgumentError, match=r"internal_token would be sent to 0\.0\.0\.0 without TLS"):
+        await client.put("k", "v")
+    assert [node.tokens for node in cluster.nodes] == [[], [], []]
+    monkeypatch.setenv("FLOTTA_ALLOW_PLAINTEXT", "true")
+    await client.ping()

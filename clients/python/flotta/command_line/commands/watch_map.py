@@ -50,7 +50,7 @@ async def _follow(where: Endpoints, count: int | None, json_: bool) -> None:
         channels,
         lambda before, after: news.put_nowait((before, after)),
         grace_s=0,
-        secrets=secrets.for_addresses(*where.coordinators),
+        secrets_for=secrets.for_addresses,
     )
     try:
         if not await watch.fetch():
