@@ -8,6 +8,7 @@ import random
 import pytest
 from flotta_embedded import CommandError
 from flotta_embedded.database.async_database import GROUP
+from flotta_embedded.database.commands.registered_commands import RegisteredCommands
 from flotta_embedded.database.layout import FOUNDERS_MAX, MEMBERS
 from flotta_embedded.database.members import MemberList
 from flotta_embedded.testing import Cluster, NodeDatabase
@@ -113,3 +114,21 @@ def test_running_majority_gets_a_leader_after_every_change(seed):
     rng = random.Random(seed)
     with ChangingCluster(rng.randint(1, 5), seed) as cluster:
         cluster.run(change_members(cluster, rng))
+
+
+def test_member_is_removed_under_a_leader_that_takes_only_its_name(monkeypatch):
+    find = RegisteredCommands.find
+
+    def find_as_in_0_10(self, name, arguments):
+        is_unknown = name == "db.remove_member" and len(arguments) > 1
+        return "too many arguments" if is_unknown else find(self, name, arguments)
+
+    async def remove_one(cluster):
+        caller, other, leaving = cluster.members
+        await cluster.remove(caller, leaving)
+        with pytest.raises(CommandError, match=f"there are {caller}, {other}$"):
+            await cluster.remove(caller, leaving)
+
+    monkeypatch.setattr(RegisteredCommands, "find", find_as_in_0_10)
+    with ChangingCluster(3, 1) as cluster:
+        cluster.run(remove_one(cluster))

@@ -19,7 +19,7 @@ from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.layout import MEMBERS, decode_members
 from flotta_embedded.database.members import MemberList
 from flotta_embedded.database.peer_status import survey
-from flotta_embedded.errors import CommandError, OutcomeUnknown, Unavailable
+from flotta_embedded.errors import CommandError, CommandUnavailable, OutcomeUnknown, Unavailable
 
 PAUSE_S: Final = 0.05
 HAND_OVER_S: Final = 0.5
@@ -114,12 +114,19 @@ class Membership:
             await asyncio.sleep(PAUSE_S)
             return None
         try:
-            await core.client.command("db.remove_member", (name, record), max(1, self._left_ms(until_ms)))
+            await self._send_removal(name, record, until_ms)
         except CommandError as refusal:
             if refusal.code != "MEMBERS_CHANGED":
                 raise
             return None
         return number
+
+    async def _send_removal(self, name: str, record: bytes | None, until_ms: int) -> None:
+        client = self._core.client
+        try:
+            await client.command("db.remove_member", (name, record), max(1, self._left_ms(until_ms)))
+        except CommandUnavailable:  # in a rolling upgrade, a leader of release 0.10 takes only the name
+            await client.command("db.remove_member", (name,), max(1, self._left_ms(until_ms)))
 
     async def _check_majority(self, number: int, group: Members) -> bool:
         """Whether the voters keep a running majority without this member. False if a running node is about to get its
