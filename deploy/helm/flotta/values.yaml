@@ -32,6 +32,7 @@ tls:
   # allow, prefer or require. A running cluster turns TLS on in three upgrades, one for each mode.
   mode: require
   # Whether clients of gateways, storage nodes and coordinators must present a certificate from the same CA.
+  # Needs tls.existingSecret.
   clientCertificates: false
 
 # The shards of the first table. Later changes have no effect: use `flotta reshard`.

@@ -381,6 +381,7 @@ def hosts_of(found: dict[str, Any]) -> list[str]:
         ({"existingSecret": "own"}, "With `helm template`, set tls.existingSecret, or allowPlaintext"),
         ({"backups": {"archive": "yes"}}, "'/backups/archive': 'yes' does not match"),
         ({"tls": {"mode": "on"}}, "'/tls/mode': value must be one of 'allow', 'prefer', 'require'"),
+        ({"tls": {"clientCertificates": True}}, "tls.clientCertificates needs tls.existingSecret"),
     ],
     ids=str,
 )

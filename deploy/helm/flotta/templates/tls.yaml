@@ -34,3 +34,6 @@ modes can. Pods count as well as their templates, because the previous step may 
 {{- end }}
 {{- end }}
 {{- end }}
+{{- if and .Values.tls.clientCertificates (not .Values.tls.existingSecret) }}
+{{- fail "tls.clientCertificates needs tls.existingSecret, because the chart keeps no CA key that could sign a client's certificate. Name a Secret from your own CA, or set tls.clientCertificates to false" }}
+{{- end }}
