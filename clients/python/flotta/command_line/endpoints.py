@@ -58,8 +58,8 @@ COORDINATORS_DEFAULT = ("localhost:9001", "localhost:9002", "localhost:9003")
 ADMIN_DEFAULT = "http://localhost:8089"
 FROM_DEFAULT = "the default"
 PLAINTEXT_REMEDIES = (
-    "pass --tls-ca, or on a trusted network set allow_plaintext = true in the config file, or "
-    f"{plaintext.PLAINTEXT_VARIABLE}=true"
+    "pass --tls-ca or begin FLOTTA_URL with flottas://, or on a trusted network set allow_plaintext = true in the "
+    f"config file, or {plaintext.PLAINTEXT_VARIABLE}=true"
 )
 KEY_VARIABLES = ("FLOTTA_ADMIN_API_KEY", "KVDB_ADMIN_SECURITY_API_KEY")
 INTERNAL_TOKEN_VARIABLES = ("FLOTTA_INTERNAL_TOKEN", "KVDB_INTERNAL_GRPC_TOKEN")
