@@ -262,6 +262,9 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
     def api_addresses(self) -> tuple[str | None, ...]:
         return (self.listen,)
 
+    def called_addresses(self) -> tuple[str, ...]:
+        return tuple(self.coordinators)
+
     def networks(self) -> tuple[Network, ...]:
         return tuple(ipaddress.ip_network(value) for value in self.allowed_ips if value != OWN_MACHINE)
 

@@ -338,6 +338,9 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
     def api_addresses(self) -> tuple[str | None, ...]:
         return self.listen, self.regatta_listen
 
+    def called_addresses(self) -> tuple[str, ...]:
+        return tuple(self.coordinators)
+
     def check_exposure(self) -> None:
         super().check_exposure()
         is_plaintext = self.mirror_tls_ca_file is None and any(map(is_exposed, self.mirror_source))

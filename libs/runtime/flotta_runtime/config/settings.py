@@ -219,12 +219,22 @@ class TokenSettings(TlsSettings):
         """The addresses on which the service receives secrets or data. None stands for a port that is turned off."""
         return ()
 
+    def called_addresses(self) -> tuple[str, ...]:
+        """The coordinators to which the service sends the internal token, unless `check_tls_both_ways` covers it."""
+        return ()
+
     def check_exposure(self) -> None:
         exposed = [address for address in self.api_addresses() if is_exposed(address)]
         if exposed and self.tls_cert_file is None and not self.allow_plaintext:
             raise ValueError(
                 f"other hosts can reach {exposed[0]}, and it has no TLS: set tls_cert_file, tls_key_file and "
                 "tls_ca_file, or on a trusted network set allow_plaintext (FLOTTA_ALLOW_PLAINTEXT=true)"
+            )
+        far = [address for address in self.called_addresses() if is_exposed(address)]
+        if exposed and far and self.tls_ca_file is None and not self.allow_plaintext:
+            raise ValueError(
+                f"the internal token would be sent to {far[0]} without TLS: set tls_ca_file, or on a trusted network "
+                "set allow_plaintext (FLOTTA_ALLOW_PLAINTEXT=true)"
             )
 
     def process_identity(self) -> ProcessIdentity | None:

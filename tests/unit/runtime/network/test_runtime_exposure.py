@@ -57,6 +57,20 @@ def test_service_starts_without_tls_only_if_told_to(service, flags, capsys, monk
     assert parse_args(service, argv).allow_plaintext
 
 
+@pytest.mark.parametrize(("service", "flags"), [(GatewaySettings, ""), (AdminSettings, "--api-key k")])
+def test_certificate_alone_does_not_protect_calls_to_other_hosts(service, flags, authority, capsys):
+    pair = authority.sign("server")
+    argv = ["--internal-token", "t", *flags.split(), f"--tls-cert-file={pair.cert}", f"--tls-key-file={pair.key}"]
+    parse_args(service, [*argv, "--coordinators=localhost:9001"])
+    argv.append("--coordinators=db1:9001")
+    with pytest.raises(SystemExit, match="2"):
+        parse_args(service, argv)
+    (message,) = capsys.readouterr().err.splitlines()
+    assert "db1:9001 without TLS: set tls_ca_file" in message and "allow_plaintext" in message
+    parse_args(service, [*argv, f"--tls-ca-file={authority.cert}"])
+    parse_args(service, [*argv, "--allow-plaintext"])
+
+
 @pytest.mark.parametrize(
     "connect",
     [
@@ -89,7 +103,7 @@ def test_url_can_allow_plaintext(authority: Authority) -> None:
 
 def test_command_line_reads_the_opt_in_from_its_url_and_config_file(tmp_path):
     environ = {"HOME": str(tmp_path), "FLOTTA_URL": "flotta://secret@db1.invalid"}
-    with pytest.raises(EndpointError, match="without TLS"):
+    with pytest.raises(EndpointError, match=r"without TLS; .* flottas://"):
         _ = endpoints.find(endpoints.NO_FLAGS, environ).token
     config = tmp_path / "config.toml"
     config.write_text("allow_plaintext = true")
