@@ -40,8 +40,8 @@ TOO_LONG_HINT = "nothing was done; split it across several keys"
 TABLE_HINT = "nothing was done; `flotta table list` shows the tables that your FLOTTA_TOKEN may read"
 INDEX_HINT = "`flotta index list --table TABLE` shows the fields and state of each index"
 PERMISSION_HINT = (
-    "nothing was done; the token is from FLOTTA_TOKEN, FLOTTA_URL, a token file or the configuration file, "
-    "or from `mirror_token` if a mirror's source rejected it; "
+    "nothing was done; set a token in FLOTTA_URL, FLOTTA_TOKEN, FLOTTA_TOKEN_FILE or the configuration file, "
+    "or in `mirror_token` if a mirror's source refused; "
     "`flotta credential list` shows each credential's permissions there, and `flotta credential grant` adds one"
 )
 ADMIN_KEY_HINT = "provide the admin key in FLOTTA_ADMIN_API_KEY, --admin-key-file FILE, or the configuration file"
