@@ -13,6 +13,7 @@ from urllib.parse import quote
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ANONYMOUS
 from flotta_cluster.text_format import count
+from flotta_runtime import path_checks
 from flotta_runtime.security.loopback import is_exposed
 from typer import Option
 
@@ -69,6 +70,9 @@ def init(
     secrets: dict[str, str] = {}
     if not allow_anonymous and _needs_credentials(service, is_wanted=token_file is not None):
         secrets = _create_credentials(service, token_file)
+    if token_file is not None and not path_checks.exists(token_file):
+        hint = "omit --token-file; `flotta credential create` and `flotta credential rotate` print a new token"
+        fail("the cluster is already set up, so there is no new token for --token-file", Exit.USAGE, hint)
     answer = service.ask("post", "config", "shard-init", body={"num_shards": shards, "replication_factor": replicas})
     placed = min(len(shard["replicas"]) for shard in _wait_for_leaders(service, until_s))
     if placed < replicas:
@@ -111,7 +115,8 @@ def _create_operator_in(path: Path, post: Post) -> None:
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
-        fail(f"--token-file {path} cannot be created: {error.strerror}", Exit.USAGE, "name a file that does not exist")
+        hint = "name a new file in a directory that exists"
+        fail(f"--token-file {path} cannot be created: {error.strerror}", Exit.USAGE, hint)
     try:
         with open(descriptor, "w", encoding="ascii") as file:
             file.write(post("credentials", body={"name": OPERATOR})["token"] + "\n")

@@ -448,6 +448,21 @@ def test_init_keeps_a_token_file_that_exists(flotta_cli: Run, admin: FakeAdmin, 
     assert {method for method, _, _ in admin.asked} == {"GET"}
 
 
+def test_init_refuses_a_token_file_that_it_would_not_write(flotta_cli: Run, admin: FakeAdmin, tmp_path) -> None:
+    admin.answers = {
+        "POST /admin/config/shard-init": {"success": True},
+        "GET /admin/shards": (200, shards_led_by("node-1")),
+        "GET /admin/nodes": (200, NODE_2_IS_DEAD),
+    }
+    file = tmp_path / "token"
+    ended = flotta_cli("init", "--token-file", str(file))
+    assert ended.exit_code == 2
+    assert "no new token for --token-file" in ended.stderr
+    assert {method for method, _, _ in admin.asked} == {"GET"}
+    file.write_text("of the first run")
+    assert flotta_cli("init", "--token-file", str(file)).exit_code == 0
+
+
 def test_init_gives_up_on_shards_without_a_leader(flotta_cli: Run, admin: FakeAdmin) -> None:
     admin.answers = {
         "POST /admin/config/shard-init": {"success": True},
