@@ -1,10 +1,12 @@
-"""How the console describes permissions."""
+"""How the admin service describes permissions."""
 
 from __future__ import annotations
 
 import pytest
 from flotta_admin.console import permission_effects
 from flotta_admin.models.credentials import Credential, Grant, GrantRequest
+from flotta_admin.operations.credential_commands import KnownCredentials
+from flotta_proto.flotta import access_pb2 as pb
 
 
 def grant(scope: str, right: str, table: str = "", rate: int = 0) -> Grant:
@@ -103,3 +105,16 @@ def test_effects_of_a_change_are_described(
     )
     assert len(messages) == len(effects), messages
     assert all(wanted in text for wanted, text in zip(effects, messages, strict=True)), messages
+
+
+@pytest.mark.parametrize(
+    ("holder", "right", "is_named"),
+    [("app", "READ", True), ("anonymous", "READ", True), ("app", "NONE", False), ("other", "READ", False)],
+)
+def test_revoking_all_tables_says_whose_grants_stay(holder: str, right: str, is_named: bool) -> None:
+    on_orders = pb.Grant(scope=pb.TABLE, table="t1", right=right)
+    state = pb.AccessState(credentials=[pb.Credential(name=holder, grants=[on_orders])])
+    known = KnownCredentials(state, {"t1": "orders"})
+    caveat = known.revocation_caveat("app", GrantRequest(scope="tables", right="none"))
+    assert caveat == (f", except those granted to {holder} by name: see `flotta credential list`" if is_named else "")
+    assert known.revocation_caveat("app", GrantRequest(scope="cluster", right="none")) == ""

@@ -68,6 +68,17 @@ class KnownCredentials:
                 f"run `flotta credential revoke {ANONYMOUS} {scope}` first"
             )
 
+    def revocation_caveat(self, name: str, order: models.GrantRequest) -> str:
+        """What to append to the result of revoking all tables, which leaves the grants on single tables in force."""
+        if order.scope != "tables":
+            return ""
+        for holder in (name, ANONYMOUS):
+            credential = self.find(holder)
+            grants = [] if credential is None else credential.grants
+            if any(grant.scope == "table" and grant.right != "none" for grant in grants):
+                return f", except those granted to {holder} by name: see `flotta credential list`"
+        return ""
+
     def check_rotation(self, name: str) -> None:
         """Refuse to give a token to a credential for signed tokens, which would then be rejected."""
         credential = self.find(name)
@@ -112,8 +123,11 @@ class CredentialCommands:
         return models.NewToken(name=order.name, token=token, message=await self._change("Create", asked))
 
     async def grant(self, name: str, order: models.GrantRequest, by: str) -> models.CredentialChanged:
+        caveat = ""
         if order.right == "none":
-            (await self._newest()).check_revocation(name, order)
+            known = await self._newest()
+            known.check_revocation(name, order)
+            caveat = known.revocation_caveat(name, order)
         asked = pb.Grant(
             scope=SCOPES[order.scope],
             table=order.table,
@@ -123,7 +137,7 @@ class CredentialCommands:
             keys=order.keys,
         )
         message = await self._change("Grant", pb.GrantRequest(name=name, grant=asked, by=by))
-        return models.CredentialChanged(name=name, message=message)
+        return models.CredentialChanged(name=name, message=message + caveat)
 
     async def rotate(self, name: str, order: models.RotateRequest, by: str) -> models.NewToken:
         (await self._newest()).check_rotation(name)
