@@ -205,6 +205,19 @@ def test_total_between_records_needs_as_is() -> None:
     assert len(load("id,fr\nsum,somme\ntea,thé\n")) == 2
 
 
+@pytest.mark.parametrize(
+    "content", ["id,n\n--,-\n1,5\n", " id | n\n----+---\n  1 | 5\n", "| id | n |\n|:---|--:|\n| 1 | 5 |\n"]
+)
+def test_underline_of_the_header_is_refused(content: str) -> None:
+    with pytest.raises(BadInput, match=r"line 2 only underlines the header; remove it"):
+        load(content)
+
+
+def test_dashes_can_be_a_record() -> None:
+    assert [*load("id,n\n--,-\n", as_is=True)] == [b"--"]
+    assert [*load("id,n\n-,-\n--,--\n")] == [b"-", b"--"]
+
+
 def test_comment_lines_are_omitted_on_request() -> None:
     content = 'id,text\n# by us, "in May\n#1,"a\n# b"\n'
     with pytest.raises(BadInput, match="line 2 looks like a comment; pass --comment '#'"):
@@ -598,6 +611,7 @@ AWKWARD_RECORDS = st.dictionaries(AWKWARD_NAMES, AWKWARD_COLUMNS, min_size=1, ma
 @example([{"a;b": "1;2", "c": "3"}], False)
 @example([{"a": "x;id"}, {"a": "y;z"}], False)
 @example([{"a": "x", "b": "id|a\n" * 120}], True)
+@example([{"a": "--", "b": None}], False)
 def test_awkward_columns_load_as_they_were_exported(records: list[dict[str, Any]], has_id: bool) -> None:
     if has_id:
         records = [record | {"id": number} for number, record in enumerate(records)]

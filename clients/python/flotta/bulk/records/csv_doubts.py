@@ -49,6 +49,11 @@ def warn_about_header(
         warnings.add(header.line, ("no-header", f"{problem}; {_COLUMNS_ADVICE}"))
 
 
+def is_underline(cells: Sequence[str]) -> bool:
+    """Whether the row is the line of dashes that sqlcmd, psql and Markdown put below a header."""
+    return any("--" in cell for cell in cells) and not "".join(cells).strip("-+: ")
+
+
 def comment_mark(cells: Sequence[str]) -> str:
     """Empty unless the row looks like a comment."""
     match = COMMENT.match(cells[0])

@@ -14,7 +14,7 @@ from flotta.bulk.formats import Lines
 from flotta.bulk.formulas import unescape
 from flotta.bulk.mangled_cells import is_total
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS
-from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_underline
 from flotta.bulk.records.csv_layout import CsvHeader
 from flotta.bulk.records.options import RecordOptions
 from flotta.bulk.row_warnings import WarningSummary
@@ -103,6 +103,8 @@ class CsvRowReader:
             text = "skipped, because its cells are empty; --keep-empty stores a record of nulls"
             self._warnings.add(self._empty_line, ("empty", text))
             self._empty_line = 0
+        if line == self._header.last_line + 1 and is_underline(cells) and not self._options.as_is:
+            raise BadInput(f"line {line} only underlines the header; remove it, or add --as-is if it is a record")
         names = self._header.cells
         mark = comment_mark(cells)
         if mark and (len(cells) != len(names) or not self._options.as_is):

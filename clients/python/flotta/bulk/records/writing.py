@@ -25,7 +25,7 @@ from flotta.bulk.formulas import escape
 from flotta.bulk.json_text import NumberText, parse_strictly
 from flotta.bulk.mangled_cells import is_total
 from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, SHORT_OFFSET, Notation, json_encoder
-from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_underline
 from flotta.bulk.records.csv_layout import SAMPLE_CHARS, field_name
 from flotta.bulk.records.csv_records import find_csv_header, take_sample
 from flotta.bulk.records.csv_rows import repeats_header
@@ -184,6 +184,7 @@ class _CsvWriter:
             self._empty_rows += not any(map(str.strip, row))
             self._rows_like_header += repeats_header(row, self._header)
             self._has_doubtful_row |= is_total(row) or bool(comment_mark(row))
+            self._has_doubtful_row |= not self._tail and is_underline(row)
             self._tail.append(CsvRow(0, 0, row))
             writer = quoted if len(cells) == 1 and _may_mislead(cells) else plain
             writer.writerow(cells)
