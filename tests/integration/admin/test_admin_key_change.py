@@ -29,10 +29,11 @@ async def test_rotation_accepts_both_keys_then_ends_old_sessions(cluster, paths,
         paths["api_key_also_file"].write_text(NEW + "\n")
         await until(lambda: code(NEW), accept=lambda status: status == 200)
         assert await code(KEY) == 200
-        await sign_in(web)
-        assert (await web.get("/console/nodes")).status_code == 200
 
         async with admin(cluster.addresses, **paths) as started_later, client(started_later) as other:
+            await sign_in(other)  # these coordinators keep no sign-outs, so its record starts here
+            await sign_in(web)
+            assert (await web.get("/console/nodes")).status_code == 200
             other.cookies = web.cookies
             assert (await other.get("/console/nodes")).status_code == 200
 
