@@ -268,6 +268,7 @@ async def test_state_and_outcomes_survive_a_restart(tmp_path: Path) -> None:
     [
         ({"node": "a", "peers": {"b": "127.0.0.1:1"}}, "peers does not name this node, 'a'; it names 'b'"),
         ({"node": "a", "peers": {"a": "127.0.0.1"}}, "has no port"),
+        ({"node": "a", "peers": {"a": "http://127.0.0.1:1"}}, "is a URL; it must be host:port"),
         ({"node": "a", "peers": {"a": "127.0.0.1:1", "b": "127.0.0.1:1"}}, "the same address twice"),
         ({"node": "a", "peers": {"a": "10.0.0.1:1"}}, "token is missing"),
         ({"node": "a", "peers": {"a": "10.0.0.1:1"}, "token": "t"}, "pass `tls=.*, or `insecure=True`"),
@@ -281,3 +282,13 @@ def test_invalid_options_are_reported_at_once(tmp_path: Path, options: dict[str,
     with pytest.raises(ValueError, match=sentence):
         AsyncDatabase(tmp_path, **options)  # type: ignore[arg-type]
     assert not list(tmp_path.iterdir())
+
+
+async def test_revision_that_was_saved_as_text_is_refused(tmp_path: Path) -> None:
+    async with AsyncDatabase(tmp_path) as database:
+        saved = str(database.revision)
+        with pytest.raises(TypeError, match="after must be a revision, which is an int, not str"):
+            database.watch(after=saved)  # type: ignore[arg-type]
+        with pytest.raises(TypeError, match="after must be a revision, which is an int, not str"):
+            async with database.read(after=saved):  # type: ignore[arg-type]
+                pass

@@ -115,6 +115,7 @@ class DatabaseCore:
 
     async def snapshot(self, consistency: Consistency, after: int, timeout_ms: int) -> Snapshot:
         self.client.home.check()
+        _check_revision(after)
         if consistency not in ("session", "linearizable", "stale"):
             raise ValueError(f"consistency {consistency!r} is not one of session, linearizable or stale")
         if consistency == "linearizable" and not self.is_alone:
@@ -151,6 +152,8 @@ class DatabaseCore:
         raise AssertionError("unreachable")
 
     def history(self, table: str, prefix: bytes, after: int | None, keep: KeepHistory) -> HistoryReader:
+        if after is not None:
+            _check_revision(after)
         return HistoryReader(self.machine, self.applied, keep, self.groups.now_ms, table, prefix, after)
 
     async def _upkeep(self) -> None:
@@ -176,3 +179,8 @@ class DatabaseCore:
             return True
         kept = HistoryExtent.decode(self.machine.kept_row(HISTORY_EXTENT))
         return kept.until_ms > now_ms or any(view.scan(HISTORY, HISTORY_END, limit=1))
+
+
+def _check_revision(after: object) -> None:
+    if not isinstance(after, int):
+        raise TypeError(f"after must be a revision, which is an int, not {type(after).__name__}")

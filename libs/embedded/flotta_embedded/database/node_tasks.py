@@ -139,7 +139,8 @@ class NodeTasks:
             if not self._members.is_on_record or any(row.number == number for row in self._members.rows().values()):
                 continue
             if number not in core.machine.members().nodes() or await self._is_gone(number):
-                node.refuse(StartupError(f"{self._founders.node_id} was removed from the database"))
+                advice = "to use it again, call add_member, and start it with an empty directory"
+                node.refuse(StartupError(f"{self._founders.node_id} was removed from the database; {advice}"))
                 return
 
     async def _is_gone(self, number: int) -> bool:

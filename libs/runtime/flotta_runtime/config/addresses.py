@@ -24,6 +24,8 @@ def shown(text: str) -> str:
 
 def check_address(text: str, *, port_min: int = 1) -> str:
     """Returns `text` if it is host:port with port_min ≤ port ≤ 65535. Raises ValueError with a sentence otherwise."""
+    if "://" in text:
+        raise ValueError(f"{shown(text)} is a URL; it must be host:port")
     host, colon, port = text.rpartition(":")
     if not colon or (":" in host and not (host.startswith("[") and host.endswith("]"))):
         hint = "; write an IPv6 host in brackets" if text.count(":") > 1 else ""
