@@ -152,7 +152,8 @@ class SimChannel:
         self._wires = wires
         self._owner = owner
         self.address = address
-        self.metadata: Metadata = token_metadata(token)
+        self.token_metadata: Metadata = token_metadata(token)
+        self.metadata = self.token_metadata
         self.grpc = self
 
     def open(self, path: str, payload: bytes, metadata: Iterable[Any], timeout: float | None) -> End:

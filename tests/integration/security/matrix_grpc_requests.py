@@ -113,8 +113,10 @@ async def _keys(cluster: MatrixCluster, service: str, method: str, kind: list[st
 async def _txn(cluster: MatrixCluster, branch: str, step: str) -> Fields:
     """Takes this branch, whose second step is of this kind."""
     fields = await _key_request(cluster, TABLE, step) | {"add": {"number": 1}, "touch": {"ttl_ms": 10**9}}.get(step, {})
-    if step in ("rewrite", "put_unless"):
+    if step in ("rewrite", "put_unless", "restore"):
         fields = {"key": cluster.unique().encode(), "value": VALUE}
+    if step == "restore":
+        fields["create_time_ms"] = 1
     if step == "put_unless":
         fields["unless_key"] = fields["key"]
     compare = {"key": ROW, "relation": "EQUAL" if branch == "success" else "NOT_EQUAL"}

@@ -12,6 +12,9 @@ from flotta_proto.flotta.operator_pb2 import SetTableReplicationFactorRequest
 
 
 class Leaderless:
+    def require_reader(self, _: object) -> None:
+        """The cluster is open."""
+
     async def at_leader(self, *_: object, **__: object) -> Any:
         raise NotLeader(None)
 

@@ -55,7 +55,8 @@ async def test_refusals_include_the_revision(code: int) -> None:
     cluster = Cluster()
     results: list[bytes] = []
     cluster.dispatcher.submit([KvCall(GET, gw.GetRequest(key=b"k"), 6_000, results.append)])
-    cluster.dispatcher.submit([KvCall(PUT, gw.PutRequest(key=b"k", value=b"v"), 6_000, results.append)])
+    create = gw.PutRequest(key=b"k", value=b"v", options=gw.WriteOptions(if_not_exists=True))
+    cluster.dispatcher.submit([KvCall(PUT, create, 6_000, results.append)])
     cluster.answer(code, revision=9)
     got, put = gw.GetResponse.FromString(results[0]), gw.PutResponse.FromString(results[1])
     assert (got.status.code, got.revision, got.shard_count) == (code, 9, SHARDS)

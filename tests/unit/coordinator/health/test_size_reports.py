@@ -144,7 +144,7 @@ def test_reports_after_a_gap_are_ignored_and_dropped_shards_forgotten():
 )
 async def test_a_malformed_report_is_refused(bad, field):
     with pytest.raises(InvalidArgument, match=field):
-        await SizesService(None).Report(bad, None)
+        await SizesService(mock.Mock()).Report(bad, None)
 
 
 async def test_totals_distinguish_unknown_from_zero():
