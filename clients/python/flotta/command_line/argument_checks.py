@@ -26,6 +26,9 @@ def check_arguments(ctx: Any, words: list[str]) -> None:
         return
     texts, _, parameters = ctx.command.make_parser(ctx).parse_args(list(words))
     for parameter, times in Counter(parameters).items():
+        if times > 1 and getattr(parameter, "secondary_opts", None):
+            choices = " or ".join((*parameter.opts, *parameter.secondary_opts))
+            raise typer.BadParameter(f"give either {choices}, and only once", ctx, parameter)
         if times > 1 and _keeps_only_last(parameter):
             raise typer.BadParameter("it can be given only once; for several, run a command for each", ctx, parameter)
         if _is_empty(texts.get(parameter.name)) and parameter.name not in DATA_PARAMETERS:
@@ -42,9 +45,7 @@ def positive_limit(ctx: typer.Context, parameter: typer.CallbackParam, limit: in
 
 
 def _keeps_only_last(parameter: Any) -> bool:
-    if getattr(parameter, "is_flag", False):
-        return bool(parameter.secondary_opts)  # such as --read-only with --writable
-    return not parameter.multiple
+    return not getattr(parameter, "is_flag", False) and not parameter.multiple
 
 
 def _is_empty(given: object) -> bool:

@@ -74,7 +74,7 @@ def test_option_with_one_value_cannot_be_repeated() -> None:
         (("credential", "grant", "app", "read", "--table", "a", "--keys", "0"), "for no limit, omit it"),
         (("table", "set", "a", "--leader-zone", ""), "or use --no-leader-zone"),
         (("table", "set", "a", "--leader-zone", "east", "--no-leader-zone"), "contradicts --no-leader-zone"),
-        (("table", "set", "a", "--read-only", "--writable"), "only once"),
+        (("table", "set", "a", "--read-only", "--writable"), "either --read-only or --writable"),
         (("backup", "monday", "--table", "a", "--table", ""), "it is empty"),
     ],
 )
