@@ -75,7 +75,8 @@ def value_schema(settings: type[Settings], name: str, found: dict[str, Any]) -> 
     if SIZE in settings.model_fields[name].metadata:
         return schema | {"type": ["integer", "string"], "pattern": "^[1-9][0-9]*([KMGT]iB)?$"}
     if DURATION in settings.model_fields[name].metadata:
-        return schema | {"type": ["integer", "string"], "pattern": "^[1-9][0-9]*(ms|s|m|h|d)?$"}
+        with_unit = {"type": "string", "pattern": "^[1-9][0-9]*(ms|s|m|h|d)$"}
+        return {"anyOf": [with_unit, {"enum": [0, "0"]}]} if found["minimum"] == 0 else with_unit
     if schema["type"] == "array":
         return {"type": ["array", "string"], "items": {"type": "string"}}
     return schema

@@ -1,4 +1,4 @@
-"""How Flotta prints a point in time, and reads every form that it prints. Pure."""
+"""How Flotta prints points in time and durations, and reads every form that it prints. Pure."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from typing import Final
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _EPOCH_MS: Final = re.compile(r"[0-9]{13}")
 _NAMED_ZONE: Final = re.compile(r"\s*UTC([+-][0-9:]+)?$")
+_UNITS_MS: Final = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
+_DURATION: Final = re.compile(r"([0-9]{1,19}) *(ms|s|m|h|d)?")
 
 
 def format_time(time_ms: int, zone: tzinfo | None = UTC) -> str:
@@ -28,3 +30,22 @@ def parse_time(text: str) -> datetime:
         local = datetime.fromisoformat(text[: zone.start()])
         return datetime.fromisoformat(local.isoformat() + (zone[1] or "Z"))
     return datetime.fromisoformat(text)
+
+
+def format_duration(duration_ms: int) -> str:
+    """The exact text with the largest unit, such as `90s` or `7d`. 0 has no unit."""
+    for unit, unit_ms in _UNITS_MS.items():
+        if duration_ms and duration_ms % unit_ms == 0:
+            return f"{duration_ms // unit_ms}{unit}"
+    return "0"
+
+
+def parse_duration(text: str) -> int:
+    """The milliseconds of a whole number with a unit. Only 0 needs none. ValueError for any other text."""
+    match = _DURATION.fullmatch(text.strip())
+    if match is None:
+        raise ValueError(f"{text!r:.60} is not a duration; write a whole number with ms, s, m, h or d")
+    number = int(match[1])
+    if number and not match[2]:
+        raise ValueError(f"{text!r:.60} needs a unit: ms, s, m, h or d")
+    return number * _UNITS_MS[match[2] or "ms"]

@@ -128,8 +128,8 @@ async def test_check_period_reaches_the_coordinator(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(app, "start_coordinator", start)
     with pytest.raises(StartupError, match="period 5000"):
         await app.DevCluster(DevSettings(data_dir=tmp_path, gateway_port=0, admin_port=0, check_every="5s")).start()
-    with pytest.raises(ValueError, match="check_every 5 must be 0 or at least 1s"):
-        DevSettings(check_every=5)
+    with pytest.raises(ValueError, match="check_every must be 0 or at least 1s, not 5ms"):
+        DevSettings(check_every="5ms")
 
 
 async def test_armada_port_taken_during_startup_is_handled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

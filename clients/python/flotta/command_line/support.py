@@ -7,7 +7,6 @@ import base64
 import contextlib
 import enum
 import os
-import re
 import stat
 import sys
 from collections.abc import Coroutine, Iterator
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NoReturn, TypedDict, TypeVar
 
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.times import parse_duration
 
 from flotta import errors
 from flotta._core.plain_text import printable
@@ -242,16 +242,18 @@ def token_bytes(text: str, flag: str) -> bytes:
 
 
 COMPLETION_TIMEOUT_MS = 500
-_DURATION = re.compile(r"(\d+)(ms|s|m|h|d)?")
-_UNIT_MS = {"ms": 1, "s": 1_000, None: 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+DURATION_HINT = "for example: 90s, 15m, 2h, 7d or 250ms"
 
 
-def duration_ms(text: str, flag: str) -> int:
-    """A duration such as `90s`, `15m`, `2h`, `7d` or `250ms`, in milliseconds. `90` is the same as `90s`."""
-    match = _DURATION.fullmatch(text.strip())
-    if match is None or int(match[1]) == 0:
-        fail(f"{flag} {text!r} is not a duration", Exit.USAGE, "for example: 90s, 15m, 2h, 7d or 250ms")
-    return int(match[1]) * _UNIT_MS[match[2]]
+def duration_ms(text: str, flag: str, *, may_be_zero: bool = False) -> int:
+    """The duration that was given with `flag`, in milliseconds."""
+    try:
+        given_ms = parse_duration(text)
+    except ValueError as error:
+        fail(f"{flag} {error}", Exit.USAGE, DURATION_HINT)
+    if not given_ms and not may_be_zero:
+        fail(f"{flag} {text!r} must be greater than 0", Exit.USAGE, DURATION_HINT)
+    return given_ms
 
 
 def complete_from_map(kind: str, incomplete: str) -> list[str]:

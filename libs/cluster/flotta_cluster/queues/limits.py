@@ -25,13 +25,13 @@ from google.protobuf.message import DecodeError
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.queue_rows import QueueKeys, RowKind
+from flotta_cluster.times import format_duration, parse_duration
 
 RATE_JOBS_MAX: Final = 1_000_000_000
 RATE_MS_MAX: Final = 31 * 86_400_000
 RUNNING_MAX: Final = 10_000  # the leader keeps their keys in memory
 SETTING_BYTES_MAX: Final = 32
 
-_UNITS_MS: Final = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
 _RATE: Final = re.compile(r"([0-9]{1,18})/([0-9]{0,18})(ms|s|m|h|d)")
 
 
@@ -43,9 +43,9 @@ class JobRate(NamedTuple):
 
     def __str__(self) -> str:
         """As `parse_rate` reads it."""
-        unit = next(unit for unit, unit_ms in _UNITS_MS.items() if self.period_ms % unit_ms == 0)
-        units = self.period_ms // _UNITS_MS[unit]
-        return f"{self.jobs}/{unit}" if units == 1 else f"{self.jobs}/{units}{unit}"
+        period = format_duration(self.period_ms)
+        unit = period.removeprefix("1")
+        return f"{self.jobs}/{unit if unit.isalpha() else period}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,13 +98,13 @@ def parse_rate(text: object) -> JobRate:
     if match is None:
         raise InvalidArgument(f"rate is {text!r:.80}; it must be jobs per period, such as 10/s, 100/m, 5/10s or 1000/d")
     jobs = int(match[1])
-    period_ms = int(match[2] or 1) * _UNITS_MS[match[3]]
+    period_ms = parse_duration(f"{match[2] or 1}{match[3]}")
     if jobs == 0:
         raise InvalidArgument(f"rate is {text}; it must allow at least 1 job. To allow none, pause the queue")
     if jobs > RATE_JOBS_MAX:
         raise InvalidArgument(f"rate is {text}; the limit is {RATE_JOBS_MAX} jobs")
     if not 0 < period_ms <= RATE_MS_MAX:
-        raise InvalidArgument(f"rate is {text}; its period must be from 1ms to {RATE_MS_MAX // _UNITS_MS['d']}d")
+        raise InvalidArgument(f"rate is {text}; its period must be from 1ms to {format_duration(RATE_MS_MAX)}")
     return JobRate(jobs, period_ms)
 
 

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
+from flotta_cluster.times import format_duration, parse_duration
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from flotta_runtime.config.addresses import check_address, check_id, shown
-from flotta_runtime.config.durations import parse_duration
 from flotta_runtime.config.sizes import parse_size
 
 
@@ -53,8 +53,13 @@ def _distinct_peers(peers: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str]
     return peers
 
 
+def _duration(value: object) -> object:
+    """Only code passes numbers, which are milliseconds. `settings_load` passes what operators write as text."""
+    return parse_duration(value) if isinstance(value, str) else value
+
+
 SIZE = BeforeValidator(parse_size)  # marks a field as a size
-DURATION = BeforeValidator(parse_duration)  # the same for a duration
+DURATION = BeforeValidator(_duration)  # the same for a duration
 Address = Annotated[str, AfterValidator(check_address)]
 """host:port to connect to."""
 ListenAddress = Annotated[str, AfterValidator(_listen)]
@@ -89,13 +94,12 @@ DurationMs = Annotated[int, Field(ge=1, le=86_400_000)]
 SizeBytes = Annotated[int, Field(ge=1), SIZE]
 """Whole bytes, or with a unit: `512MiB`."""
 LongDuration = Annotated[int, Field(ge=60_000, le=36_500 * 86_400_000), DURATION]
-"""Whole milliseconds, or with a unit: `7d`."""
+"""Written with a unit, such as `7d`, and held in milliseconds."""
 
 
 def _zero_or_long(duration_ms: int) -> int:
-    """A small number was most likely meant as days."""
     if 0 < duration_ms < 60_000:
-        raise ValueError(f"must be 0 or at least 1m, not {duration_ms} ms; write a unit, such as 7d")
+        raise ValueError(f"must be 0 or at least 1m, not {format_duration(duration_ms)}")
     return duration_ms
 
 

@@ -20,11 +20,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, get_args
 
+from flotta_cluster.times import format_duration
 from pydantic import SecretStr, ValidationError
 from pydantic.fields import FieldInfo
 
 from flotta_runtime import library_errors
-from flotta_runtime.config.durations import duration_text
 from flotta_runtime.config.flag_actions import StoreOnce, SwitchOnce
 from flotta_runtime.config.setting_types import DURATION, SIZE
 from flotta_runtime.config.sizes import size_text
@@ -162,6 +162,8 @@ def _parser(cls: type[Settings]) -> argparse.ArgumentParser:
 
 
 def _metavar(info: FieldInfo) -> str:
+    if DURATION in info.metadata:
+        return "TIME"
     if info.annotation is int:
         return "N"
     choices = get_args(info.annotation)
@@ -181,7 +183,7 @@ def default_text(info: FieldInfo) -> str:
         return "default: unset"
     if SIZE in info.metadata:
         return f"default: {size_text(value)}"
-    return f"default: {duration_text(value) if DURATION in info.metadata else plain(value)}"
+    return f"default: {format_duration(value) if DURATION in info.metadata else plain(value)}"
 
 
 def plain(value: object) -> str:
@@ -223,13 +225,15 @@ def explain(error: ValidationError, sources: Sources) -> str:
 def render_config(settings: Settings, sources: Sources) -> str:
     """The effective settings as TOML, each with its source. Unset values and secrets are comments."""
     lines = []
-    for name in type(settings).model_fields:
+    for name, info in type(settings).model_fields.items():
         value = getattr(settings, name)
         comment = f"  # {sources.origin(name)}"
         if value is None:
             lines.append(f"# {name} is unset")
         elif isinstance(value, SecretStr):
             lines.append(f"# {name} = {json.dumps(MASK)}{comment}")
+        elif DURATION in info.metadata:
+            lines.append(f'{name} = "{format_duration(value)}"{comment}')
         elif isinstance(value, bool | int):
             lines.append(f"{name} = {plain(value)}{comment}")
         else:
@@ -283,7 +287,7 @@ def _salvage(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> t
     essential = [flag(name) for name in cls.model_fields if name.startswith(_ESSENTIAL)]
     if any(difflib.get_close_matches(word, essential, cutoff=0.7) for word in flags):
         return None
-    values = cls.host_defaults() | sources.merged()
+    values = _values(cls, sources)
     invalid: list[str] = []
     while not sources.print_config:
         try:
@@ -309,10 +313,19 @@ def _load(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> tupl
     return validate(cls, sources), sources
 
 
+def _values(cls: type[Settings], sources: Sources) -> dict[str, Any]:
+    """Durations become text, so that a number in a TOML file needs a unit like one in a flag."""
+    values = cls.host_defaults() | sources.merged()
+    for name, info in cls.model_fields.items():
+        if name in values and DURATION in info.metadata:
+            values[name] = str(values[name])
+    return values
+
+
 def validate(cls: type[S], sources: Sources) -> S:
     """Raises SettingsError."""
     try:
-        return cls(**cls.host_defaults() | sources.merged())
+        return cls(**_values(cls, sources))
     except ValidationError as error:
         setting = "".join(map(str, error.errors()[0]["loc"][:1]))
         raise SettingsError(explain(error, sources), setting) from error

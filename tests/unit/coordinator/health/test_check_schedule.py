@@ -259,5 +259,5 @@ def test_clock_that_jumps_ahead_and_back() -> None:
 def test_period_is_a_duration_or_zero() -> None:
     assert CoordinatorSettings(internal_token="t", check_every="2d").check_every == 48 * HOUR_MS
     assert CoordinatorSettings(internal_token="t", check_every="0").check_every == 0
-    with pytest.raises(ValueError, match="check_every 7 must be 0 or at least 1s"):
-        CoordinatorSettings(internal_token="t", check_every="7")
+    with pytest.raises(ValueError, match="check_every must be 0 or at least 1s, not 7ms"):
+        CoordinatorSettings(internal_token="t", check_every="7ms")

@@ -213,8 +213,8 @@ def test_table_names_may_contain_wildcards() -> None:
             "(from flag --mirror-source)",
         ),
         (
-            ("--mirror-keep", "7"),
-            "mirror_keep: must be 0 or at least 1m, not 7 ms; write a unit, such as 7d (from flag --mirror-keep)",
+            ("--mirror-keep", "7s"),
+            "mirror_keep: must be 0 or at least 1m, not 7s (from flag --mirror-keep)",
         ),
     ],
 )

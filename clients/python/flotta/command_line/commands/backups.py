@@ -60,8 +60,6 @@ def backup(
     if format_ != "flotta":  # earlier releases of the admin service know no such field
         body["format"] = format_
     if keep is not None:  # earlier releases refuse it
-        if keep.strip().isdecimal():  # seconds elsewhere, which would remove nearly all backups
-            fail(f"--keep {keep!r} needs a unit", Exit.USAGE, "for example: 7d")
         body["keep_ms"] = duration_ms(keep, "--keep")
     if confirm_keep:
         if keep is None:

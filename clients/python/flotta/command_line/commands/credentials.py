@@ -153,7 +153,7 @@ def rotate(
     Examples:
         flotta credential rotate billing --keep 1h
     """
-    keep_ms = 0 if keep == "0" else duration_ms(keep, "--keep")
+    keep_ms = duration_ms(keep, "--keep", may_be_zero=True)
     _print_token(service, service.ask("post", "credentials", name, "token", body={"keep_ms": keep_ms}))
 
 

@@ -76,16 +76,15 @@ def test_short_retention_needs_confirmation(run: Run, admin: FakeAdmin) -> None:
 
 
 def test_a_number_without_a_unit_removes_nothing(run: Run, admin: FakeAdmin) -> None:
-    """Elsewhere it means seconds."""
     refused = run("backup", "b", "--keep", "7")
     assert refused.exit_code == 2 and "--keep '7' needs a unit" in refused.stderr
     assert not admin.asked
 
 
-@pytest.mark.parametrize("keep", ["0d", "a week", "-1d"])
-def test_unparsable_retention_removes_nothing(run: Run, admin: FakeAdmin, keep: str) -> None:
+@pytest.mark.parametrize(("keep", "problem"), [("0d", "must be greater than 0"), ("a week", "is not a duration"), ("-1d", "is not a duration")])
+def test_unparsable_retention_removes_nothing(run: Run, admin: FakeAdmin, keep: str, problem: str) -> None:
     refused = run("backup", "b", f"--keep={keep}")
-    assert refused.exit_code == 2 and f"--keep {keep!r} is not a duration" in refused.stderr
+    assert refused.exit_code == 2 and f"--keep {keep!r} {problem}" in refused.stderr
     assert admin.asked == []
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.tasks import task_backends
 from flotta_runtime.config.addresses import check_address
-from flotta_runtime.config.durations import parse_duration
+from flotta_cluster.times import parse_duration
 
 from flotta import FlottaError
 from flotta._workers.frameworks import PROCESSES_MAX, WorkerError, WorkerOptions, after_main_script, run_worker
@@ -88,12 +88,10 @@ class Command(BaseCommand):  # type: ignore[misc]
 
 
 def _parse_seconds(text: str) -> float:
-    """As for `flotta worker`, a number without a unit is in seconds."""
     try:
-        duration_ms = parse_duration(text)
-        return duration_ms / 1000 if isinstance(duration_ms, int) else float(text)
-    except ValueError:
-        raise ArgumentTypeError(f"{text!r} is not a duration, such as 50s or 2m") from None
+        return parse_duration(text) / 1000
+    except ValueError as error:
+        raise ArgumentTypeError(str(error)) from None
 
 
 def _check_deployment(processes: int | None, stop_timeout: float | None, health_address: str | None) -> None:
