@@ -147,6 +147,11 @@ def is_certificate_alert(details: str) -> bool:
     return "ALERT_CERTIFICATE" in details
 
 
+def is_expiry_alert(details: str) -> bool:
+    """Whether the other side has refused the dates of our certificate."""
+    return "ALERT_CERTIFICATE_EXPIRED" in details
+
+
 def is_ended_by_peer(details: str) -> bool:
     """Whether a socket's error is a TLS alert or an early end, and is not yet worded as `SOCKET_CLOSED`."""
     return SOCKET_CLOSED not in details and any(words in details for words in ("ALERT", "EOF", "Broken pipe"))

@@ -20,7 +20,7 @@ def reasons(peers: Sequence[Peer]) -> str:
 
 def own_certificate_findings(tls: Tls | None) -> Iterator[ClusterFinding]:
     """A warning before the certificate of this command line expires."""
-    if tls is not None:
+    if tls is not None and tls.content.cert:
         ours = [certificate for certificate in used_certificates(tls.content) if certificate.is_own]
         if text := "".join(warnings(ours, time.time())):
             yield finding_of(OWN_CERTIFICATE_ENDS, "", f"this command line: {text}")

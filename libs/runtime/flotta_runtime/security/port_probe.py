@@ -15,7 +15,7 @@ from flotta_cluster.health.processes import NO_ANSWER, OTHER_TLS, UNREACHABLE, U
 
 from flotta_runtime import library_errors
 from flotta_runtime.security.connection_probe import PREFACE, SETTINGS, certificate_refusal, probe_connection
-from flotta_runtime.tls.certificate_problems import LOOK_S, certificate_problem, peer_certificate
+from flotta_runtime.tls.certificate_problems import LOOK_S, certificate_problem, presented_certificate
 from flotta_runtime.tls.process_tls import Tls
 
 PROBE_S: Final = 0.5  # for each stage; short, because the caller has waited for its call already
@@ -58,7 +58,7 @@ def probe_port(tls: Tls | None, address: str) -> PortProbe:
             return PortProbe(True)
     except (OSError, ValueError, OverflowError):  # no connection, no answer in time, or no valid address
         return PortProbe()
-    return PortProbe() if peer_certificate(address) is None else PortProbe(True, "answers only with TLS")
+    return PortProbe() if presented_certificate(address) is None else PortProbe(True, "answers only with TLS")
 
 
 def _probe_with_tls(tls: Tls, place: tuple[str, int]) -> PortProbe:

@@ -1,26 +1,31 @@
-"""Reads names and dates from certificates. Needs only the standard library, because clients use it, too.
+"""Reads names and dates from certificates, with `cryptography`.
 
-```
-Certificate: SEQUENCE { tbsCertificate: SEQUENCE {
-    [0] version, serialNumber, signature, issuer, SEQUENCE { notBefore, notAfter }, subject, … } … }
-```
+That package is slow to import, so it is loaded with the first certificate. An SDK without extras may lack it, and then
+finds no certificates. Names and dates only explain and predict failures: TLS itself never depends on them.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
-from collections.abc import Iterator
+import threading
+import warnings
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 from flotta_runtime import library_errors
 
+if TYPE_CHECKING:
+    from cryptography.x509 import Name
+
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
-_VERSION = 0xA0
-_UTC_TIME = 0x17
-_NAMES = (bytes.fromhex("0603550403"), bytes.fromhex("060355040a"))  # common name, organisation
 _NAME_CHARS_MAX = 100
+_no_fork = threading.RLock()
+"""Held while a certificate is read: a process that is forked during an import gets half a module."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_no_fork.acquire, after_in_parent=_no_fork.release, after_in_child=_no_fork.release)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,36 +34,45 @@ class Certificate:
 
     name: str
     """The subject's common name or organisation; often empty for a server."""
+    issuer_name: str
     subject: bytes
     issuer: bytes
     begins_s: float
     ends_s: float
 
-    @property
-    def issuer_name(self) -> str:
-        return _name(self.issuer)
-
 
 def certificates_in(pem: bytes) -> list[Certificate]:
-    """All certificates whose dates can be read, in order."""
-    return [certificate for certificate in map(read_certificate, _certificate_ders(pem)) if certificate is not None]
-
-
-def _certificate_ders(pem: bytes) -> Iterator[bytes]:
-    return (ssl.PEM_cert_to_DER_cert(match[0]) for match in _PEM.finditer(pem.decode("ascii", "replace")))
+    """All certificates that can be read, in order. `cryptography` would refuse a whole file for one that cannot."""
+    ders = map(ssl.PEM_cert_to_DER_cert, _PEM.findall(pem.decode("ascii", "replace")))
+    return [certificate for certificate in map(read_certificate, ders) if certificate is not None]
 
 
 def read_certificate(der: bytes) -> Certificate | None:
-    """None if the dates cannot be read."""
-    try:
-        fields = list(_der_elements(_content(_content(der))))
-        if fields[0][0] == _VERSION:
-            del fields[0]
-        issuer, validity, subject = (content for _, content in fields[2:5])
-        begins_s, ends_s = (_seconds(kind, content) for kind, content in _der_elements(validity))
-    except (IndexError, ValueError):
-        return None
-    return Certificate(_name(subject), subject, issuer, begins_s, ends_s)
+    """None if `cryptography` is missing, or cannot read it."""
+    with _no_fork:
+        try:
+            from cryptography import x509
+        except ImportError:
+            return None
+        # It warns about certificates that TLS accepts, such as public root CAs with the serial number 0.
+        warnings.filterwarnings("ignore", module=re.escape(__name__))
+        try:
+            parsed = x509.load_der_x509_certificate(der)
+            return Certificate(
+                name=_short_name(parsed.subject),
+                issuer_name=_short_name(parsed.issuer),
+                subject=parsed.subject.public_bytes(),
+                issuer=parsed.issuer.public_bytes(),
+                begins_s=parsed.not_valid_before_utc.timestamp(),
+                ends_s=parsed.not_valid_after_utc.timestamp(),
+            )
+        except (ValueError, TypeError, AttributeError, x509.InvalidVersion):  # before release 42, it lacks these dates
+            return None
+
+
+def _short_name(name: Name) -> str:
+    attributes = {attribute.rfc4514_attribute_name: attribute.value for attribute in name}
+    return str(attributes.get("CN") or attributes.get("O", ""))[:_NAME_CHARS_MAX]
 
 
 def date_text(seconds: float) -> str:
@@ -70,35 +84,3 @@ def with_readable_date(reason: str) -> str:
     """Replaces the timestamps in rustls's message about a certificate that is not valid yet, or no longer. One of them
     is the present time, which would make each message different."""
     return library_errors.with_rustls_date(reason, date_text)
-
-
-def _der_elements(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """(tag, content) of each element."""
-    at = 0
-    while at < len(der):
-        tag, length, at = der[at], der[at + 1], at + 2
-        if length & 0x80:  # the low bits count the bytes of the length
-            size = length & 0x7F
-            length, at = int.from_bytes(der[at : at + size], "big"), at + size
-        yield tag, der[at : at + length]
-        at += length
-
-
-def _content(der: bytes) -> bytes:
-    """Content of the first element."""
-    return next(_der_elements(der))[1]
-
-
-def _seconds(kind: int, content: bytes) -> float:
-    text = content.decode("ascii")
-    if kind == _UTC_TIME:  # two digits: 1950 to 2049
-        text = ("19" if text >= "50" else "20") + text
-    return datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp()
-
-
-def _name(subject: bytes) -> str:
-    for oid in _NAMES:
-        _, separator, rest = subject.partition(oid)
-        if separator:
-            return _content(rest).decode("utf-8", "replace")[:_NAME_CHARS_MAX]
-    return ""

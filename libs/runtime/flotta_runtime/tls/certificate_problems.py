@@ -27,7 +27,7 @@ def certificate_problem(tls: Tls | None, address: str, details: str) -> str:
         return _of_the_other(tls, address, details)
     may_refuse_ours = library_errors.is_refused_in_handshake(details) or library_errors.is_certificate_alert(details)
     if tls is not None and tls.content.cert and may_refuse_ours:
-        return _of_ours(tls)
+        return _of_ours(tls, address, details)
     return ""
 
 
@@ -68,9 +68,11 @@ def _of_the_other(tls: Tls | None, address: str, details: str) -> str:
     return f"{address} is refused: a {library_errors.outdated_certificate_words(details)}"
 
 
-def _of_ours(tls: Tls) -> str:
+def _of_ours(tls: Tls, address: str, details: str) -> str:
     now_s = time.time()
     chain = certificates_in(tls.content.cert)
+    if not chain and library_errors.is_expiry_alert(details):
+        return f"{address} refuses the dates of our own certificate, tls_cert_file {tls.files.cert_file}"
     for certificate in chain:
         if reason := date_problem(certificate, now_s):
             return f"our own certificate, tls_cert_file {tls.files.cert_file}, {reason}"
@@ -86,7 +88,13 @@ def _first_outdated(authorities: Iterable[Certificate], now_s: float) -> str:
 
 
 def peer_certificate(address: str) -> Certificate | None:
-    """The certificate that the peer presents, trusted or not; None if it presents none."""
+    """None if the peer presents none that can be read."""
+    der = presented_certificate(address)
+    return None if der is None else read_certificate(der)
+
+
+def presented_certificate(address: str) -> bytes | None:
+    """The certificate that the peer presents, trusted or not, as DER; None if it presents none."""
     host, _, port = address.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # safe, since nothing is sent
@@ -96,7 +104,6 @@ def peer_certificate(address: str) -> Certificate | None:
             socket.create_connection((host.strip("[]"), int(port)), LOOK_S) as plain,
             context.wrap_socket(plain) as secured,
         ):
-            der = secured.getpeercert(binary_form=True)
+            return secured.getpeercert(binary_form=True)
     except (OSError, ValueError):
         return None
-    return None if der is None else read_certificate(der)

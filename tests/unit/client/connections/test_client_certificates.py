@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from flotta.command_line.admin_api import AdminApi
 from flotta.errors import CertificateError
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_runtime.rpc.server import build_server
+from flotta_runtime.tls.certificate_problems import certificate_problem
 from flotta_runtime.tls.process_tls import Tls
 from flotta_runtime.web.server import HttpServer, status_app
 
@@ -49,6 +51,18 @@ async def test_clients_report_an_expired_certificate(authority: Authority, ended
     async with AsyncClient.smart(ended, internal_token="t", tls=files, timeout_ms=1_000) as client:
         with pytest.raises(CertificateError, match=THEIRS):
             await client.get("key")
+
+
+async def test_without_cryptography_errors_lack_only_the_date(
+    authority: Authority, ended: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours = Tls(authority.files(authority.sign("ours", begins=-9, ends=-1)))
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    async with AsyncClient(ended, tls=authority.files(None), timeout_ms=500) as client:
+        with pytest.raises(CertificateError, match="is refused: a certificate has expired"):
+            await client.get("key")
+    alert = "[SSL: SSLV3_ALERT_CERTIFICATE_EXPIRED] sslv3 alert certificate expired"
+    assert "refuses the dates of our own certificate" in certificate_problem(ours, ended, alert)
 
 
 async def test_cli_reports_expired_admin_and_client_certificates(authority: Authority, tmp_path: Path) -> None:

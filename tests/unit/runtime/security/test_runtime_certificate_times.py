@@ -4,6 +4,7 @@ learn which certificate is at fault."""
 from __future__ import annotations
 
 import asyncio
+import ssl
 import time
 from pathlib import Path
 
@@ -41,12 +42,26 @@ def times(tls: Tls, later_s: float = 0.0) -> CertificateTimes:
     return CertificateTimes(tls, now_s=lambda: time.time() + later_s)
 
 
-def test_dates_match_another_parser(authority: Authority) -> None:
-    for cert in (authority.cert, authority.sign("dated", ends=90).cert, authority.sign("far", ends=40_000).cert):
-        parsed = x509.load_pem_x509_certificate(cert.read_bytes())
-        begins, ends = parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
-        (found,) = certificates_in(cert.read_bytes())
-        assert (found.begins_s, found.ends_s) == (begins, ends)
+def test_names_and_dates_are_read(authority: Authority) -> None:
+    for days in (90, 40_000):  # dates after 2049 have another encoding
+        earliest_s = int(time.time()) + days * DAY_S
+        (certificate,) = certificates_in(authority.sign("dated", ends=days).cert.read_bytes())
+        assert earliest_s <= certificate.ends_s <= time.time() + days * DAY_S
+        assert (certificate.name, certificate.issuer_name) == ("dated", "test-ca")
+
+
+def test_unreadable_certificate_hides_no_other(authority: Authority) -> None:
+    unreadable = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    assert [ca.name for ca in certificates_in(unreadable + authority.cert.read_bytes())] == ["test-ca"]
+
+
+def test_serial_number_below_one_is_read_without_a_warning(authority: Authority) -> None:
+    """Several public root CAs have the number 0."""
+    der = ssl.PEM_cert_to_DER_cert(authority.cert.read_text())
+    serial = x509.load_der_x509_certificate(der).serial_number
+    encoded = serial.to_bytes(serial.bit_length() // 8 + 1)
+    negative = der.replace(encoded, b"\x80" + encoded[1:], 1)  # unlike 0, it keeps all lengths
+    assert [ca.name for ca in certificates_in(ssl.DER_cert_to_PEM_cert(negative).encode())] == ["test-ca"]
 
 
 @pytest.mark.parametrize("correction", ["first", "third"])
