@@ -32,8 +32,8 @@ A service takes each setting from the first of these places that has it:
 4. defaults.
 
 Lists are comma-separated (`a:1,b:2`) or TOML arrays; peers are `id=host:port` pairs or a TOML table. A setting
-whose name ends in `_ms` is whole milliseconds. Other durations need a unit: `ms`, `s`, `m`, `h` or `d` (`12h`, `7d`). Sizes are whole bytes, or a whole number with a unit
-(`512MiB`, `2GiB`). An empty or repeated flag is an error.
+whose name ends in `_ms` is whole milliseconds. Other durations need a unit: `ms`, `s`, `m`, `h` or `d` (`12h`, `7d`).
+Sizes are whole bytes, or a whole number with a unit (`512MiB`, `2GiB`). An empty or repeated flag is an error.
 
 The tables give each setting's TOML key, flag and variables. `--print-config` prints the effective settings as reusable
 TOML, with the source of each and without secrets.

@@ -304,7 +304,12 @@ class Checks(unittest.TestCase):
             self.assertRaisesRegex(InvalidTaskBackend, name, TaskBackend, "a", {**params, "OPTIONS": {name: 0}})
         for word, message in (("post", "not in QUEUES"), ("--threads=0", "1 to 256"), ("--backend=b", "BACKEND")):
             self.assertRaisesRegex(CommandError, message, burst, word)
-        for text, message in (("soon", "not a duration"), ("50", "needs a unit"), ("0s", "greater than 0"), ("50s", "needs --processes")):
+        for text, message in (
+            ("soon", "not a duration"),
+            ("50", "needs a unit"),
+            ("0s", "greater than 0"),
+            ("50s", "needs --processes"),
+        ):
             self.assertRaisesRegex(CommandError, message, burst, f"--stop-timeout={text}")
         parser = Command().create_parser("manage.py", "flotta_worker")
         for text in ("2m", "120s"):

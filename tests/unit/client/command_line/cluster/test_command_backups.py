@@ -81,7 +81,10 @@ def test_a_number_without_a_unit_removes_nothing(run: Run, admin: FakeAdmin) -> 
     assert not admin.asked
 
 
-@pytest.mark.parametrize(("keep", "problem"), [("0d", "must be greater than 0"), ("a week", "is not a duration"), ("-1d", "is not a duration")])
+@pytest.mark.parametrize(
+    ("keep", "problem"),
+    [("0d", "must be greater than 0"), ("a week", "is not a duration"), ("-1d", "is not a duration")],
+)
 def test_unparsable_retention_removes_nothing(run: Run, admin: FakeAdmin, keep: str, problem: str) -> None:
     refused = run("backup", "b", f"--keep={keep}")
     assert refused.exit_code == 2 and f"--keep {keep!r} {problem}" in refused.stderr

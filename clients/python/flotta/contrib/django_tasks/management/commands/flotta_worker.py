@@ -10,8 +10,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 from django.tasks import task_backends
-from flotta_runtime.config.addresses import check_address
 from flotta_cluster.times import parse_duration
+from flotta_runtime.config.addresses import check_address
 
 from flotta import FlottaError
 from flotta._workers.frameworks import PROCESSES_MAX, WorkerError, WorkerOptions, after_main_script, run_worker
